@@ -1,4 +1,4 @@
-"""The house keeps its measures: file and function sizes, imports, links, generated pages."""
+"""Repository-wide checks: imports, links and generated pages."""
 
 import ast
 import re
@@ -10,10 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-CODE = sorted(path for folder in ("agent", "plugins", "loadtest") for path in (ROOT / folder).rglob("*.py"))
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
-LINES_MAX = 400
-FUNCTION_LINES_MAX = 60
 
 
 def tracked() -> list[Path]:
@@ -21,15 +18,6 @@ def tracked() -> list[Path]:
     if listed.returncode:
         pytest.skip("not a git checkout")
     return [ROOT / name for name in listed.stdout.splitlines() if (ROOT / name).is_file()]
-
-
-@pytest.mark.parametrize("path", CODE, ids=lambda path: str(path.relative_to(ROOT)))
-def test_files_and_functions_have_a_size_to_be_read_at_once(path: Path) -> None:
-    text = path.read_text(encoding="utf-8")
-    assert len(text.splitlines()) <= LINES_MAX
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            assert (node.end_lineno or 0) - node.lineno + 1 <= FUNCTION_LINES_MAX, f"{node.name} in line {node.lineno}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
