@@ -16,8 +16,8 @@ from itertools import accumulate, chain
 from pathlib import Path
 from typing import Any
 
-from agent.app.cache_sim import belady, mixed, read_trace, replay
-from agent.app.reference_policies import make
+from agent.cli.commands.simulate.cache import belady, mixed, read_trace, replay
+from agent.cli.commands.simulate.reference_policies import make
 from agent.core.cache.eviction import Node
 from agent.core.cache.eviction.worth import worth
 from loadtest.builds import ROOT, build

@@ -1,71 +1,10 @@
-"""The ``pilotfish`` command. Each subcommand's module is imported when it is called, so that an agent loads only its own."""
+"""Compatibility entry point; see `agent.cli.main`."""
 
-import argparse
-import gc
-import importlib
 import sys
 
-COMMANDS = {
-    "agent": ("agent.app.agent_command", "run an agent"),
-    "coordinator": ("agent.app.coordinator_command", "run a replica of the fleet's coordinator"),
-    "fleet": ("agent.app.fleet_command", "the coordinator and its agents: status, agents, events, resign"),
-    "scaling": ("agent.app.scaling_command", "how many replicas services have and why: show, plan, set, history"),
-    "shards": ("agent.app.shards_command", "which instance answers for which keys: show, plan, move, drain, policy"),
-    "audit": ("agent.app.audit_command", "what was changed and decided in the fleet: show, export, verify"),
-    "check": ("agent.app.check", "check a configuration; exit 2 with every error"),
-    "up": ("agent.app.up_command", "the demo; with --fleet a whole fleet on this machine"),
-    "demo": ("agent.app.demo", "an application, an agent in front of it, and traffic"),
-    "status": ("agent.app.status", "what a running agent does"),
-    "why": ("agent.app.why_command", "why an URL is answered as it is"),
-    "cluster": ("agent.app.cluster_command", "the cluster that a running agent is in: members, health, keys, leave, remove, ping, events"),
-    "consensus": ("agent.app.consensus_command", "the group that a running agent decides with: status, members, add, remove, transfer, …"),
-    "objects": ("agent.app.objects_command", "the cache of an application's objects: status, get, put, delete, purge"),
-    "redis": ("agent.app.redis_command", "the Redis servers behind the agents: status, check, plan and rebalance of a cluster's slots"),
-    "injector": ("agent.app.injector_command", "put agents into pods: the webhook of a cluster, or one pod from a file"),
-    "certificate": ("agent.app.certificate_command", "make and renew the certificate of a cluster's injector"),
-    "pod": ("agent.app.pod_command", "what the containers beside an application do: redirect, await, leave"),
-    "rollout": ("agent.app.rollout_command", "bring a new version in step by step, or take it back; restart agents in order"),
-    "doctor": ("agent.app.doctor_command", "what is wrong with an agent, and a bundle for whoever helps"),
-    "monitoring": ("agent.app.monitoring_command", "Prometheus' rules, Grafana's dashboards and the runbook for this version"),
-    "cache-sim": ("agent.app.cache_sim", "replay a key trace through the eviction policies"),
-    "wal": ("agent.app.wal_command", "look into a replica's log on the disk: verify it, or print its records"),
-    "simulate": ("agent.app.simulate_command", "protocols in simulated time: membership of many members in one process"),
-    "maelstrom": ("agent.app.maelstrom_command", "a node for Maelstrom, and a runner that tests such nodes"),
-    "plugin": ("agent.app.plugin_command", "make a plugin, or list those there are"),
-    "config": ("agent.app.schema", "print the JSON schema or the reference"),
-}
+from agent.cli.main import main
 
-
-def main(argv: list[str] | None = None) -> int:
-    """Exit codes: 0 done, 1 failed, 2 wrong use or configuration."""
-    words = sys.argv[1:] if argv is None else argv
-    if not words or words[0] in ("-h", "--help", "help"):
-        print("usage: pilotfish COMMAND [options]\n")
-        for name, (_, summary) in COMMANDS.items():
-            print(f"  {name:<13}{summary}")
-        print(f"  {'version':<13}print the version")
-        return 0 if words else 2
-    if words[0] in ("version", "--version"):
-        from agent.runtime.build import describe
-
-        print(describe())
-        return 0
-    known = COMMANDS.get(words[0])
-    if known is None:
-        print(f"pilotfish: found command {words[0]!r}, expected one of {', '.join([*COMMANDS, 'version'])}", file=sys.stderr)
-        return 2
-    if words[0] == "agent":
-        gc.disable()  # until the agent is ready: an eighth of the time to get there went into looking for garbage
-    module = importlib.import_module(known[0])
-    parser = argparse.ArgumentParser(prog=f"pilotfish {words[0]}", description=known[1])
-    module.add_arguments(parser)
-    try:
-        return int(module.run(parser.parse_args(words[1:])))
-    except KeyboardInterrupt:
-        return 130
-    except BrokenPipeError:
-        return 1
-
+__all__ = ["main"]
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from agent.app import prefetching
 from agent.app.config import Settings
 from agent.app.outlets import install_outlets
-from agent.app.passthrough import Passthrough
 from agent.app.placing import shard_uses
 from agent.app.take_down import take_down
 from agent.app.validate import announced_specs, endpoint_specs, listen_addresses, parse_address
@@ -28,6 +27,7 @@ from agent.proxy.explain import told
 from agent.proxy.gate import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, Gate
 from agent.proxy.health import check_health, is_name, keep_resolved
 from agent.proxy.listener import Listener
+from agent.proxy.passthrough import Passthrough
 from agent.proxy.plugins import PluginHost
 from agent.proxy.pool import Pool
 from agent.proxy.sources import Sources

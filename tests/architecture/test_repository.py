@@ -99,7 +99,7 @@ def test_nothing_is_left_to_do_and_no_page_knows_a_machine() -> None:
 
 
 def test_the_readme_names_commands_that_exist() -> None:
-    from agent.app.cli import COMMANDS
+    from agent.cli.main import COMMANDS
 
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     for command in re.findall(r"^pilotfish ([a-z-]+)", text, re.MULTILINE):

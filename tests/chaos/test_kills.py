@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from agent.app.laptop.children import hold_address
+from agent.cli.local.children import hold_address
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.wait import wait_until

@@ -23,7 +23,7 @@ _numbers = itertools.count(1)
 
 def broken(change: str) -> tuple[str, ...]:
     """What an agent's command line is handed to, so that it runs with this change: an agent that is wrong on purpose."""
-    return (sys.executable, "-c", f"import sys\n{change}\nfrom agent.app.cli import main\nsys.exit(main(sys.argv[4:]))")
+    return (sys.executable, "-c", f"import sys\n{change}\nfrom agent.cli.main import main\nsys.exit(main(sys.argv[4:]))")
 
 
 class Storied(Group):

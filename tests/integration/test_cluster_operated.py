@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from jsonschema import Draft202012Validator
 
-from agent.app.admin_client import Admin
+from agent.cli.admin_client import Admin
 from tests.harness.agent import AgentProcess
 from tests.harness.browser import Browser, chromium
 from tests.harness.command import pilotfish

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.app.cli import COMMANDS
 from agent.app.settings import load
+from agent.cli.main import COMMANDS
 from tests.harness.composed import Composed
 from tests.harness.wait import wait_until
 from tests.integration.test_docs import shell_lines

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.coordinator_client import Coordinator, CoordinatorError
+from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.coordinator.edition import edition
 from tests.harness.coordinator_api import Replicas
 from tests.harness.coordinators import ask

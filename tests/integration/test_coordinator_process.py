@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from agent.app.cli import main
+from agent.cli.main import main
 from tests.harness.coordinators import CoordinatorProcess, ask
 from tests.harness.etcd import BINARY, MISSING, Etcd
 from tests.harness.wait import wait_until
@@ -69,7 +69,7 @@ def test_commands_need_a_token_and_tokens_change_by_reload(etcd: Etcd, pilotfish
 
 
 def test_without_its_storage_nobody_leads_and_the_replica_says_so(etcd: Etcd, pilotfish: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.app.coordinator_client.PATIENCE_S", 0.0)
+    monkeypatch.setattr("agent.cli.coordinator_client.PATIENCE_S", 0.0)
     section = {"store": {"kind": "etcd", "endpoints": etcd.urls, "prefix": "cut/", "timeout": "500ms"}}
     with CoordinatorProcess(section) as replica:
         wait_until(lambda: ask(replica, "GET", "/healthz")[1]["leads"], "it to lead")

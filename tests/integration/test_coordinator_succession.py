@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.coordinator_client import Coordinator, CoordinatorError
+from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.coordinator.scaling.part import ScalingPart
 from agent.core.control.messages import VERSION, Beat, Enter, FromCoordinator, Pulse, from_coordinator
 from agent.core.control.picture import Teller

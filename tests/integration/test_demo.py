@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.app.laptop.children import hold_address
+from agent.cli.local.children import hold_address
 from tests.harness.terminal import Terminal
 from tests.harness.wait import wait_until
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.cli import COMMANDS
+from agent.cli.main import COMMANDS
 from loadtest.__main__ import parser
 from tests.harness.agent import AgentProcess
 from tests.harness.consensus import Group

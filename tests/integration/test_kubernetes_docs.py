@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.app.cli import COMMANDS
-from agent.app.injector_command import read_agent_config
 from agent.app.settings import load
+from agent.cli.commands.injector import read_agent_config
+from agent.cli.main import COMMANDS
 from agent.injector.pod import inject
 from tests.harness.agent import ROOT
 from tests.harness.chart import CHART, helm, rendered

@@ -6,24 +6,24 @@ from pathlib import Path
 
 import pytest
 
-from agent.app.maelstrom.runner import Plan, run
+from agent.cli.maelstrom.runner import Plan, run
 from agent.sim.history.operation import load
 from tests.harness.command import pilotfish
 
 STALE_READS = """
 import sys
-from agent.app.maelstrom.replica import MemoryReplica
+from agent.cli.maelstrom.replica import MemoryReplica
 MemoryReplica.read = lambda self, ready: ready(True)
-from agent.app.maelstrom.stdio import serve
+from agent.cli.maelstrom.stdio import serve
 sys.exit(serve())
 """
 """A node whose reads ask nobody."""
 FORGETFUL = """
 import sys
-from agent.app.maelstrom.flood import Flood
+from agent.cli.maelstrom.broadcast import Flood
 kept = Flood.broadcast
 Flood.broadcast = lambda self, message: None if self._number == 5 else kept(self, message)
-from agent.app.maelstrom.stdio import serve
+from agent.cli.maelstrom.stdio import serve
 sys.exit(serve())
 """
 """A node that acknowledges its first five broadcasts rightly, and no other."""
@@ -45,7 +45,7 @@ def test_reads_that_ask_nobody_are_found() -> None:
 
 @pytest.mark.slow
 def test_a_broadcast_that_is_acknowledged_and_forgotten_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.app.maelstrom.runner.SETTLE_S", 3.0)
+    monkeypatch.setattr("agent.cli.maelstrom.runner.SETTLE_S", 3.0)
     result = run(Plan(workload="broadcast", seconds=2.0), (sys.executable, "-c", FORGETFUL))
     assert not result.good and "acknowledged and lost" in result.text, result.stderr
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.app.monitoring.budget import Objective
-from agent.app.monitoring.rules import rules
+from agent.cli.monitoring.budget import Objective
+from agent.cli.monitoring.rules import rules
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.prometheus import prometheus

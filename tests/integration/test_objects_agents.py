@@ -12,8 +12,8 @@ import pytest
 from agent.admin.catalogue import sample_names
 from agent.admin.coherence import COHERENCE
 from agent.admin.objects import OBJECTS
-from agent.app import cli
-from agent.app.status import lines
+from agent.cli import main as cli
+from agent.cli.commands.status import lines
 from agent.client import OCTETS, Sidecar
 from agent.core.rediscluster.slots import SLOTS, key_slot
 from tests.harness.objects_agents import ObjectAgent, fleet, settings

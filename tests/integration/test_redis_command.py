@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.cli import main
+from agent.cli.main import main
 from tests.harness.authority import Authority
 from tests.harness.redis import RedisCluster, RedisSentinel, RedisServer
 from tests.harness.redis_load import Load, keys_in

@@ -9,7 +9,7 @@ import pytest
 from agent.admin.catalogue import CATALOGUE, sample_names
 from agent.admin.openapi import DOCUMENT
 from agent.admin.tiers import TIERS
-from agent.app.status import lines
+from agent.cli.commands.status import lines
 from tests.harness.agent import AgentProcess
 from tests.harness.redis import GROUP, RedisSentinel, RedisServer
 from tests.harness.wait import wait_until

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.admin_client import Admin
+from agent.cli.admin_client import Admin
 from tests.harness.terminal import Terminal
 from tests.harness.wait import wait_until
 

@@ -36,7 +36,7 @@ KEPT = {
 def structures() -> dict[str, type[msgspec.Struct]]:
     found: dict[str, type[msgspec.Struct]] = {}
     for module in pkgutil.walk_packages(agent.__path__, "agent."):
-        if module.name.endswith("__main__") or module.name.startswith(("agent.sim", "agent.ml", "agent.app.maelstrom")):
+        if module.name.endswith("__main__") or module.name.startswith(("agent.sim", "agent.ml", "agent.cli.maelstrom")):
             continue
         loaded = importlib.import_module(module.name)
         for name, kind in vars(loaded).items():

@@ -1,1 +1,1 @@
-"""Whole systems on one machine, to be looked at: what `pilotfish demo` and `pilotfish up --fleet` are made of."""
+"""Compatibility package for `python -m agent.app.laptop.traffic`; see `agent.cli.local`."""

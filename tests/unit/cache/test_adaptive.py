@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.app.cache_sim import read_trace, replay
-from agent.app.reference_policies import make
+from agent.cli.commands.simulate.cache import read_trace, replay
+from agent.cli.commands.simulate.reference_policies import make
 from agent.core.cache.eviction import Adaptive, Node, S3Fifo, adaptive
 from agent.core.cache.eviction.adaptive import SHAPES, SHIFT_MAX
 from agent.core.cache.eviction.queues import TURNS_MAX, Queues, Shape

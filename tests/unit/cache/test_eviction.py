@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.app.cache_sim import belady, read_trace, replay
+from agent.cli.commands.simulate.cache import belady, read_trace, replay
 from agent.core.cache.eviction import NAMES
 from agent.core.cache.eviction.base import CLOCK_MAX, GHOST_SLOTS_MIN, Ghosts
 from tests.harness.agent import ROOT

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.consensus_recover import recover
+from agent.cli.commands.consensus_recover import recover
 from agent.cluster.consensus.conflicts import Conflicts
 from agent.cluster.consensus.consents import LASTS_S, Consents, Judge, Wanted
 from agent.cluster.consensus.keys import FILE, kept_key, keys_of, public_of

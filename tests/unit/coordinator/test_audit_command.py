@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from agent.app.cli import main
-from agent.app.coordinator_client import Coordinator
+from agent.cli.coordinator_client import Coordinator
+from agent.cli.main import main
 from agent.coordinator.archive import Archive
 from agent.coordinator.audit import RECORDS
 from agent.coordinator.chain import Record, seal
@@ -77,7 +77,7 @@ def test_it_shows_and_finds_what_was_done_to_the_log(replicas: Replicas, audit: 
 
 
 def test_a_log_that_grows_while_it_is_looked_at_is_good(replicas: Replicas, audit: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.app.audit_command.PAGE", 50)
+    monkeypatch.setattr("agent.cli.commands.audit.PAGE", 50)
     get = Coordinator.get
 
     def busy(self: Coordinator, path: str) -> Any:

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.app.doctor.bundle import LOG_BYTES, Names, hidden, pack, tail, without_secrets
-from agent.app.doctor.collect import is_ours
+from agent.cli.doctor.bundle import LOG_BYTES, Names, hidden, pack, tail, without_secrets
+from agent.cli.doctor.collect import is_ours
 
 
 @pytest.mark.parametrize(

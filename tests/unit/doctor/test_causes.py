@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.app.doctor.causes import findings
+from agent.cli.doctor.causes import findings
 
 
 @pytest.mark.parametrize(("skew_s", "told"), [(0.2, []), (1.5, [False]), (120.0, [True])])

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from agent.app.maelstrom.node import ANSWER_S, Node
+from agent.cli.maelstrom.node import ANSWER_S, Node
 
 NAMES = ["n1", "n2", "n3"]
 MISSING = object()
@@ -156,7 +156,7 @@ def test_a_leader_that_is_cut_off_leaves_open_what_became_of_a_write_and_does_no
 
 
 def test_who_missed_more_than_the_log_holds_is_brought_up_by_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    from agent.app.maelstrom import replica
+    from agent.cli.maelstrom import replica
     from agent.core.raft.config import RaftConfig
 
     monkeypatch.setattr(replica, "SNAPSHOT_ENTRIES", 20)

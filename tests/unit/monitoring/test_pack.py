@@ -12,10 +12,10 @@ import pytest
 import yaml
 
 from agent.admin.catalogue import CATALOGUE, COUNTER, HISTOGRAM
-from agent.app.monitoring.alerts import chapters
-from agent.app.monitoring.budget import BURNS, Objective, burn_rate
-from agent.app.monitoring.dashboards import DASHBOARDS, model, queries
-from agent.app.monitoring.rules import RECORDED, rules, timed
+from agent.cli.monitoring.alerts import chapters
+from agent.cli.monitoring.budget import BURNS, Objective, burn_rate
+from agent.cli.monitoring.dashboards import DASHBOARDS, model, queries
+from agent.cli.monitoring.rules import RECORDED, rules, timed
 
 ROOT = Path(__file__).resolve().parents[3]
 FILES = ROOT / "charts" / "pilotfish" / "files"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.app.simulate_scaling import hpa, ours
+from agent.cli.commands.simulate.scaling import hpa, ours
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
 from agent.sim.foresight import minutes_ahead
 from agent.sim.traffic import DAY, Trace, read, spikes

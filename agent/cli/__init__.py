@@ -1,0 +1,1 @@
+"""The `pilotfish` command line: dispatch, API clients, terminal output and local demos."""

@@ -1,0 +1,124 @@
+"""A client of the admin API, for the commands that ask a running agent."""
+
+import argparse
+import http.client
+import json
+import os
+import socket
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import urlsplit
+
+from agent.cli.responses import objects_of
+
+TIMEOUT_S = 5.0
+PATIENCE_S = 20.0
+"""For what asks every member, which waits for those that do not answer."""
+SILENCE_S = 45.0
+"""A stream says something each 15 seconds; after three times that it is dead."""
+
+
+class AdminError(Exception):
+    """The agent did not answer, or not what was asked for."""
+
+
+_objects = objects_of("the agent", AdminError)
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    def __init__(self, path: str, timeout_s: float) -> None:
+        super().__init__("localhost", timeout=timeout_s)
+        self._path = path
+
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)
+
+
+def add_admin(parser: argparse.ArgumentParser) -> None:
+    """The option that names the agent."""
+    parser.add_argument(
+        "--admin",
+        default=os.environ.get("PILOTFISH_ADMIN") or "127.0.0.1:15020",
+        help="the agent's admin address: host:port or unix:/path; $PILOTFISH_ADMIN where absent",
+    )
+
+
+class Admin:
+    """An agent's admin API at ``host:port``, ``http://host:port`` or ``unix:/path``. No proxy of the environment is used."""
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+
+    def connection(self, timeout_s: float = TIMEOUT_S) -> http.client.HTTPConnection:
+        if self.address.startswith("unix:"):
+            return _UnixConnection(self.address[5:], timeout_s)
+        parts = urlsplit(self.address if "://" in self.address else f"http://{self.address}")
+        return http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=timeout_s)
+
+    def get(self, path: str) -> Any:
+        """The JSON at a path. Raises AdminError."""
+        return self._ask("GET", path, None)
+
+    def post(self, path: str, body: Any) -> Any:
+        """The JSON that answers one. Raises AdminError."""
+        return self._ask("POST", path, json.dumps(body), PATIENCE_S)
+
+    def text(self, path: str) -> str:
+        """What stands at a path that is no JSON. Raises AdminError."""
+        status, body = self._exchange("GET", path, None, TIMEOUT_S)
+        if status != 200:
+            raise AdminError(f"{self.address}{path}: {status}")
+        return body.decode("utf-8", "replace")
+
+    def _exchange(self, method: str, path: str, body: str | None, timeout_s: float) -> tuple[int, bytes]:
+        try:
+            connection = self.connection(timeout_s)
+            try:
+                connection.request(method, path, body)
+                answer = connection.getresponse()
+                return answer.status, answer.read()
+            finally:
+                connection.close()
+        except (OSError, ValueError, http.client.HTTPException) as error:  # ValueError: an address that is none
+            raise AdminError(f"{self.address}{path}: {error}") from error
+
+    def _ask(self, method: str, path: str, body: str | None, timeout_s: float = TIMEOUT_S) -> Any:
+        status, text = self._exchange(method, path, body, timeout_s)
+        try:
+            value = json.loads(text, object_hook=_objects)
+        except ValueError as error:
+            raise AdminError(f"{self.address}{path}: {error}") from error
+        if status not in (200, 202):
+            told = (value.get("error") or value.get("reason") or "") if isinstance(value, dict) else ""
+            raise AdminError(f"{self.address}{path}: {status} {told}")
+        return value
+
+    def events(self, path: str) -> Iterator[tuple[str, Any]]:
+        """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""
+        try:
+            connection = self.connection()
+            try:
+                connection.request("GET", path)
+                answer = connection.getresponse()
+                if answer.status != 200:
+                    raise AdminError(f"{self.address}{path}: {answer.status} {json.loads(answer.read()).get('error', answer.reason)}")
+                if connection.sock is not None:
+                    connection.sock.settimeout(SILENCE_S)
+                parts: dict[str, str] = {}
+                while line := answer.readline():
+                    key, _, value = line.decode().rstrip("\n").partition(": ")
+                    if key:
+                        parts[key] = value
+                    elif "data" in parts:
+                        yield parts.get("event", "message"), json.loads(parts["data"], object_hook=_objects)
+                        parts = {}
+            finally:
+                connection.close()
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            raise AdminError(f"{self.address}{path}: {error}") from error
+
+    def snapshot(self) -> dict[str, Any]:
+        """Everything that the views of `pilotfish status` show."""
+        return {"status": self.get("/status"), "clusters": self.get("/clusters"), "cache": self.get("/cache")}

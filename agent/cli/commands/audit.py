@@ -1,0 +1,149 @@
+"""``pilotfish audit``: what was changed and decided, by whom, and whether the log is as it was written."""
+
+import argparse
+import json
+import sys
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from rich.console import RenderableType
+from rich.text import Text
+
+from agent.cli import cluster_text as text
+from agent.cli import coordinator_client
+from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.coordinator.chain import GENESIS, Fault, Record, missing, verify
+
+PAGE: Final = 1000
+SHOWN_MAX: Final = 60
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    common = argparse.ArgumentParser(add_help=False)
+    coordinator_client.add_arguments(common)
+    commands = parser.add_subparsers(dest="command", required=True, metavar="show|export|verify")
+    show = commands.add_parser("show", parents=[common], help="the latest records")
+    show.add_argument("--limit", type=int, default=20, help="so many")
+    show.add_argument("--after", type=int, help="those after this number, in place of the latest")
+    export = commands.add_parser("export", parents=[common], help="all that the store has, a JSON document a line, as archives are")
+    export.add_argument("--after", type=int, default=0, help="only those after this number")
+    check = commands.add_parser("verify", parents=[common], help="look for records that were changed, left out or put elsewhere; exit 1")
+    check.add_argument(
+        "files", nargs="*", type=Path, help="archives or exports; what the coordinator has follows them where --live is given"
+    )
+    check.add_argument("--live", action="store_true", help="go on with what the coordinator has, after the files")
+    check.add_argument("--head", default="", help="a hash that an earlier `verify` told: that record must still be there")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        return _COMMANDS[args.command](args)
+    except (CoordinatorError, OSError, ValueError) as error:
+        print(f"pilotfish audit {args.command}: {text.plain(str(error))}", file=sys.stderr)
+        return 2 if args.command == "verify" else 1
+
+
+def _show(args: argparse.Namespace) -> int:
+    after = "" if args.after is None else f"&after={args.after}"
+    page = coordinator_client.client(args).get(f"/v1/audit?limit={args.limit}{after}")
+
+    def shown() -> RenderableType:
+        table = text.columns("number", "at", "who", "action", "subject", "before", "after", "reason", right=("number",))
+        for row in page["records"]:
+            at = datetime.fromtimestamp(row["at"]).isoformat(" ", "seconds")
+            cells = [row["actor"], row["action"], row["subject"], _short(row["before"]), _short(row["after"]), row["reason"]]
+            table.add_row(str(row["number"]), at, *(Text(text.plain(cell)) for cell in cells))
+        return table
+
+    text.tell(args.json, page["records"], shown)
+    return 0
+
+
+def _short(value: Any) -> str:
+    told = "" if value is None else value if isinstance(value, str) else json.dumps(value)
+    return told if len(told) <= SHOWN_MAX else told[: SHOWN_MAX - 1] + "…"
+
+
+def _export(args: argparse.Namespace) -> int:
+    _, records = _live(coordinator_client.client(args), args.after)
+    for record in records:
+        print(msgspec.json.encode(record).decode())
+    return 0
+
+
+def _verify(args: argparse.Namespace) -> int:
+    faults: list[Fault] = []
+    number, tip, count = 0, GENESIS, 0
+    hashes: set[str] = set()
+    if args.files:
+        records = _joined(args.files)
+        if records and records[0].number > 1:  # older files are elsewhere: what these say of them is all that is known
+            number, tip = records[0].number - 1, records[0].previous
+            hashes.add(tip)
+        count += len(records)
+        hashes.update(record.hash for record in records)
+        faults, number, tip = verify(records, number, tip)
+    if args.live or not args.files:
+        head, live = _live(coordinator_client.client(args), number)
+        if head["archived"] > number:
+            if args.files:
+                faults.append(missing(number + 1, head["archived"], " from the files that were given"))
+            number, tip = head["archived"], head["archived_hash"]
+            hashes.add(tip)
+        found = list(live)
+        count += len(found)
+        hashes.update(record.hash for record in found)
+        more, number, tip = verify(found, number, tip)
+        faults += more
+        if number < head["number"]:
+            faults.append(missing(number + 1, head["number"], " at the end"))
+        elif tip != head["hash"]:
+            faults.append(Fault(number, "changed", f"record {number}, the last one, is not the one that was written"))
+    if args.head and args.head not in {*hashes, tip}:
+        why = "the log was written anew, or that record is in an archive that was not given"
+        faults.append(Fault(number, "changed", f"no record has the hash {args.head}: {why}"))
+    told = {"records": count, "last": number, "hash": tip, "faults": msgspec.to_builtins(faults)}
+    good = f"good: {count} records up to number {number}, whose hash is {tip}"
+    text.tell(args.json, told, lambda: "\n".join(f"{fault.kind}: {fault.text}" for fault in faults) or good)
+    return 1 if faults else 0
+
+
+def _live(coordinator: Coordinator, after: int) -> tuple[dict[str, Any], Iterator[Record]]:
+    """What the chain in the store is like, and its records after that number, as both were at one moment."""
+    first = coordinator.get(f"/v1/audit?after={after}&limit={PAGE}")
+    last = first["head"]["number"]
+
+    def pages() -> Iterator[Record]:
+        page = first
+        while True:
+            yield from (record for record in msgspec.convert(page["records"], list[Record]) if record.number <= last)
+            if not page["more"] or not page["records"]:
+                return
+            page = coordinator.get(f"/v1/audit?after={page['records'][-1]['number']}&limit={PAGE}")
+
+    return first["head"], pages()
+
+
+def _joined(files: list[Path]) -> list[Record]:
+    """Of several files, of several replicas, in the order of what they begin with; what two have alike is there once. Raises ValueError for
+    a line that is no record."""
+    parts = []
+    for path in files:
+        records = []
+        for number, line in enumerate(path.read_bytes().splitlines(), 1):
+            try:
+                records.append(msgspec.json.decode(line, type=Record))
+            except msgspec.DecodeError as error:
+                raise ValueError(f"{path}:{number}: is no record: {error}") from None
+        parts.append(records)
+    found: list[Record] = []
+    for records in sorted(filter(None, parts), key=lambda one: one[0].number):
+        known = {record.hash for record in found}
+        found += [record for record in records if record.hash not in known]
+    return found
+
+
+_COMMANDS: Final = {"show": _show, "export": _export, "verify": _verify}

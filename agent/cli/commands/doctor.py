@@ -1,0 +1,59 @@
+"""``pilotfish doctor``: what is wrong with the agent here, as far as that can be told, and a bundle for whoever helps."""
+
+import argparse
+import json
+import os
+import sys
+from pathlib import Path
+
+from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.cluster_text import plain
+from agent.cli.doctor.bundle import pack, tail
+from agent.cli.doctor.causes import findings
+from agent.cli.doctor.collect import collect
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add_admin(parser)
+    parser.add_argument(
+        "--config",
+        type=Path,
+        default=os.environ.get("PILOTFISH_CONFIG"),
+        help="its file, to be checked as well; $PILOTFISH_CONFIG where absent",
+    )
+    parser.add_argument("--bundle", type=Path, metavar="FILE.tar.gz", help="pack all that was collected, without secrets")
+    parser.add_argument("--log", type=Path, action="append", default=[], help="a log whose end goes into the bundle; may be said again")
+    parser.add_argument("--anonymous", action="store_true", help="no IP addresses in the bundle")
+    parser.add_argument("--json", action="store_true", help="JSON instead of text")
+
+
+def run(args: argparse.Namespace) -> int:
+    admin = Admin(args.admin)
+    found = collect(admin, Path(args.config) if args.config else None, os.environ)
+    causes = findings(found)
+    rows = [{"grave": one.grave, "what": one.what, "do": one.do} for one in causes]
+    if args.json:
+        print(json.dumps(rows, indent=2))
+    for one in () if args.json else causes:
+        print(plain(f"{'!' if one.grave else '-'} {one.what}"), plain(f"    {one.do}"), sep="\n")
+    if not causes and not args.json:
+        print("nothing is wrong with this agent, as far as it can be told from here")
+    if args.bundle is not None:
+        files: dict[str, object] = {f"{name.strip('/').replace('/', '-')}.json": value for name, value in found.items()}
+        files["findings.json"] = rows
+        try:
+            files["metrics.txt"] = admin.text("/metrics")
+        except AdminError as error:
+            files["metrics.txt"] = str(error)
+        try:
+            for path in args.log:
+                files[f"log-{str(path).strip('/').replace('/', '-')}.txt"] = tail(path)
+            pack(args.bundle, files, args.anonymous)
+        except OSError as error:
+            print(f"pilotfish doctor: {error}", file=sys.stderr)
+            return 2
+        if not args.json:
+            print(
+                f"\n{args.bundle}: {len(files)} files. Secrets are hidden as far as they can be known; look through it before you send it."
+            )
+    return 1 if any(one.grave for one in causes) else 0

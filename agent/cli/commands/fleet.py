@@ -1,0 +1,125 @@
+"""``pilotfish fleet``: the coordinator and the agents that report to it."""
+
+import argparse
+import json
+import sys
+from datetime import datetime
+from typing import Any
+from urllib.parse import quote
+
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from agent.cli import cluster_text as text
+from agent.cli import coordinator_client
+from agent.cli.coordinator_client import Coordinator, CoordinatorError
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    common = argparse.ArgumentParser(add_help=False)
+    coordinator_client.add_arguments(common)
+    commands = parser.add_subparsers(dest="command", required=True, metavar="status|agents|show|drain|events|resign")
+    commands.add_parser("status", parents=[common], help="the coordinator's replicas and who leads; exit 1 where nobody does")
+    commands.add_parser("agents", parents=[common], help="the agents that report")
+    show = commands.add_parser("show", parents=[common], help="one agent and what it reports")
+    drain = commands.add_parser("drain", parents=[common], help="have agents finish what is under way and end, one after the other")
+    show.add_argument("agent")
+    drain.add_argument("agent", nargs="+")
+    events = commands.add_parser("events", parents=[common], help="what happens, as it does")
+    events.add_argument("--recent", type=int, default=20, help="so many of the latest ones first")
+    commands.add_parser("resign", parents=[common], help="let another replica lead, before this one is stopped")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        return _COMMANDS[args.command](coordinator_client.client(args), args)
+    except CoordinatorError as error:
+        print(f"pilotfish fleet {args.command}: {text.plain(str(error))}", file=sys.stderr)
+        return 1
+
+
+def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.get("/v1/status")
+    text.tell(args.json, found, lambda: _replicas(found))
+    return 0 if found["leader"] else 1
+
+
+def _replicas(found: dict[str, Any]) -> RenderableType:
+    table = text.columns("replica", "role", "answers", "address", "since", "build")
+    for row in found["replicas"]:
+        table.add_row(
+            Text(text.plain(row["id"])),
+            Text("leader" if row["id"] == found["leader"] else "follower"),
+            Text("yes" if row["answers"] else "no", style="green" if row["answers"] else "red"),
+            Text(text.plain(row["address"])),
+            datetime.fromtimestamp(row["started_at"]).isoformat(" ", "seconds"),
+            Text(text.plain(row["build"])),
+        )
+    store = found["store"]
+    said = f"store: {store['kind']}" + ("" if store["available"] else f", which does not serve: {text.plain(store['trouble'])}")
+    nobody = "" if found["leader"] else "\nno replica leads: nothing is decided now"
+    return Group(table, Text(said + nobody, style="red" if nobody or not store["available"] else ""))
+
+
+def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    rows: list[dict[str, Any]] = []
+    page = coordinator.get("/v1/agents")
+    while page:
+        rows += page
+        page = coordinator.get(f"/v1/agents?after={quote(page[-1]['id'], safe='')}")
+
+    def shown() -> RenderableType:
+        table = text.columns("agent", "state", "region", "zone", "silent", "admin", "version", right=("silent",))
+        for row in rows:
+            state = "draining" if row["draining"] and row["state"] == "alive" else row["state"]
+            table.add_row(
+                Text(text.plain(row["id"])),
+                Text(state, style=text.COLOURS.get(row["state"], "")),
+                Text(text.plain(row["region"])),
+                Text(text.plain(row["zone"])),
+                text.ago(row["silent_s"]),
+                Text(text.plain(row["addresses"].get("admin", "-"))),
+                Text(text.plain(row["version"])),
+            )
+        return Group(table, Text(f"{len(rows)} agents"))
+
+    text.tell(args.json, rows, shown)
+    return 0
+
+
+def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    row = coordinator.get(f"/v1/agents/{quote(args.agent, safe='')}")
+    text.tell(args.json, row, lambda: Text("\n".join(map(text.plain, _said(row)))))
+    return 0
+
+
+def _said(value: Any, path: str = "") -> list[str]:
+    """Every value of a document, with the way to it."""
+    if isinstance(value, dict):
+        return [line for key, inner in value.items() for line in _said(inner, f"{path}.{key}" if path else str(key))]
+    return [f"{path:<36} {json.dumps(value) if isinstance(value, list) else value}"]
+
+
+def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = [coordinator.post(f"/v1/agents/{quote(name, safe='')}/drain") for name in args.agent]
+    text.tell(args.json, found, lambda: "\n".join(f"{text.plain(row['id'])} drains, and ends" for row in found))
+    return 0
+
+
+def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    for event in coordinator.events(f"/v1/events?recent={args.recent}"):
+        if "kind" not in event:
+            continue  # the stream says that some were missed
+        at = datetime.fromtimestamp(event["at"]).isoformat(" ", "seconds")
+        line = text.plain(f"{at} {event['kind']:7} {event['subject']}: {event['text']}")
+        print(json.dumps(event) if args.json else line, flush=True)
+    return 0
+
+
+def _resign(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.post("/v1/leader/resign")
+    text.tell(args.json, found, lambda: f"{text.plain(found['resigned'])} leads no more; `pilotfish fleet status` shows who does")
+    return 0
+
+
+_COMMANDS = {"status": _status, "agents": _agents, "show": _show, "drain": _drain, "events": _events, "resign": _resign}

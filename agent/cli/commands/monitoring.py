@@ -1,0 +1,49 @@
+"""``pilotfish monitoring``: rules for Prometheus, dashboards for Grafana, and what to do when an alert fires."""
+
+import argparse
+import json
+import sys
+from pathlib import Path
+
+import yaml
+
+from agent.cli.monitoring.budget import Objective
+from agent.cli.monitoring.dashboards import DASHBOARDS, model
+from agent.cli.monitoring.rules import rules, runbook
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("what", choices=("rules", "dashboards", "runbook"))
+    parser.add_argument("--objective", default="99.9%", help="share of requests that must not end in a 5xx, over 30 days: 99.9%%")
+    parser.add_argument("--runbooks", default="", help="URL at which you publish the runbook: each alert then leads to its part of it")
+    parser.add_argument("--out", type=Path, help="folder for the files; needed for dashboards")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        objective = Objective(float(args.objective.rstrip("% ")) / (100.0 if "%" in args.objective else 1.0))
+    except ValueError:
+        objective = Objective(0.0)
+    if not 0.5 <= objective.good < 1.0:
+        print(f"pilotfish monitoring: --objective: found {args.objective!r}, expected 50% or more, and less than 100%", file=sys.stderr)
+        return 2
+    if args.what == "dashboards":
+        if args.out is None:
+            print("pilotfish monitoring dashboards: --out FOLDER is required", file=sys.stderr)
+            return 2
+        files = {f"{dashboard.name}.json": json.dumps(model(dashboard), indent=1) + "\n" for dashboard in DASHBOARDS}
+    elif args.what == "rules":
+        files = {"pilotfish.yaml": yaml.safe_dump(rules(objective, args.runbooks), sort_keys=False, width=10_000)}
+    else:
+        files = {"alerts.md": runbook(objective)}
+    if args.out is None:
+        print("".join(files.values()), end="")
+        return 0
+    try:
+        args.out.mkdir(parents=True, exist_ok=True)
+        for name, text in files.items():
+            (args.out / name).write_text(text, encoding="utf-8")
+    except OSError as error:
+        print(f"pilotfish monitoring: {error}", file=sys.stderr)
+        return 1
+    return 0

@@ -1,0 +1,175 @@
+"""``pilotfish objects``: look into the cache of objects beside an application, through the API that the application uses."""
+
+import argparse
+import http.client
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from rich.table import Table
+from rich.text import Text
+
+from agent.cli import cluster_text as text
+from agent.cli.admin_client import Admin, AdminError
+from agent.client.address import find_api
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    common = argparse.ArgumentParser(add_help=False)
+    common.add_argument(
+        "--api", help="the agent's API: host:port or unix:/path ($PILOTFISH_API, a socket in /run/pilotfish, 127.0.0.1:15030)"
+    )
+    common.add_argument("--json", action="store_true", help="JSON instead of a table")
+    commands = parser.add_subparsers(dest="command", required=True, metavar="status|hot|get|put|delete|purge")
+    commands.add_parser("status", parents=[common], help="what the agent's memory holds, by namespace, and how its tiers are")
+    hot = commands.add_parser("hot", parents=[common], help="the objects that the fleet asks for most")
+    hot.add_argument("--limit", type=int, default=20, help="so many (20)")
+    get = commands.add_parser(
+        "get", parents=[common], help="an object's octets, on standard output; what is known of it, on standard error"
+    )
+    put = commands.add_parser("put", parents=[common], help="put an object: a text, @file, or - for standard input")
+    delete = commands.add_parser("delete", parents=[common], help="delete an object, in every layer")
+    for each in (get, put, delete):
+        each.add_argument("namespace")
+        each.add_argument("key")
+    put.add_argument("value")
+    put.add_argument("--ttl", help="how long it is fresh: 10s, 5m, …")
+    put.add_argument("--tags", help="separated by commas")
+    put.add_argument("--content-type", default="application/octet-stream", help="application/json or application/msgpack: what it is")
+    purge = commands.add_parser("purge", parents=[common], help="purge a tag, or a whole namespace, in every layer of every agent")
+    purge.add_argument("namespace")
+    what = purge.add_mutually_exclusive_group(required=True)
+    what.add_argument("--tag")
+    what.add_argument("--all", action="store_true")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        found = find_api(args.api)
+        api = Admin(f"unix:{found.socket}" if found.socket else found.base)
+        return _COMMANDS[args.command](api, args)
+    except (AdminError, OSError, ValueError, http.client.HTTPException) as error:
+        print(f"pilotfish objects {args.command}: {text.plain(str(error))}", file=sys.stderr)
+        return 1
+
+
+def _ask(api: Admin, method: str, path: str, body: bytes | None = None, fields: dict[str, str] | None = None) -> tuple[Any, bytes]:
+    """The answer's head and body. Raises AdminError for one that is an error."""
+    connection = api.connection()
+    try:
+        try:
+            connection.connect()
+        except OSError as error:
+            raise AdminError(f"{api.address}: {error} (--api; $PILOTFISH_API where absent)") from error
+        connection.request(method, path, body, fields or {})
+        answer = connection.getresponse()
+        octets = answer.read()
+    finally:
+        connection.close()
+    if answer.status >= 400:
+        try:
+            said = json.loads(octets)
+            raise AdminError(f"{said['error']}: {said['detail']}")
+        except (ValueError, KeyError, TypeError):
+            raise AdminError(f"{method} {path}: {answer.status}") from None
+    return answer, octets
+
+
+def _of(args: argparse.Namespace) -> str:
+    return f"/v1/objects/{quote(args.namespace, safe='')}/{quote(os.fsencode(args.key), safe='')}"
+
+
+def _status(api: Admin, args: argparse.Namespace) -> int:
+    found = json.loads(_ask(api, "GET", "/v1/objects")[1])
+    text.tell(args.json, found, lambda: _table(found))
+    return 0
+
+
+def _table(found: dict[str, Any]) -> Table:
+    title = f"{found['entries']} objects, {found['used_bytes']:,} of {found['size_bytes']:,} B ({found['policy']})"
+    for tier in found["tiers"]:
+        state = "well" if tier["available"] and tier["writable"] else "reads only" if tier["available"] else "AWAY"
+        waits = f", {tier['queued']} writes wait, the oldest for {tier['oldest_queued_s']:g} s" if tier["queued"] else ""
+        title += f"\n{tier['name']}: {state}{waits}"
+    table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
+    table.add_column("namespace")
+    table.add_column("type")
+    for name in ("objects", "bytes", "quota", "evicted", "purged", "rejected"):
+        table.add_column(name, justify="right")
+    for name, row in found["namespaces"].items():
+        quota = f"{row['quota_bytes']:,}" if row["quota_bytes"] else "-"
+        counts = (f"{row['entries']:,}", f"{row['bytes']:,}", quota, f"{row['evictions']:,}", f"{row['purged']:,}", f"{row['rejected']:,}")
+        table.add_row(Text(name), Text(row["data_type"]), *counts)
+    return table
+
+
+def _hot(api: Admin, args: argparse.Namespace) -> int:
+    found = json.loads(_ask(api, "GET", f"/v1/hot?limit={args.limit}")[1])
+    text.tell(args.json, found, lambda: _hot_table(found))
+    return 0
+
+
+def _hot_table(found: dict[str, Any]) -> Table:
+    title = f"{found['hot']} hot: read {found['rate']:g} times a second or more by the agents together"
+    table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
+    for name in ("namespace", "key"):
+        table.add_column(name)
+    for name in ("a second", "of it here", "agents that say so", "hot", "held here"):
+        table.add_column(name, justify="right")
+    for row in found["objects"]:
+        marks = ("yes" if row["hot"] else "", "yes" if row["held"] else "")
+        table.add_row(Text(row["namespace"]), Text(row["key"]), f"{row['rate']:g}", f"{row['here']:g}", str(row["agents"]), *marks)
+    return table
+
+
+def _get(api: Admin, args: argparse.Namespace) -> int:
+    answer, octets = _ask(api, "GET", _of(args))
+    names = ("Pilotfish-Cache", "Age", "Content-Type", "Pilotfish-Version")
+    print(", ".join(f"{name.removeprefix('Pilotfish-').lower()} {answer.headers.get(name, '?')}" for name in names), file=sys.stderr)
+    sys.stdout.buffer.write(octets + (b"\n" if sys.stdout.isatty() else b""))
+    sys.stdout.buffer.flush()
+    return 0
+
+
+def _put(api: Admin, args: argparse.Namespace) -> int:
+    if args.value == "-":
+        value = sys.stdin.buffer.read()
+    else:
+        value = Path(args.value[1:]).read_bytes() if args.value.startswith("@") else os.fsencode(args.value)
+    query = urlencode({name: value for name, value in (("ttl", args.ttl), ("tags", args.tags)) if value})
+    _, octets = _ask(api, "PUT", f"{_of(args)}{'?' + query if query else ''}", value, {"Content-Type": args.content_type})
+    return _told(args, json.loads(octets))
+
+
+def _delete(api: Admin, args: argparse.Namespace) -> int:
+    return _told(args, json.loads(_ask(api, "DELETE", _of(args))[1]))
+
+
+def _told(args: argparse.Namespace, found: dict[str, Any]) -> int:
+    if args.json:
+        print(json.dumps(found))
+    else:
+        print(
+            f"{found['version']} in {', '.join(found['stored']) or 'no layer'}"
+            + (f"; NOT YET in {found['degraded']}" if "degraded" in found else "")
+        )
+    return 0
+
+
+def _purge(api: Admin, args: argparse.Namespace) -> int:
+    query = "all=true" if args.all else urlencode({"tag": args.tag})
+    found = json.loads(_ask(api, "DELETE", f"/v1/objects/{quote(args.namespace, safe='')}?{query}")[1])
+    if args.json:
+        print(json.dumps(found))
+    else:
+        print(
+            f"purged; {found['purged_here']} were in this agent's memory"
+            + (f"; NOT told: {found['degraded']}" if "degraded" in found else "")
+        )
+    return 0 if "degraded" not in found else 1
+
+
+_COMMANDS = {"status": _status, "hot": _hot, "get": _get, "put": _put, "delete": _delete, "purge": _purge}

@@ -1,0 +1,117 @@
+"""``pilotfish pod``: what the containers that the injector puts into a pod do around the agent: redirect, await, leave."""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import time
+from typing import Final
+
+from agent.cli.admin_client import Admin, AdminError
+from agent.core.units import quantity
+
+ADMIN: Final = "127.0.0.1:15020"
+POLL_S: Final = 0.1
+QUIET_S: Final = 2.0
+"""Others are gone when nothing of them was seen for so long: a client between two connections is not."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    commands = parser.add_subparsers(dest="command", required=True, metavar="redirect|await|leave")
+    redirect = commands.add_parser("redirect", help="send this network's connections to the agent (needs NET_ADMIN)")
+    redirect.add_argument("--agent-user", type=int, required=True, help="whose connections are left alone")
+    redirect.add_argument("--outbound-ports", type=_list, default=("80",), help="ports and ranges, by commas (80)")
+    redirect.add_argument("--exclude-outbound-ports", type=_list, default=())
+    redirect.add_argument("--exclude-outbound-networks", type=_list, default=())
+    redirect.add_argument("--inbound-port", type=int, default=0, help="the application's port that the agent takes")
+    redirect.add_argument("--families", type=_list, default=("ipv4",), help="ipv4, ipv6 or both (ipv4)")
+    redirect.add_argument("--print", action="store_true", help="only show the rules")
+    wait = commands.add_parser("await", help="wait until the agent takes requests")
+    wait.add_argument("--timeout", type=_seconds, default=60.0, help="(60s)")
+    leave = commands.add_parser("leave", help="let the agent tell everybody that it leaves, while it goes on")
+    leave.add_argument("--after-others", type=_seconds, default=0.0, help="wait so long at most for the pod's other containers to end")
+    for one in (wait, leave):
+        one.add_argument("--admin", default=os.environ.get("PILOTFISH_LISTEN_ADMIN", ADMIN), help="the agent's admin address")
+
+
+def _list(word: str) -> tuple[str, ...]:
+    return tuple(part.strip() for part in word.split(",") if part.strip())
+
+
+def _seconds(word: str) -> float:
+    found = quantity(word, "duration")
+    if found is None or found < 0:
+        raise argparse.ArgumentTypeError(f"found {word!r}, expected a length of time, such as 20s")
+    return found
+
+
+def run(args: argparse.Namespace) -> int:
+    return {"redirect": _redirect, "await": _await, "leave": _leave}[args.command](args)
+
+
+def _redirect(args: argparse.Namespace) -> int:
+    from agent.injector.redirect import Redirection, iptables_rules, nft_rules
+
+    try:
+        wanted = Redirection(
+            agent_user=args.agent_user,
+            outbound_ports=args.outbound_ports,
+            exclude_outbound_ports=args.exclude_outbound_ports,
+            exclude_outbound_networks=args.exclude_outbound_networks,
+            inbound_port=args.inbound_port,
+            families=args.families,
+        )
+        scripts: list[tuple[tuple[str, ...], str]] = [(("nft", "-f", "-"), nft_rules(wanted))]
+    except ValueError as error:
+        print(f"pilotfish pod redirect: {error}", file=sys.stderr)
+        return 2
+    if args.print:
+        print(scripts[0][1], end="")
+        return 0
+    if shutil.which("nft") is None:
+        tools = {"ipv4": "iptables-restore", "ipv6": "ip6tables-restore"}
+        scripts = [((tools[family], "--noflush"), iptables_rules(wanted, family)) for family in args.families]
+    for command, rules in scripts:
+        try:
+            done = subprocess.run(command, input=rules, capture_output=True, text=True, check=False)
+            problem = done.stderr.strip() if done.returncode else ""
+        except OSError as error:
+            problem = str(error)
+        if problem:
+            print(f"pilotfish pod redirect: {command[0]}: {problem}", file=sys.stderr)
+            return 1
+    print(f"pilotfish pod redirect: ports {', '.join(args.outbound_ports)} go through the agent")
+    return 0
+
+
+def _await(args: argparse.Namespace) -> int:
+    end = time.monotonic() + args.timeout
+    while True:
+        try:
+            Admin(args.admin).get("/readyz/outbound")
+            return 0
+        except AdminError as error:
+            if time.monotonic() >= end:
+                print(f"pilotfish pod await: {error}", file=sys.stderr)
+                return 1
+        time.sleep(POLL_S)
+
+
+def _leave(args: argparse.Namespace) -> int:
+    from agent.runtime.company import others_have_sockets
+
+    try:
+        Admin(args.admin).post("/withdraw", {})
+    except AdminError as error:
+        print(f"pilotfish pod leave: {error}", file=sys.stderr)
+        return 1
+    now = time.monotonic()
+    end = now + args.after_others
+    seen = now
+    while now < end and now - seen < QUIET_S:
+        if others_have_sockets(os.getuid()):
+            seen = now
+        time.sleep(POLL_S)
+        now = time.monotonic()
+    return 0

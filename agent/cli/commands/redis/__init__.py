@@ -1,0 +1,1 @@
+"""`pilotfish redis`: inspect Redis servers and rebalance cluster slots."""

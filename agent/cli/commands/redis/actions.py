@@ -1,0 +1,212 @@
+"""What the commands of ``pilotfish redis`` do, once it is known where."""
+
+import argparse
+import asyncio
+import re
+import signal
+import sys
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+import msgspec
+
+from agent.cli.cluster_text import plain, tell
+from agent.cli.commands.redis import output as text
+from agent.cli.commands.redis.hot_slots import told_operations
+from agent.cli.commands.redis.target import Place, WrongUse, where
+from agent.core.rediscluster.finding import CRITICAL, WARNING, Bounds, worst
+from agent.core.rediscluster.load import Measures
+from agent.core.rediscluster.plan import Move, Plan, Rules
+from agent.core.rediscluster.repair import Repair
+from agent.core.rediscluster.report import in_the_way
+from agent.core.rediscluster.sample import moves_whole, version_of
+from agent.runtime.redis.manager import look
+from agent.runtime.redis.manager.fleet import Fleet, NotReached
+from agent.runtime.redis.manager.gather import Effort
+from agent.runtime.redis.manager.look import Look
+from agent.runtime.redis.manager.mover import Mover, node_timeout
+from agent.runtime.redis.manager.node import NodeError, Refused
+from agent.runtime.redis.manager.rebalance import Outcome, Rebalance
+from agent.runtime.redis.manager.repairer import Repairer
+from agent.runtime.redis.manager.sole import Held, see_that_alone
+from agent.runtime.redis.manager.throttle import Pace, Throttle
+
+FAILURES: Final = (NotReached, NodeError, Refused, Held)
+PROGRESS_S: Final = 5.0
+MIXED: Final = (
+    "some nodes are older than Redis 8.4, others are not: those lose what a slot on its way has brought them if they fail over meanwhile. "
+    "Finish the upgrade first, or keep the nodes up until it is done"
+)
+
+__all__ = ["COMMANDS", "FAILURES", "WrongUse", "where"]
+
+
+async def _look(place: Place, args: argparse.Namespace) -> tuple[Look, Fleet | None]:
+    """And the fleet, of a cluster; the caller closes it."""
+    hot = told_operations(args.hot)
+    effort = Effort(interval_s=args.interval, scan_keys=args.scan_keys)
+    mode = place.mode or await look.mode_of(place.seeds, place.access if not place.sentinel_access.password else place.sentinel_access)
+    if mode == look.STANDALONE:
+        return await look.at_servers(place.seeds, place.access, effort, Bounds()), None
+    if mode == look.SENTINEL:
+        return await look.at_sentinels(place.seeds, place.access, place.sentinel_access, place.master, effort, Bounds()), None
+    fleet = Fleet(place.seeds, place.access)
+    try:
+        return await look.at_cluster(fleet, effort, Bounds(), hot), fleet
+    except BaseException:
+        await fleet.close()
+        raise
+
+
+async def _of_cluster(place: Place, args: argparse.Namespace) -> tuple[Look, Fleet]:
+    seen, fleet = await _look(place, args)
+    if fleet is None:
+        raise WrongUse(f"{place.seeds[0]} is {seen.mode}: only a cluster has slots")
+    return seen, fleet
+
+
+async def _status(place: Place, args: argparse.Namespace) -> int:
+    seen, fleet = await _look(place, args)
+    if fleet is not None:
+        await fleet.close()
+    tell(args.json, text.look_json(seen), lambda: text.status(seen))
+    return 0
+
+
+async def _check(place: Place, args: argparse.Namespace) -> int:
+    repaired: list[Any] = []
+    if args.fix:
+        repaired = await _fix(place, args)
+    seen, fleet = await _look(place, args)
+    if fleet is not None:
+        await fleet.close()
+    found = {"mode": seen.mode, "findings": msgspec.to_builtins(seen.findings)}
+    if args.fix:
+        found["repaired"] = msgspec.to_builtins(repaired)
+    tell(args.json, found, lambda: text.check(seen))
+    return {CRITICAL: 3, WARNING: 1}.get(worst(seen.findings), 0)
+
+
+async def _fix(place: Place, args: argparse.Namespace) -> list[Any]:
+    if (place.mode or await look.mode_of(place.seeds, place.access)) != look.CLUSTER:
+        raise WrongUse("--fix is for a cluster")
+    fleet = Fleet(place.seeds, place.access)
+    try:
+        await fleet.refresh()
+        await see_that_alone(fleet)
+        mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
+
+        def told(repair: Repair) -> None:
+            print(text.repair(repair, fleet.topology), file=sys.stderr)
+
+        done = await Repairer(mover, told).run()
+        for one in done:
+            if one.error:
+                print(plain(f"slot {one.repair.slot}: {one.error}"), file=sys.stderr)
+        return done
+    finally:
+        await fleet.close()
+
+
+def _throttle(args: argparse.Namespace) -> Throttle:
+    pace = Pace(args.keys_per_s, args.bytes_per_s, args.call_max * 1000, args.latency_max * 1000)
+    return Throttle(pace, time.monotonic, asyncio.sleep)
+
+
+async def _plan(place: Place, args: argparse.Namespace) -> int:
+    seen, fleet = await _of_cluster(place, args)
+    await fleet.close()
+    made = _made(seen, args)
+    tell(args.json, text.plan_json(made), lambda: text.plan(made))
+    return 0
+
+
+def _made(seen: Look, args: argparse.Namespace) -> Plan:
+    assert seen.topology is not None
+    serving = {member.address: member.id for member in seen.topology.serving()}
+    capacity: dict[str, float] = {}
+    for word in args.weight:
+        name, _, number = word.rpartition("=")
+        if re.fullmatch(r"\d{1,6}(\.\d+)?", number) is None:
+            raise WrongUse(f"--weight: found {word!r}, expected NODE=NUMBER, such as {next(iter(serving))}=2; 0 drains it")
+        capacity[_id(name, serving)] = float(number)
+    capacity |= dict.fromkeys((_id(name, serving) for name in args.drain), 0.0)
+    by = {word.strip() for word in args.by.split(",") if word.strip()}
+    if not by or by - {"keys", "bytes", "ops"}:
+        raise WrongUse(f"--by: found {args.by!r}, expected some of keys, bytes, ops")
+    measures = Measures(keys=float("keys" in by), bytes=float("bytes" in by), ops=float("ops" in by))
+    try:
+        return look.planned(seen, Rules(args.tolerance, args.slots_max, args.bytes_max, measures), capacity)
+    except ValueError as error:
+        raise WrongUse(str(error)) from error
+
+
+def _id(name: str, serving: dict[str, str]) -> str:
+    """By address, or the beginning of an id."""
+    found = [id_ for address, id_ in serving.items() if address == name or (len(name) >= 4 and id_.startswith(name))]
+    if len(found) != 1:
+        raise WrongUse(f"found node {name!r}, expected one of {', '.join(serving)}")
+    return found[0]
+
+
+async def _rebalance(place: Place, args: argparse.Namespace) -> int:
+    seen, fleet = await _of_cluster(place, args)
+    try:
+        made = _made(seen, args)
+        if args.dry_run or not args.yes or not made.moves:
+            tell(args.json, {"plan": text.plan_json(made), "done": None}, lambda: text.plan(made, hint=bool(made.moves)))
+            return 0
+        if not args.json:
+            tell(False, None, lambda: text.plan(made))
+        await see_that_alone(fleet)
+        first = in_the_way(seen.findings)
+        if first:
+            told = "; ".join(f"{one.where}: {one.found}" for one in first[:3])
+            raise Held(f"{told}; first `pilotfish redis check --fix`, or what `check` says")
+        if len({moves_whole(version_of(sample.info)) for sample in seen.samples.values() if sample.info}) == 2:
+            print(MIXED, file=sys.stderr, flush=True)
+        mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
+        outcome = await _carry_out(fleet, mover, made)
+    finally:
+        await fleet.close()
+    done = msgspec.to_builtins(outcome)
+    tell(args.json, {"plan": text.plan_json(made), "done": done}, lambda: text.outcome(outcome, len(made.moves)))
+    return 1 if outcome.stopped or outcome.skipped else 0
+
+
+async def _carry_out(fleet: Fleet, mover: Mover, made: Plan) -> Outcome:
+    shown_at = time.monotonic()
+
+    def told(number: int, move: Move) -> None:
+        nonlocal shown_at
+        if time.monotonic() - shown_at >= PROGRESS_S:
+            shown_at = time.monotonic()
+            print(f"{number} of {len(made.moves)} slots, {mover.figures.keys} keys", file=sys.stderr, flush=True)
+
+    rebalance = Rebalance(fleet, mover, told, lambda line: print(plain(line), file=sys.stderr, flush=True))
+    task = asyncio.ensure_future(rebalance.run(made.moves))
+    loop = asyncio.get_running_loop()
+
+    def interrupted() -> None:
+        if rebalance.stopping:
+            task.cancel()
+        else:
+            print("stops after the slot that is on its way; again: at once, and `check --fix` goes on", file=sys.stderr, flush=True)
+            rebalance.stop()
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, interrupted)
+    try:
+        return await task
+    except asyncio.CancelledError:
+        why = "stopped at once: a slot may be open, and is served; `pilotfish redis check --fix` finishes it"
+        return Outcome(mover.figures, (), why, 0.0, mover.throttle.paused_s)
+
+
+COMMANDS: Final[dict[str, Callable[[Place, argparse.Namespace], Coroutine[Any, Any, int]]]] = {
+    "status": _status,
+    "check": _check,
+    "plan": _plan,
+    "rebalance": _rebalance,
+}

@@ -1,0 +1,40 @@
+"""What agents measured of the operations on slots and keys: Redis itself does not know it."""
+
+import json
+import urllib.request
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from agent.cli.commands.redis.target import WrongUse
+from agent.core.rediscluster.slots import SLOTS, key_slot
+
+TIMEOUT_S: Final = 5.0
+BYTES_MAX: Final = 16 * 1024 * 1024
+
+
+def told_operations(sources: Sequence[str]) -> dict[int, float]:
+    """Operations a second by slot, of all sources together: files, or URLs as an agent's ``/v1/hot``, with ``keys`` and ``slots`` in JSON.
+    Raises WrongUse."""
+    found: dict[int, float] = {}
+    for source in sources:
+        try:
+            told = json.loads(_read(source))
+            rates = [(int(slot), float(ops)) for slot, ops in told.get("slots", {}).items()]
+            rates += [(key_slot(key.encode()), float(ops)) for key, ops in told.get("keys", {}).items()]
+        except (OSError, ValueError, AttributeError, TypeError) as error:
+            raise WrongUse(f"{source}: {error}") from error
+        if not all(0 <= slot < SLOTS and 0 <= ops < float("inf") for slot, ops in rates):
+            raise WrongUse(f"{source}: expected slots 0 to {SLOTS - 1} and operations a second of 0 or more")
+        for slot, ops in rates:
+            found[slot] = found.get(slot, 0.0) + ops
+    return found
+
+
+def _read(source: str) -> bytes:
+    if not source.startswith(("http://", "https://")):
+        return Path(source).read_bytes()
+    # No proxy of the environment: the agent is near, and may be one.
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(source, timeout=TIMEOUT_S) as answer:
+        octets: bytes = answer.read(BYTES_MAX)
+    return octets

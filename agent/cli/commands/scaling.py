@@ -1,0 +1,197 @@
+"""``pilotfish scaling``: how many replicas services have and why, what the next day needs, and the policies."""
+
+import argparse
+import json
+import sys
+import time
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import yaml
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from agent.cli import cluster_text as text
+from agent.cli import coordinator_client
+from agent.cli.coordinator_client import Coordinator, CoordinatorError
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    common = argparse.ArgumentParser(add_help=False)
+    coordinator_client.add_arguments(common)
+    commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|set|history|wake|remove")
+    show = commands.add_parser("show", parents=[common], help="services that are scaled, or one: replicas, load, reasons")
+    show.add_argument("service", nargs="?")
+    for name, told in (
+        ("plan", "the next day by the hour: load and replicas, with bands"),
+        ("history", "the latest decisions and their reasons"),
+        ("wake", "give a service that has no replica its first one"),
+        ("remove", "leave a service's replicas alone from now on"),
+    ):
+        commands.add_parser(name, parents=[common], help=told).add_argument("service")
+    change = commands.add_parser("set", parents=[common], help="how a service is scaled: from a file, or some of it")
+    change.add_argument("service")
+    change.add_argument(
+        "change", nargs="*", metavar="NAME=VALUE", help="such as max_replicas=20 apply=true forecast.quantile=0.9 metrics.cpu=0.7"
+    )
+    change.add_argument("--file", type=Path, help="YAML: the whole policy")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        return _COMMANDS[args.command](coordinator_client.client(args), args)
+    except CoordinatorError as error:
+        print(f"pilotfish scaling {args.command}: {text.plain(str(error))}", file=sys.stderr)
+        return 1
+
+
+def _path(args: argparse.Namespace, rest: str = "") -> str:
+    return f"/v1/scaling/{quote(args.service, safe='')}{rest}"
+
+
+def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    if args.service is None:
+        found = coordinator.get("/v1/scaling")
+        text.tell(args.json, found, lambda: _all(found))
+    else:
+        one = coordinator.get(_path(args))
+        text.tell(args.json, one, lambda: _one(one))
+    return 0
+
+
+def _all(found: list[dict[str, Any]]) -> RenderableType:
+    if not found:
+        return Text("no service is scaled: `pilotfish scaling set SERVICE max_replicas=10` begins")
+    table = text.columns("service", "replicas", "recommended", "load", "prepared for", "acts", "a price an hour")
+    for row in found:
+        figures = (row["current"], row["replicas"], _number(row["load"]), _number(row["load_ahead"]))
+        table.add_row(
+            Text(text.plain(row["service"])), *map(str, figures), "yes" if row["apply"] else "dry run", _number(row["price_hour"])
+        )
+    return table
+
+
+def _one(row: dict[str, Any]) -> RenderableType:
+    trouble = f"trouble: {text.plain(row['trouble'])}" if row["trouble"] else ""
+    if not row["at"]:
+        return Text(trouble or f"{text.plain(row['service'])}: nothing decided yet")
+    lines = [f"{row['service']}: {row['current']} replicas, {row['replicas']} recommended ({'acts' if row['apply'] else 'dry run'})"]
+    lines += [f"  {reason}" for reason in row["reasons"]]
+    if row["pools"]:
+        lines.append(
+            f"  on {', '.join(f'{name}: {count}' for name, count in row['pools'].items())}, for {_number(row['price_hour'])} an hour"
+        )
+    if row["spot"]:
+        risk = f"{row['spot']:.0%} of the capacity is spot: {row['lost_hour']:.2g} replicas an hour are to be expected to go"
+        lines.append(f"  {risk}, and all of them may at once")
+    return Text("\n".join([*map(text.plain, lines), *([trouble] if trouble else [])]))
+
+
+def _history(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.get(_path(args))["history"]
+    text.tell(args.json, found, lambda: _decisions(found))
+    return 0
+
+
+def _decisions(found: list[dict[str, Any]]) -> RenderableType:
+    table = text.columns("when", "replicas", "done", "why")
+    for row in found:
+        done = text.plain(row["error"]) or ("yes" if row["applied"] else "only said")
+        table.add_row(_clock(row["at"]), f"{row['before']} → {row['replicas']}", done, Text(text.plain("; ".join(row["reasons"]))))
+    return table if found else Text("no decision yet")
+
+
+def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.get(_path(args, "/plan"))
+    text.tell(args.json, found, lambda: _hours(found))
+    return 0
+
+
+def _hours(found: dict[str, Any]) -> RenderableType:
+    table = text.columns("from", "load: low", "expected", "high", "replicas", "price an hour")
+    for row in found["hours"]:
+        replicas = "–".join(str(count) for count in (row["replicas"] or ())[::2])
+        price = "–".join(_number(one) for one in (row["price_hour"] or ())[::2])
+        table.add_row(_clock(row["at"]), *map(_number, row["load"]), replicas, price)
+    if not found["hours"]:
+        return Text(text.plain(found["why"]))
+    return Group(table, Text("nine of ten hours stay below the high load, and nine of ten above the low one"))
+
+
+def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    def changed(policy: dict[str, Any]) -> None:
+        for word in args.change:
+            _change(policy, word)
+
+    try:
+        if args.file:
+            policy = yaml.safe_load(args.file.read_text(encoding="utf-8"))
+            if not isinstance(policy, dict):
+                raise CoordinatorError(f"{args.file}: found no mapping, expected a policy")
+            changed(policy)
+            found = coordinator.call("PUT", _path(args), policy)
+        else:
+            found = coordinator.change(_path(args), lambda: _known(coordinator, args), changed)
+    except (OSError, UnicodeDecodeError, yaml.YAMLError) as error:
+        raise CoordinatorError(f"cannot read the policy: {error}") from None
+    text.tell(args.json, found, lambda: Text(json.dumps(found["policy"], indent=2)))
+    return 0
+
+
+def _known(coordinator: Coordinator, args: argparse.Namespace) -> dict[str, Any]:
+    try:
+        policy = coordinator.get(_path(args))["policy"]
+        assert isinstance(policy, dict)
+        return policy
+    except CoordinatorError as error:
+        if error.status != 404:
+            raise
+        return {}
+
+
+def _change(policy: dict[str, Any], word: str) -> None:
+    """`metrics.cpu=0.7` names a metric; an empty value takes away what is there."""
+    path, equals, written = word.partition("=")
+    if not equals or not path:
+        raise CoordinatorError(f"found {word!r}, expected NAME=VALUE")
+    value = yaml.safe_load(written)
+    if path.startswith("metrics."):
+        metric = path.removeprefix("metrics.")
+        others = [one for one in policy.get("metrics", []) if one["metric"] != metric]
+        policy["metrics"] = others if value is None else [*others, {"metric": metric, "value": value}]
+        return
+    *parents, name = path.split(".")
+    for parent in parents:
+        if policy.get(parent) is None:
+            policy[parent] = {}
+        policy = policy[parent]
+        if not isinstance(policy, dict):
+            raise CoordinatorError(f"{path}: {parent} has no members")
+    if value is None:
+        policy.pop(name, None)
+    else:
+        policy[name] = value
+
+
+def _wake(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.post(_path(args, "/wake"))
+    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} gets a replica, if it has none"))
+    return 0
+
+
+def _remove(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.call("DELETE", _path(args))
+    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} is not scaled any more"))
+    return 0
+
+
+def _number(value: float | None) -> str:
+    return "" if value is None else f"{value:.3g}" if value < 1000 else f"{value:,.0f}"
+
+
+def _clock(at: float) -> str:
+    return time.strftime("%m-%d %H:%M:%S", time.localtime(at))
+
+
+_COMMANDS = {"show": _show, "plan": _plan, "set": _set, "history": _history, "wake": _wake, "remove": _remove}

@@ -1,0 +1,191 @@
+"""``pilotfish shards``: which instance answers for which keys, why, and what people want otherwise."""
+
+import argparse
+import sys
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote
+
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from agent.cli import cluster_text as text
+from agent.cli import coordinator_client
+from agent.cli.coordinator_client import Coordinator, CoordinatorError
+
+ROWS_MAX = 40
+"""Of slices and of moves; `--json` has them all."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    common = argparse.ArgumentParser(add_help=False)
+    coordinator_client.add_arguments(common)
+    commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|move|drain|bury|policy|forgive")
+    show = commands.add_parser("show", parents=[common], help="the shard sets, or one: owners, load, slices, the latest plans")
+    show.add_argument("set", nargs="?", help="name of a set")
+    show.add_argument("--of", metavar="KEY", help="which slot this key is in, and whose it is")
+    plan = commands.add_parser("plan", parents=[common], help="what would be moved now, and why")
+    plan.add_argument("set")
+    plan.add_argument("--apply", action="store_true", help="do it now, not when it is due")
+    move = commands.add_parser("move", parents=[common], help="give a key's slot, or some slots, to an agent")
+    move.add_argument("set")
+    what = move.add_mutually_exclusive_group(required=True)
+    what.add_argument("--of", metavar="KEY", help="the slot of this key")
+    what.add_argument("--slots", help="such as 0-1023: from the first to the last")
+    move.add_argument("--to", required=True, metavar="AGENT")
+    drain = commands.add_parser("drain", parents=[common], help="let an agent own no shards; what it has goes to others")
+    drain.add_argument("agent")
+    drain.add_argument("--undo", action="store_true", help="it may own some again")
+    bury = commands.add_parser("bury", parents=[common], help="say that a silent agent is gone for good (for sets that keep silent owners)")
+    bury.add_argument("agent")
+    bury.add_argument("--undo", action="store_true", help="it is not")
+    policy = commands.add_parser("policy", parents=[common], help="how a set is placed: show it, or change some of it")
+    policy.add_argument("set")
+    policy.add_argument("change", nargs="*", metavar="NAME=VALUE", help="such as mode=exclusive hold=5s")
+    forgive = commands.add_parser("forgive", parents=[common], help="let keys move again that are pinned because their hosts died")
+    forgive.add_argument("set")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        return _COMMANDS[args.command](coordinator_client.client(args), args)
+    except CoordinatorError as error:
+        print(f"pilotfish shards {args.command}: {text.plain(str(error))}", file=sys.stderr)
+        return 1
+
+
+def _path(args: argparse.Namespace, rest: str = "") -> str:
+    return f"/v1/shards/{quote(args.set, safe='')}{rest}"
+
+
+def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    if args.set is None:
+        found = coordinator.get("/v1/shards")
+        text.tell(args.json, found, lambda: _sets(found))
+        return 0
+    found = coordinator.get(_path(args, f"?key={quote(args.of, safe='')}" if args.of is not None else ""))
+    text.tell(args.json, found, lambda: _key(found) if args.of is not None else _set(found))
+    return 0
+
+
+def _sets(found: dict[str, Any]) -> RenderableType:
+    table = text.columns("set", "mode", "owners", "slices", "moving", "pinned slots", "hottest / mean", "version")
+    for row in found["sets"]:
+        values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
+        table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
+    said = [f"{word}: {', '.join(map(text.plain, found[word]))}" for word in ("drained", "buried") if found[word]]
+    return Group(table, Text("\n".join(said) or ("" if found["sets"] else "no agent has named a shard set yet")))
+
+
+def _key(found: dict[str, Any]) -> RenderableType:
+    return Text(f"slot {found['key']['slot']}: {', '.join(map(text.plain, found['key']['owners'])) or 'nobody'}")
+
+
+def _set(found: dict[str, Any]) -> RenderableType:
+    owners = text.columns("owner", "state", "zone", "address", "slices", "keys", "load", "requests/s")
+    for one in found["members"]:
+        state = one["state"] if one["up"] else f"{one['state']}, application down"
+        figures = (str(one["slices"]), f"{one['keys']:.1%}", f"{one['load']:.1%}", f"{one['requests_per_s']:.1f}")
+        owners.add_row(Text(text.plain(one["id"])), state, text.plain(one["zone"]), text.plain(one["address"]), *figures)
+    slices = text.columns("slots", "owner", "goes to", "generation", "load")
+    hot = sorted(found["slices"], key=lambda one: (not one["to"], -one["load"]))[:ROWS_MAX]
+    for one in sorted(hot, key=lambda one: int(one["start"])):
+        names = (text.plain(", ".join(one["owners"]) or "nobody"), text.plain(", ".join(one["to"])))
+        slices.add_row(f"{one['start']}-{one['end'] - 1}", *names, str(one["generation"]), f"{one['load']:.2%}")
+    head = f"{found['name']}: {found['mode']}, version {found['version']}, the hottest owner has {found['imbalance']:.2f} times the mean"
+    left = len(found["slices"]) - len(hot)
+    parts: list[RenderableType] = [Text(text.plain(head)), owners, slices]
+    if left:
+        parts.append(Text(f"and {left} slices with less load"))
+    if found["pinned"]:
+        parts.append(
+            Text(f"{found['pinned']} slots are pinned: their owners died one after another. `pilotfish shards forgive` lets them go on")
+        )
+    parts.extend(Text(text.plain(f"version {one['version']}: {one['plan']['why']}")) for one in found["plans"][-5:])
+    return Group(*parts)
+
+
+def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.post(_path(args, "/plan")) if args.apply else coordinator.get(_path(args, "/plan"))
+    text.tell(args.json, found, lambda: _moves(found))
+    return 0
+
+
+def _moves(found: dict[str, Any]) -> RenderableType:
+    parts: list[RenderableType] = [Text(text.plain(found["why"]))]
+    if found["moves"]:
+        table = text.columns("slots", "from", "to", "load", "why")
+        for move in found["moves"][:ROWS_MAX]:
+            names = (text.plain(", ".join(move["before"]) or "nobody"), text.plain(", ".join(move["after"])))
+            table.add_row(f"{move['start']}-{move['end'] - 1}", *names, f"{move['load']:.2%}", text.plain(move["why"]))
+        parts.append(table)
+    if len(found["moves"]) > ROWS_MAX:
+        parts.append(Text(f"and {len(found['moves']) - ROWS_MAX} more moves"))
+    if "imbalance_after" in found:
+        change = f"hottest owner over the mean: {found['imbalance_before']:.2f} before, {found['imbalance_after']:.2f} after"
+        parts.append(Text(f"{change}; {found['splits']} slices cut, {found['merges']} joined"))
+    return Group(*parts)
+
+
+def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    order: dict[str, Any] = {"to": args.to}
+    if args.of is not None:
+        order["key"] = args.of
+    else:
+        first, _, last = args.slots.partition("-")
+        if not first.isdecimal() or not (last or first).isdecimal():
+            raise CoordinatorError(f"--slots: found {args.slots!r}, expected such as 0-1023")
+        order.update(start=int(first), end=int(last or first) + 1)
+    found = coordinator.post(_path(args, "/move"), order)
+    text.tell(args.json, found, lambda: _moves(found))
+    return 0
+
+
+def _owner(field: str) -> Callable[[Coordinator, argparse.Namespace], int]:
+    def say(coordinator: Coordinator, args: argparse.Namespace) -> int:
+        found = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", {field: not args.undo})
+        text.tell(
+            args.json, found, lambda: f"{text.plain(args.agent)}: {field}" if found[field] else f"{text.plain(args.agent)}: not {field}"
+        )
+        return 0
+
+    return say
+
+
+def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    def read() -> dict[str, Any]:
+        try:
+            known: dict[str, Any] = coordinator.get(_path(args))["policy"]
+            return known
+        except CoordinatorError as error:
+            if error.status != 404 or not args.change:
+                raise
+            return {}
+
+    def changed(policy: dict[str, Any]) -> None:
+        for change in args.change:
+            name, equals, value = change.partition("=")
+            if not equals:
+                raise CoordinatorError(f"found {change!r}, expected NAME=VALUE")
+            policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
+
+    found = coordinator.change(_path(args, "/policy"), read, changed) if args.change else read()
+    text.tell(args.json, found, lambda: "\n".join(f"{name}: {text.plain(str(value))}" for name, value in found.items()))
+    return 0
+
+
+def _forgive(coordinator: Coordinator, args: argparse.Namespace) -> int:
+    found = coordinator.post(_path(args, "/forgive"))
+    text.tell(args.json, found, lambda: _set(found))
+    return 0
+
+
+_COMMANDS: dict[str, Callable[[Coordinator, argparse.Namespace], int]] = {
+    "show": _show,
+    "plan": _plan,
+    "move": _move,
+    "drain": _owner("drained"),
+    "bury": _owner("buried"),
+    "policy": _policy,
+    "forgive": _forgive,
+}

@@ -1,0 +1,1 @@
+"""`pilotfish simulate` and `pilotfish cache-sim`: run protocols and policies in simulated time."""

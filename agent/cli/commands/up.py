@@ -1,0 +1,77 @@
+"""``pilotfish up``: the demo; with ``--fleet`` a fleet on this machine, with what else runs beside agents."""
+
+import argparse
+import os
+import signal
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+from typing import Final
+
+from agent.cli.commands import demo
+
+AGENTS_MAX: Final = 50
+"""More of them than a laptop carries."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    demo.add_arguments(parser)
+    fleet = parser.add_argument_group("with --fleet")
+    fleet.add_argument(
+        "--fleet", action="store_true", help="agents in regions, a coordinator, and Redis, PostgreSQL, Prometheus where present"
+    )
+    fleet.add_argument("--agents", type=int, default=6, help="each with an application (6)")
+    fleet.add_argument("--regions", type=int, choices=(1, 2, 3), default=3)
+    fleet.add_argument("--coordinators", type=int, choices=(1, 3), default=1, help="replicas of the coordinator")
+    fleet.add_argument("--any-ports", action="store_true", help="not 15001, 15020, 15040 and 9090 but any that are free")
+
+
+def run(args: argparse.Namespace) -> int:
+    """Exit codes: 0 also when a signal ends it; 1 where it cannot run; 2 wrong use."""
+    if args.fleet:
+        if not 1 <= args.agents <= AGENTS_MAX:
+            print(f"pilotfish up: --agents: found {args.agents}, expected 1 to {AGENTS_MAX}", file=sys.stderr)
+            return 2
+        return _fleet(args)
+    code = demo.run(args)
+    if code == 0:
+        print(f"next: a fleet on this machine, with a coordinator and its console: {demo.command()} up --fleet", flush=True)
+    return code
+
+
+def _fleet(args: argparse.Namespace) -> int:
+    from agent.cli.local.fleet import Fleet
+    from agent.cli.local.screen import screen
+
+    ended = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: ended.set())
+    try:
+        with tempfile.TemporaryDirectory(prefix="pilotfish-up-", ignore_cleanup_errors=True) as folder:
+            fleet = Fleet(Path(folder), args.agents, args.regions, args.coordinators, args.any_ports, lambda text: print(text, flush=True))
+            try:
+                fleet.prepare()
+                fleet.start(ended)
+                if not ended.is_set():
+                    print(screen(fleet, demo.command()), flush=True)
+                deadline = time.monotonic() + (args.seconds or float("inf"))
+                while time.monotonic() < deadline and not ended.wait(0.5):
+                    fleet.look_after()
+            finally:
+                fleet.stop()
+        counts = fleet.counts()
+        print(
+            f"stopped: {counts['sent']} requests, {counts['failed']} failed, {counts['unanswered']} while their agent was away", flush=True
+        )
+    except RuntimeError as error:
+        print(f"pilotfish up: {error}", file=sys.stderr)
+        return 1
+    except OSError as error:
+        if not ended.is_set():
+            print(f"pilotfish up: {error}", file=sys.stderr)
+        # The terminal may be gone. Everything has been ended.
+        sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (what is still buffered has nowhere to go)
+        return 1
+    return 0

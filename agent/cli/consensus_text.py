@@ -1,0 +1,169 @@
+"""What a group's answers look like on a terminal."""
+
+from datetime import datetime
+from typing import Any, Final
+
+from rich.console import Group, RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from agent.cli.cluster_text import plain
+
+ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "client": "bright_black", "absent": "yellow"}
+
+
+def size(octets: int) -> str:
+    """In its largest unit."""
+    found = float(octets)
+    for unit in ("B", "KiB", "MiB"):
+        if found < 1024:
+            return f"{found:.0f} {unit}"
+        found /= 1024
+    return f"{found:.1f} GiB"
+
+
+def status(found: dict[str, Any]) -> RenderableType:
+    """How it stands, a line a thing, and then the members."""
+    lines = [
+        ("agent", f"{found['name']}: {found['state']}, {found['role']}" + ("" if found["durable"] else ", in memory")),
+        ("group", f"{found['group']} {found['group_id']}".strip()),
+        ("leader", found["leader_name"] or "nobody"),
+        ("term, mode", f"{found['term']}, {found['mode']} (epoch {found['epoch']})"),
+        ("committed, applied", f"{found['commit']}, {found['applied']}"),
+        ("log, snapshot", f"{size(found['log_bytes'])}, {size(found['snapshot_bytes'])} up to {found['snapshot_index']}"),
+    ]
+    if found["reason"]:
+        lines.append(("waits for" if found["state"] != "off" else "off", found["reason"]))
+    if not found["writable"] and found["state"] == "member":
+        lines.append(("disk", "takes nothing: this agent is read-only until there is space"))
+    if found["groups_seen"] > 1:
+        lines.append(("groups", f"{found['groups_seen']} of this name are there: one must go (docs/consensus.md)"))
+    if found["last_change"]:
+        lines.append(("last change", found["last_change"]))
+    table = Table(box=None, show_header=False, pad_edge=False)
+    for name, value in lines:
+        table.add_row(Text(name, style="bold"), Text(plain(str(value))))
+    parts: list[RenderableType] = [table, Text(""), members(found["members"])]
+    if found.get("global") is not None:
+        parts += [Text(""), regions(found["global"])]
+    return Group(*parts)
+
+
+def regions(found: dict[str, Any]) -> RenderableType:
+    """How the group of all regions stands, and then the regions."""
+    lines = [
+        ("global group", f"{found['group']} {found['group_id']}".strip()),
+        ("this region", f"{found['region']}: {found['state']}" + (f", {found['acts']} acts for it" if found["acts"] else "")),
+        ("leading region", found["leader_region"] or f"none for {found['without_s']:.0f} s"),
+        ("term", str(found["term"])),
+        ("committed, applied", f"{found['commit']}, {found['applied']}"),
+        ("copy here", "of unknown age" if found["fresh_s"] is None else f"at most {found['fresh_s']:.1f} s old"),
+    ]
+    if found["reason"]:
+        lines.append(("waits for" if found["state"] != "off" else "off", found["reason"]))
+    table = Table(box=None, show_header=False, pad_edge=False)
+    for name, value in lines:
+        table.add_row(Text(name, style="bold"), Text(plain(value)))
+    rows = Table(box=None, pad_edge=False, header_style="bold")
+    for name in ("region", "role", "seen", "connected", "match"):
+        rows.add_column(name, overflow="fold")
+    for row in sorted(found["regions"], key=lambda row: (row["role"] == "absent", row["region"])):
+        rows.add_row(
+            Text(plain(row["region"])),
+            Text(row["role"], style=ROLES[row["role"]]),
+            *(Text("yes" if row[name] else "no", style="" if row[name] else "red") for name in ("seen", "connected")),
+            Text("" if row["match"] is None else str(row["match"])),
+        )
+    return Group(table, Text(""), rows)
+
+
+def regrouping(order: str, found: dict[str, Any]) -> str:
+    """What `regions recover` or `join` would do."""
+    region, others = found["region"], [row["region"] for row in found["regions"] if row["region"] != found["region"]]
+    if order == "join":
+        return (
+            f"would have {region} forget its copy of the global state, and wait to be let into the group that another region "
+            "has begun anew; --yes does it"
+        )
+    return (
+        f"would begin the global group anew with {region} alone, from its copy (all up to index {found['commit']}, and what came after it "
+        f"here); --yes does it\nbefore: see to it that {', '.join(others) or 'no other region'} will not come back with what they had. "
+        "Those that are left then `join`, and are let in with `add`."
+    )
+
+
+def mode(found: dict[str, Any]) -> RenderableType:
+    """Which protocol decides, a line a thing."""
+    if not found["mode"]:
+        return Text("this agent is no member of a group: ask one that is")
+    since = datetime.fromtimestamp(found["since_s"]).isoformat(sep=" ") if found["since_s"] else "the group's beginning"
+    lines = [
+        ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', a switch is under way' if found['switching'] else ''}"),
+        ("epoch", f"{found['epoch']}, after index {found['since_index']}, since {since}"),
+        ("because of", found["why"]),
+        ("election", f"{found['election_ms']} ms, by the log" if found["election_ms"] else ""),
+        ("configured", found["configured"]),
+    ]
+    if found["blank"]:
+        lines.append(("state", "is being fetched from other members"))
+    if found["refused"]:
+        lines.append(("not yet", found["refused"]))
+    keyless = [name for name, known in found["keys"].items() if not known]
+    if keyless:
+        lines.append(("without key", ", ".join(sorted(keyless))))
+    consent = found["consent"]
+    if consent is not None:
+        lines.append(("wanted here", f"{consent['mode']}; {consent['voters']} voters want it, {consent['needed']} decide"))
+    if found["suspicions"]:
+        lines.append(("suspicions", ", ".join(f"{kind} {count}" for kind, count in sorted(found["suspicions"].items()))))
+    lines += _rules(found["rules"])
+    table = Table(box=None, show_header=False, pad_edge=False)
+    for name, value in lines:
+        if value:
+            table.add_row(Text(name, style="bold"), Text(plain(str(value))))
+    return table
+
+
+def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
+    if rules is None:
+        return []
+    figures, advice = rules["figures"], rules["advice"]
+    advised = f"{advice['mode']}, election {advice['election_ms']} ms: {advice['gain']:.0%} less time a command" if advice else ""
+    return [
+        ("model wants", advised),
+        ("rules want", f"{rules['wish']}: {rules['why']}" if rules["wish"] else "nothing yet"),
+        (
+            "figures",
+            f"{figures['commands_s']:.1f} commands/s, {figures['conflicts']:.1%} in conflict, round trip {figures['rtt_s'] * 1000:.1f} ms, "
+            f"{figures['loss']:.2%} lost, {figures['wrong']} wrong messages",
+        ),
+    ]
+
+
+def ordered_mode(found: dict[str, Any]) -> str:
+    """What came of an order."""
+    consent = found["consent"]
+    if consent is not None:
+        return f"{consent['mode']} is wanted by {consent['voters']} voters, {consent['needed']} decide: say it at the others too"
+    return f"{found['mode']}: begun; `pilotfish consensus mode` shows how it goes"
+
+
+def members(rows: list[dict[str, Any]]) -> RenderableType:
+    """A line a member."""
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    for name in ("agent", "role", "becomes", "there", "zone", "region", "priority", "address", "log", "match"):
+        table.add_column(name, overflow="fold")
+    for row in sorted(rows, key=lambda row: (row["role"] not in ("leader", "voter"), row["role"] != "learner", row["name"])):
+        table.add_row(
+            Text(plain(row["name"])),
+            Text(row["role"], style=ROLES[row["role"]]),
+            Text(row["becomes"]),
+            Text("yes" if row["alive"] else "no", style="" if row["alive"] else "red"),
+            Text(plain(row["zone"])),
+            Text(plain(row["region"])),
+            Text(str(row["priority"])),
+            Text(plain(row["address"])),
+            Text("disk" if row["durable"] else "memory"),
+            Text("" if row["match"] is None else str(row["match"])),
+        )
+    return table

@@ -1,0 +1,197 @@
+"""How commands reach the coordinator's API: by a token or by certificates, at whichever replica answers."""
+
+import argparse
+import http.client
+import json
+import os
+import ssl
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+
+from agent.cli.responses import objects_of
+from agent.coordinator.edition import edition
+
+ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
+TIMEOUT_S: Final = 10.0
+SILENCE_S: Final = 45.0
+"""A stream says something each 15 seconds; after three times that it is dead."""
+PATIENCE_S: Final = 12.0
+"""While no replica leads, or none answers: a new leader is there within 10 s."""
+PAUSE_S: Final = 0.5
+T = TypeVar("T")
+TRIES_MAX: Final = 20
+"""To change a policy that others change too."""
+
+
+class CoordinatorError(Exception):
+    """No replica answers, or not what was asked for. `status`: of the answer, 0 where there was none; `code`: the API's word."""
+
+    def __init__(self, text: str, status: int = 0, code: str = "") -> None:
+        super().__init__(text)
+        self.status = status
+        self.code = code
+
+
+_objects = objects_of("the coordinator", CoordinatorError)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """What every command has that asks the coordinator; `client` takes it."""
+    parser.add_argument(
+        "--coordinator",
+        default=os.environ.get("PILOTFISH_COORDINATOR", ADDRESS_DEFAULT),
+        help="URLs of its replicas, with commas; $PILOTFISH_COORDINATOR where absent",
+    )
+    parser.add_argument("--token-file", type=Path, help="a file with the token; $PILOTFISH_TOKEN is a token where absent")
+    parser.add_argument("--certificate", help="PEM file: our certificate, in place of a token")
+    parser.add_argument("--key", help="PEM file: its key")
+    parser.add_argument("--authorities", help="PEM file: whose certificates we believe, by whatever name; else the system's, by host name")
+    parser.add_argument("--json", action="store_true", help="JSON instead of text")
+
+
+def client(args: argparse.Namespace) -> "Coordinator":
+    """Raises CoordinatorError where files cannot be read."""
+    try:
+        token = args.token_file.read_text(encoding="utf-8").strip() if args.token_file else os.environ.get("PILOTFISH_TOKEN", "")
+        context = ssl.create_default_context(cafile=args.authorities)
+        if args.authorities:
+            context.check_hostname = False  # certificates of a mesh name no hosts
+        if args.certificate:
+            context.load_cert_chain(args.certificate, args.key)
+    except (OSError, UnicodeDecodeError) as error:
+        raise CoordinatorError(f"cannot read what proves who we are: {error}") from None
+    return Coordinator([url.strip() for url in args.coordinator.split(",") if url.strip()], token, context)
+
+
+class Coordinator:
+    """The API at some replicas; the next one is asked where one does not answer."""
+
+    def __init__(self, urls: list[str], token: str = "", context: ssl.SSLContext | None = None) -> None:
+        self._urls = [url if "://" in url else f"http://{url}" for url in urls]
+        self._token = token
+        self._context = context
+
+    def get(self, path: str) -> Any:
+        """The JSON at a path. Raises CoordinatorError."""
+        return self.call("GET", path)
+
+    def post(self, path: str, body: Any = None) -> Any:
+        """The JSON that answers one. Raises CoordinatorError."""
+        return self.call("POST", path, {} if body is None else body)
+
+    def change(self, path: str, read: Callable[[], dict[str, Any]], changed: Callable[[dict[str, Any]], None]) -> Any:
+        """PUT the policy that `read` finds (empty: there is none) after `changed` has had it; anew where somebody else was quicker."""
+        for _ in range(TRIES_MAX):
+            policy = read()
+            match = {"If-Match": edition(policy)} if policy else {}
+            changed(policy)
+            try:
+                return self.call("PUT", path, policy, match)
+            except CoordinatorError as error:
+                if error.status != 412:
+                    raise
+        raise CoordinatorError("others change the policy all the time: nothing was done")
+
+    def call(self, method: str, path: str, body: Any = None, headers: Mapping[str, str] = {}) -> Any:
+        """Waits through a change of the leader; nothing is done twice. Raises CoordinatorError."""
+        data = None if body is None else json.dumps(body)
+        return self._patiently(lambda url: self._once(url, method, path, data, headers))
+
+    def _patiently(self, ask: Callable[[str], T]) -> T:
+        """What the first replica says that can, once there is one. Raises CoordinatorError."""
+        end = time.monotonic() + PATIENCE_S
+        while True:
+            last: CoordinatorError | None = None
+            for url in self._urls:
+                try:
+                    return ask(url)
+                except CoordinatorError as error:
+                    if last is None or error.status:  # what one says tells more than that another is silent
+                        last = error
+                    if error.status != 503 and error.code != "unreachable":
+                        raise
+            if time.monotonic() + PAUSE_S > end:
+                raise last or CoordinatorError("no address of a coordinator is given")
+            time.sleep(PAUSE_S)
+
+    def _connection(self, url: str, timeout_s: float) -> http.client.HTTPConnection:
+        try:
+            parts = urlsplit(url)
+            scheme, host, port = parts.scheme, parts.hostname or "", parts.port
+            host.encode("idna")
+        except ValueError:
+            scheme, host, port = "", "", None
+        if scheme not in ("http", "https") or not host:
+            raise CoordinatorError(f"found {url!r}, expected http://host:port or https://host:port")
+        if scheme == "https":
+            return http.client.HTTPSConnection(host, port, timeout=timeout_s, context=self._context)
+        return http.client.HTTPConnection(host, port, timeout=timeout_s)
+
+    def _headers(self) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self._token}"} if self._token else {}
+
+    def _once(self, url: str, method: str, path: str, data: str | None, headers: Mapping[str, str]) -> Any:
+        connection = self._connection(url, TIMEOUT_S)
+        try:
+            try:
+                connection.connect()
+            except OSError as error:
+                raise CoordinatorError(f"{url} does not answer: {error}", 0, "unreachable") from None
+            try:
+                connection.request(method, path, data, {"Content-Type": "application/json", **headers, **self._headers()})
+                answer = connection.getresponse()
+                text = answer.read()
+            except (OSError, http.client.HTTPException) as error:
+                # In TLS 1.3 a client hears only now that its certificate was refused.
+                code = "unreachable" if method == "GET" and not isinstance(error, ssl.SSLError) else "no_answer"
+                raise CoordinatorError(f"{url}{path}: no answer: {error!r}", 0, code) from None
+            return _read(url + path, answer.status, text)
+        finally:
+            connection.close()
+
+    def events(self, path: str) -> Iterator[dict[str, Any]]:
+        """The data of each server-sent event, without end: where a stream ends, it goes on at who leads next. Raises CoordinatorError."""
+        latest = ""
+        while True:
+            connection, answer = self._patiently(partial(self._stream, path, latest))
+            with closing(connection), suppress(OSError, ValueError, http.client.HTTPException):  # it broke off
+                while line := answer.readline():
+                    if line.startswith(b"data: "):
+                        event = json.loads(line[6:])
+                        latest = event.get("id", latest)
+                        yield event
+            time.sleep(PAUSE_S)
+
+    def _stream(self, path: str, latest: str, url: str) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
+        """Events of one replica after the one with that id."""
+        connection = self._connection(url, TIMEOUT_S)
+        try:
+            connection.request("GET", path, headers={**({"Last-Event-ID": latest} if latest else {}), **self._headers()})
+            answer = connection.getresponse()
+            if answer.status != 200:
+                _read(url + path, answer.status, answer.read())
+        except BaseException as error:
+            connection.close()
+            if not isinstance(error, OSError | http.client.HTTPException):
+                raise
+            code = "" if isinstance(error, ssl.SSLError) else "unreachable"
+            raise CoordinatorError(f"{url} does not answer: {error}", 0, code) from None
+        if connection.sock is not None:
+            connection.sock.settimeout(SILENCE_S)
+        return connection, answer
+
+
+def _read(where: str, status: int, text: bytes) -> Any:
+    try:
+        value = json.loads(text, object_hook=_objects)
+    except ValueError:
+        raise CoordinatorError(f"{where}: {status}, and no JSON: is a coordinator there?", status) from None
+    if status >= 400:
+        found = value if isinstance(value, dict) else {}
+        raise CoordinatorError(str(found.get("detail") or found.get("error") or status), status, str(found.get("error", "")))
+    return value

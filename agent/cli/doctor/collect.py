@@ -1,0 +1,150 @@
+"""Asks the agent, the machine and the configuration file. Nothing here fails for want of an answer: that is a finding too."""
+
+import os
+import platform
+import resource
+import shlex
+import socket
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from agent.app.settings import ConfigError, load
+from agent.cli.admin_client import Admin, AdminError
+from agent.runtime.build import describe
+from agent.runtime.throttle import Throttle
+
+PATHS: Final = (
+    "/readyz",
+    "/status",
+    "/config",
+    "/clusters",
+    "/routes",
+    "/cache",
+    "/plugins",
+    "/debug/loop",
+    "/prefetch",
+    "/cluster",
+    "/cluster/members",
+    "/cluster/health",
+    "/cluster/cache",
+    "/consensus",
+    "/consensus/members",
+)
+"""Of the admin API. What is not configured answers 404, and is left out."""
+FIGURES: Final = ('pilotfish_local_responses_total{flag="NR"', "pilotfish_access_log_lines_total", "pilotfish_tracing_")
+PROBES_MAX: Final = 20
+FAILED_SHARE: Final = 0.05
+PROBE_S: Final = 1.0
+Found = dict[str, Any]
+
+
+def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Found:
+    """By path or name, what was answered; `errors` has what was not."""
+    port = admin.address.rpartition(":")[2].rstrip("/")
+    found: Found = {"machine": machine(), "errors": {}, "port": int(port) if port.isdecimal() else 0}
+    for path in PATHS:
+        try:
+            found[path] = admin.get(path)
+        except AdminError as error:
+            text = str(error)
+            if ": 404 " not in text:
+                found["errors"][path] = text
+            if path == PATHS[0] and ": 503 " not in text:
+                break  # nobody is there: the others would say the same
+    found["figures"] = figures(admin)
+    found["probes"] = probes(found.get("/clusters", ()))
+    found["processes"] = processes()
+    if config is not None:
+        try:
+            load(config, environ)
+            found["file"] = {"path": str(config), "problems": []}
+        except ConfigError as error:
+            found["file"] = {"path": str(config), "problems": [str(problem) for problem in error.problems]}
+    return found
+
+
+def figures(admin: Admin) -> dict[str, float]:
+    """Metrics that say what no other answer does, by name and labels as they are written."""
+    try:
+        lines = admin.text("/metrics").splitlines()
+    except AdminError:
+        return {}
+    rows = (line.rpartition(" ") for line in lines if line.startswith(FIGURES))
+    return {name: float(value) for name, _, value in rows}
+
+
+def machine() -> Found:
+    """What this process runs on; an agent beside it has the same."""
+    memory = psutil.virtual_memory()
+    throttle = Throttle()
+    throttle.read(0.0)
+    return {
+        "pilotfish": describe(),
+        "system": platform.platform(),
+        "cpus": os.cpu_count(),
+        "load": [round(value, 2) for value in os.getloadavg()],
+        "memory_available_share": round(memory.available / memory.total, 3),
+        "throttled_s": round(throttle.throttled_s, 1),
+        "disk_free_share": round(1.0 - psutil.disk_usage("/").percent / 100.0, 3),
+    }
+
+
+def processes() -> list[Found]:
+    """Agents that run here, as far as this user may see them."""
+    found = []
+    for process in psutil.process_iter(["pid", "cmdline", "create_time"]):
+        words = process.info["cmdline"] or []
+        if is_ours(words):
+            try:
+                ports = sorted({one.laddr.port for one in process.net_connections("tcp") if one.status == psutil.CONN_LISTEN})
+                files_max = (
+                    process.rlimit(psutil.RLIMIT_NOFILE)[0] if sys.platform == "linux" else resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+                )
+                found.append(
+                    {"pid": process.pid, "command": shlex.join(words), "ports": ports, "files": process.num_fds(), "files_max": files_max}
+                )
+            except psutil.Error:
+                continue
+    return found
+
+
+def is_ours(words: list[str]) -> bool:
+    """Whether a command line is that of an agent or a coordinator: ``… pilotfish agent …`` or ``… -m agent agent …``."""
+    return any(
+        word in ("agent", "coordinator")
+        and (Path(words[place - 1]).name == "pilotfish" or words[max(place - 2, 0) : place] == ["-m", "agent"])
+        for place, word in enumerate(words[:6])
+        if place
+    )
+
+
+def is_ill(endpoint: Found) -> bool:
+    """Usable it may be all the same: where hardly any is healthy, health is ignored."""
+    return not endpoint["usable"] or not endpoint["healthy"] or endpoint["failures"] > FAILED_SHARE * endpoint["requests"]
+
+
+def probes(clusters: Any) -> dict[str, str]:
+    """What a connection to each endpoint that is not well meets, from here."""
+    addresses = [row["address"] for cluster in clusters for row in cluster["endpoints"] if is_ill(row)]
+    return {address: probe(address) for address in dict.fromkeys(addresses[:PROBES_MAX])}
+
+
+def probe(address: str) -> str:
+    """``connected``, or why not."""
+    try:
+        if address.startswith("unix:"):
+            with socket.socket(socket.AF_UNIX) as unix:
+                unix.settimeout(PROBE_S)
+                unix.connect(address[5:])
+        else:
+            host, _, port = address.rpartition(":")
+            socket.create_connection((host.strip("[]"), int(port)), PROBE_S).close()
+    except TimeoutError:
+        return "no answer"
+    except (OSError, ValueError) as error:
+        return (getattr(error, "strerror", None) or str(error)).lower()
+    return "connected"

@@ -1,0 +1,110 @@
+"""A whole fleet on this machine: started, looked after, ended."""
+
+import signal
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from agent.cli.local import backing_services as neighbours
+from agent.cli.local import members
+from agent.cli.local.backing_services import Missing
+from agent.cli.local.children import end_children, free_address, unused_ports
+from agent.cli.local.process import Part
+from agent.cli.local.traffic import Traffic
+
+READY_S: Final = 90.0
+"""A machine that is busy with other things takes its time; who waits is told for what."""
+LOOK_S: Final = 0.1
+OPTIONAL: Final = ("Redis", "PostgreSQL", "Prometheus")
+
+
+class Fleet:
+    """`say` gets a line for everything that happens."""
+
+    def __init__(self, folder: Path, agents: int, regions: int, coordinators: int, any_ports: bool, say: Callable[[str], None]) -> None:
+        self.folder = folder
+        self.say = say
+        self.parts: list[Part] = []
+        self.missing: list[str] = []
+        port = unused_ports()
+        self._usual: Callable[[str], str] = (lambda wanted: f"127.0.0.1:{port()}") if any_ports else free_address
+        self._port = port
+        self.plan = members.plan(agents, min(regions, agents), coordinators, port, self._usual)
+        self.prometheus = ""
+        self.traffic: list[Traffic] = []
+
+    def prepare(self) -> None:
+        """Write every file, and find out what this machine has."""
+        database: dict[str, str] = {}
+        parts: list[Part] = []
+        try:
+            parts, self.plan.tier = neighbours.redis_cluster(self.folder, self._port)
+        except Missing as missing:
+            self.missing.append(str(missing))
+        try:
+            server, database = neighbours.postgresql(self.folder, self._port)
+            parts.append(server)
+            self.plan.database = f"{database['PGHOST']}:{database['PGPORT']}"
+        except Missing as missing:
+            self.missing.append(str(missing))
+        parts += members.parts(self.plan, self.folder, database)
+        try:
+            targets = [member.admin for member in self.plan.members] + [head["admin"] for head in self.plan.coordinators]
+            address = self._usual("127.0.0.1:9090")
+            parts.append(neighbours.prometheus(self.folder, address, targets))
+            self.prometheus = address
+        except Missing as missing:
+            self.missing.append(str(missing))
+        self.parts = parts
+
+    def start(self, ended: threading.Event) -> None:
+        """Until all are ready, or `ended` is set. Raises RuntimeError where agents, applications or coordinators do not come up."""
+        began = time.monotonic()
+        for part in self.parts:
+            part.start()
+        waiting = {part.name: part for part in self.parts}
+        kinds: list[str] = []
+        while waiting and not ended.wait(LOOK_S):
+            for part in list(waiting.values()):
+                late = time.monotonic() > began + READY_S
+                if part.is_ready():
+                    del waiting[part.name]
+                elif late or not part.running:
+                    del waiting[part.name]
+                    self._give_up(part, f"not ready after {READY_S:.0f} s" if late else "has ended")
+            left = list(dict.fromkeys(part.kind for part in waiting.values()))
+            if left != kinds and left:
+                self.say(f"{time.monotonic() - began:5.1f} s  waiting for {', '.join(left)}")
+            kinds = left
+        if not ended.is_set():
+            self.traffic = [Traffic(member.egress, 10.0, seed=number) for number, member in enumerate(self.plan.members)]
+            for one in self.traffic:
+                one.start()
+
+    def _give_up(self, part: Part, why: str) -> None:
+        said = f"{part.name}: {why}: {part.last_words()}"
+        if part.kind not in OPTIONAL:
+            raise RuntimeError(said)
+        self.missing.append(said)
+        self.parts.remove(part)
+        end_children([part.process] if part.process is not None else [], part.ends_with)
+
+    def look_after(self) -> None:
+        """To be called again and again: who has ended is started anew, as whatever runs a fleet does."""
+        for part in self.parts:
+            if told := part.look_after():
+                self.say(told)
+
+    def stop(self) -> None:
+        """End every process: agents before what they talk to."""
+        for one in self.traffic:
+            one.stop()
+        for stage in sorted({part.stage for part in self.parts}):
+            for number in (signal.SIGTERM, signal.SIGINT):
+                found = [part.process for part in self.parts if part.stage == stage and part.ends_with == number]
+                end_children([process for process in found if process is not None], number)
+
+    def counts(self) -> dict[str, Any]:
+        return {what: sum(getattr(one, what) for one in self.traffic) for what in ("sent", "failed", "unanswered")}

@@ -1,0 +1,182 @@
+"""The agents and coordinators of a fleet on this machine: their configurations, as files that anybody could have written."""
+
+import base64
+import secrets
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from agent.cli.local.process import Part, accepts, answers, environment
+
+REGIONS: Final = ("eu", "us", "ap")
+ZONES: Final = "ab"
+SERVICE: Final = "shop"
+NEXT: Final = "shop-2"
+"""The service's new version, for a rollout."""
+PAGES: Final = {"path": "/health", "interval": "1s"}
+
+
+@dataclass
+class Member:
+    """An agent and the application beside it."""
+
+    name: str
+    region: str
+    zone: str
+    egress: str
+    admin: str
+    ingress: str
+    application: str
+    cluster: str
+    peers: str
+    wan: str = ""
+    """Where it is its region's gateway."""
+
+
+@dataclass
+class Plan:
+    """Who is where. Addresses are decided before anything starts, so that all can start at once."""
+
+    members: list[Member]
+    coordinators: list[dict[str, str]]
+    new_version: list[str]
+    """Addresses of its instances."""
+    key: str = field(default_factory=lambda: base64.b64encode(secrets.token_bytes(32)).decode())
+    tier: dict[str, Any] | None = None
+    database: str = ""
+
+
+def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], usual: Callable[[str], str]) -> Plan:
+    """`usual`: an address that people expect, or another where it is taken."""
+
+    def place() -> str:
+        return f"127.0.0.1:{port()}"
+
+    members = []
+    for number in range(agents):
+        region, turn = REGIONS[number % regions], number // regions
+        members.append(
+            Member(
+                name=f"{region}-{turn + 1}",
+                region=region,
+                zone=ZONES[turn % len(ZONES)],
+                egress=place() if number else usual("127.0.0.1:15001"),
+                admin=place() if number else usual("127.0.0.1:15020"),
+                ingress=place(),
+                application=place(),
+                cluster=place(),
+                peers=place(),
+                wan=place() if turn == 0 and regions > 1 else "",
+            )
+        )
+    heads = [
+        {
+            "name": f"coordinator-{number + 1}",
+            "console": place() if number else usual("127.0.0.1:15040"),
+            **{what: place() for what in ("admin", "agents", "api", "cluster", "consensus")},
+        }
+        for number in range(coordinators)
+    ]
+    return Plan(members, heads, [place(), place()])
+
+
+def coordinator(fleet: Plan, own: dict[str, str]) -> dict[str, Any]:
+    """A replica's file."""
+    found: dict[str, Any] = {
+        "agent": {"id": own["name"]},
+        "listen": {"admin": own["admin"]},
+        "coordinator": {
+            "listen": own["console"],
+            "anonymous": "admin",
+            "agents": {"bind": own["agents"], "security": {"keys": [fleet.key]}},
+        },
+    }
+    if len(fleet.coordinators) > 1:
+        found["coordinator"]["store"] = {"kind": "group"}
+        found["api"] = {"listen": own["api"]}
+        found["cluster"] = {
+            "name": "coordinators",
+            "preset": "local",
+            "bind": own["cluster"],
+            "seeds": [other["cluster"] for other in fleet.coordinators],
+            "keys": [fleet.key],
+        }
+        found["consensus"] = {
+            "bind": own["consensus"],
+            "group": "coordinators",
+            "memory": True,
+            "bootstrap": [other["name"] for other in fleet.coordinators],
+            "timing": {"settle": "1s"},
+        }
+    return found
+
+
+def agent(fleet: Plan, own: Member) -> dict[str, Any]:
+    """An agent's file: its application behind the ingress, announced to all; everybody's behind the egress."""
+    cache = {"enabled": True, "tiers": True, "stale_if_error": "60s"}
+    retries = {"on": ["connect-failure", "reset", "gateway-error", "5xx"]}
+    near = [other.cluster for other in fleet.members if other.region == own.region]
+    cluster: dict[str, Any] = {
+        "name": "laptop",
+        "preset": "local",
+        "bind": own.cluster,
+        "seeds": near,
+        "keys": [fleet.key],
+        "peers": {"bind": own.peers},
+    }
+    if own.wan:
+        cluster["wan"] = {"bind": own.wan, "seeds": [other.wan for other in fleet.members if other.wan], "preset": "local"}
+    services: dict[str, Any] = {
+        # Its own application, so that there is one before others are heard of.
+        SERVICE: {"hosts": ["*"], "endpoints": [own.ingress], "discovered": True, "cache": cache, "retries": retries},
+        NEXT: {"endpoints": fleet.new_version, "cache": cache, "retries": retries, "health": PAGES},
+    }
+    if fleet.database:
+        services["database"] = {"endpoints": [fleet.database], "health": {"tcp": True, "interval": "2s"}}
+    return {
+        "agent": {"id": own.name, "region": own.region, "zone": own.zone},
+        "listen": {"egress": own.egress, "ingress": own.ingress, "admin": own.admin},
+        "drain": {"delay": "0s", "timeout": "3s"},
+        "application": {"endpoints": [own.application], "health": PAGES},
+        "announce": [{"service": SERVICE, "address": own.ingress, "health": PAGES}],
+        "services": services,
+        "cluster": cluster,
+        "control": {
+            "coordinators": [head["agents"] for head in fleet.coordinators],
+            "service": SERVICE,
+            "interval": "1s",
+            "security": {"keys": [fleet.key]},
+        },
+        **({"tiers": {"l2": fleet.tier}} if fleet.tier is not None else {}),
+    }
+
+
+def parts(fleet: Plan, folder: Path, database: dict[str, str]) -> list[Part]:
+    """Their processes, and the files that those read. `database`: for the applications' environment."""
+    found = []
+    for head in fleet.coordinators:
+        command = _written(folder, "coordinator", head["name"], coordinator(fleet, head))
+        leads = answers(head["console"], "/v1/status", lambda said: bool(said["leader"]))
+        found.append(Part(head["name"], "coordinator", command, folder / f"{head['name']}.log", leads, 1, options={"env": environment()}))
+    for member in fleet.members:
+        command = _written(folder, "agent", member.name, agent(fleet, member))
+        ready = answers(member.admin, "/readyz")
+        found.append(Part(member.name, "agents", command, folder / f"{member.name}.log", ready, 0, options={"env": environment()}))
+    places = [(f"application of {member.name}", member.name, member.application) for member in fleet.members]
+    places += [(f"{NEXT} {number + 1}", f"{NEXT}-{number + 1}", address) for number, address in enumerate(fleet.new_version)]
+    for number, (name, instance, address) in enumerate(places):
+        delay_s = 0.002 * (1 + number % 4)
+        command = [sys.executable, "-m", "agent.cli.demo_app", instance, str(delay_s), "0", address, *(["visits"] if database else [])]
+        log = folder / f"application-{instance}.log"
+        found.append(Part(name, "applications", command, log, accepts(address), 1, options={"env": environment(**database)}))
+    return found
+
+
+def _written(folder: Path, kind: str, name: str, config: dict[str, Any]) -> list[str]:
+    path = folder / f"{name}.yaml"
+    path.write_text(yaml.safe_dump(config, sort_keys=False), encoding="utf-8")
+    return [sys.executable, "-m", "agent", kind, "--config", str(path)]

@@ -1,0 +1,103 @@
+"""One process of a system on this machine: how it is started, when it is ready, how it ends."""
+
+import http.client
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from agent.app.validate import parse_address
+from agent.cli.admin_client import Admin, AdminError
+from agent.cli.local.children import start_child
+
+PAUSE_S: Final = 3.0
+"""From the end of a part until it is started again; twice as long each time…"""
+PAUSE_MAX_S: Final = 60.0
+"""…up to this."""
+LOG_TAIL: Final = 600
+
+
+@dataclass
+class Part:
+    """`ready` raises OSError, or says no, until it is. `stage`: those with a lower one end first."""
+
+    name: str
+    kind: str
+    command: list[str]
+    log: Path
+    ready: Callable[[], bool]
+    stage: int = 2
+    ends_with: signal.Signals = signal.SIGTERM
+    options: dict[str, Any] = field(default_factory=dict)
+    """Of the process."""
+    process: "subprocess.Popen[str] | None" = None
+    pause_s: float = PAUSE_S
+    again_at: float = 0.0
+    """When it is started again, where it has ended."""
+
+    def start(self) -> None:
+        """Raises OSError where its program cannot be run."""
+        with self.log.open("a", encoding="utf-8") as log:
+            self.process = start_child(self.command, stdout=log, stderr=log, **self.options)
+        self.again_at = 0.0
+
+    @property
+    def running(self) -> bool:
+        return self.process is not None and self.process.poll() is None
+
+    @property
+    def pid(self) -> int:
+        return self.process.pid if self.process is not None else 0
+
+    def is_ready(self) -> bool:
+        try:
+            return self.running and self.ready()
+        except (OSError, AdminError, http.client.HTTPException):
+            return False
+
+    def look_after(self) -> str:
+        """Start it again some seconds after it has ended; what is to be told of that."""
+        if self.running:
+            return ""
+        now = time.monotonic()
+        if self.again_at:
+            if now < self.again_at:
+                return ""
+            self.start()
+            return f"{self.name} is started again: pid {self.pid}"
+        self.again_at = now + self.pause_s
+        self.pause_s, waits = min(2 * self.pause_s, PAUSE_MAX_S), self.pause_s
+        code = self.process.returncode if self.process is not None else 0
+        how = signal.Signals(-code).name if code < 0 else f"exit code {code}"
+        return f"{self.name} has ended ({how}); it is started again in {waits:.0f} s"
+
+    def last_words(self) -> str:
+        try:
+            return self.log.read_text(encoding="utf-8", errors="replace")[-LOG_TAIL:].strip()
+        except OSError:
+            return ""
+
+
+def accepts(address: str) -> Callable[[], bool]:
+    """Whether somebody listens there."""
+
+    def ask() -> bool:
+        socket.create_connection(parse_address(address) or ("", 0), 1.0).close()
+        return True
+
+    return ask
+
+
+def answers(address: str, path: str, holds: Callable[[Any], bool] = lambda found: True) -> Callable[[], bool]:
+    """Whether a GET has JSON for which this holds."""
+    return lambda: holds(Admin(address).get(path))
+
+
+def environment(**more: str) -> dict[str, str]:
+    """Ours, without what would override the configuration of an agent."""
+    return {key: value for key, value in os.environ.items() if not key.startswith("PILOTFISH_")} | more

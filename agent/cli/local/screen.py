@@ -1,0 +1,48 @@
+"""What runs where, and what to try: what a person sees when the fleet is up."""
+
+from agent.cli.local.fleet import Fleet
+from agent.cli.local.members import NEXT, SERVICE
+
+
+def screen(fleet: Fleet, command: str) -> str:
+    """`command`: how this program is called here."""
+    plan = fleet.plan
+    first, last = plan.members[0], plan.members[-1]
+    console = plan.coordinators[0]["console"]
+    where = "" if console == "127.0.0.1:15040" else f" --coordinator http://{console}"
+    pids = {part.name: part.pid for part in fleet.parts}
+    kinds = {part.kind for part in fleet.parts}
+    regions = len({member.region for member in plan.members})
+    heads = _count(len(plan.coordinators), "coordinator")
+    lines = [
+        "",
+        f"{_count(len(plan.members), 'agent')} in {_count(regions, 'region')}, an application beside each, {heads}",
+        "",
+        f"  console      http://{console}/",
+        f"  metrics      http://{first.admin}/metrics",
+    ]
+    if "Prometheus" in kinds:
+        lines.append(f"  Prometheus   http://{fleet.prometheus}/alerts")
+    if plan.tier is not None and "Redis" in kinds:
+        lines.append(f"  Redis        {', '.join(plan.tier['nodes'])}: a cluster, the agents' L2")
+    if "PostgreSQL" in kinds:
+        lines.append(f"  PostgreSQL   {plan.database}: curl http://{first.egress}/visits/ada")
+    lines += [f"  left out     {why}" for why in fleet.missing]
+    lines += ["", f"  {'agent':<8}{'zone':<7}{'requests to':<24}{'admin':<24}pid"]
+    for member in plan.members:
+        zone = f"{member.region}/{member.zone}"
+        lines.append(f"  {member.name:<8}{zone:<7}http://{member.egress:<17}http://{member.admin:<17}{pids[member.name]}")
+    lines += [
+        "",
+        "try, in another terminal, and look at the console:",
+        f"  {command} rollout start {SERVICE} {NEXT} --steps 25%,50%,100% --step-for 10s --requests-min 20{where}",
+        f"  kill -9 {pids[last.name]}    # the agent {last.name}: the others go on, and it comes back",
+        f"  {command} why http://{first.egress}/personas/ada --proxy http://{first.egress} --admin http://{first.admin}",
+        "",
+        "Ctrl-C ends all of it",
+    ]
+    return "\n".join(lines)
+
+
+def _count(number: int, what: str) -> str:
+    return f"{number} {what}{'' if number == 1 else 's'}"

@@ -1,0 +1,55 @@
+"""A trickle of requests, as one application sends them."""
+
+import http.client
+import random
+import signal
+import sys
+import threading
+from typing import Final
+
+from agent.app.validate import parse_address
+
+PATHS: Final = ("/personas/ada", "/personas/bob", "/personas/eve", "/static/logo.svg", "/static/app.js", "/chat/now", "/feed/now")
+
+
+class Traffic:
+    """`rate` requests a second through the proxy at an address, in a thread, until `stop`."""
+
+    def __init__(self, address: str, rate: float, paths: tuple[str, ...] = PATHS, seed: int = 1) -> None:
+        self.sent = 0
+        self.failed = 0
+        """Answered with a 5xx."""
+        self.unanswered = 0
+        self._place = parse_address(address) or ("127.0.0.1", 0)
+        self._rate = rate
+        self._paths = paths
+        self._dice = random.Random(seed)
+        self._stopping = threading.Event()
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, daemon=True).start()
+
+    def stop(self) -> None:
+        self._stopping.set()
+
+    def _run(self) -> None:
+        connection = http.client.HTTPConnection(*self._place, timeout=10)
+        while not self._stopping.wait(1.0 / self._rate):
+            try:
+                connection.request("GET", self._dice.choice(self._paths))
+                answer = connection.getresponse()
+                answer.read()
+                self.sent += 1
+                if answer.status >= 500:
+                    self.failed += 1
+            except (OSError, http.client.HTTPException):
+                self.unanswered += not self._stopping.is_set()
+                connection.close()
+        connection.close()
+
+
+if __name__ == "__main__":
+    # python -m agent.cli.local.traffic HOST:PORT…: ten requests a second to each, until it is ended.
+    for place in sys.argv[1:]:
+        Traffic(place, 10.0, seed=hash(place)).start()
+    signal.pause()
