@@ -32,6 +32,9 @@ KEPT = {
 }
 """Structures with named fields that are kept or sent; those that are arrays are found."""
 
+RENAMED: dict[str, str] = {}
+"""A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
+
 
 def structures() -> dict[str, type[msgspec.Struct]]:
     found: dict[str, type[msgspec.Struct]] = {}
@@ -87,7 +90,8 @@ PASSED = {
 def test_earlier_builds_and_this_one_read_each_other(file: Path) -> None:
     present = structures()
     wrong = {}
-    for name, old in json.loads(file.read_bytes()).items():
+    for old_name, old in json.loads(file.read_bytes()).items():
+        name = RENAMED.get(old_name, old_name)
         if name in PASSED:
             continue
         why = complaint(old, form(present[name])) if name in present else "is gone, and earlier builds write it"
