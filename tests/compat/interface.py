@@ -1,0 +1,105 @@
+"""Collect a build's public interface and compare it with the snapshot of the release.
+
+After a release: `COMPAT_RELEASE=<directory> python -m tests.compat.interface` rewrites the snapshot.
+"""
+
+import ast
+import json
+import re
+import tempfile
+from collections import defaultdict
+from pathlib import Path
+from urllib.request import urlopen
+
+import yaml
+
+from tests.compat.builds import KEY, Agent, group_configs, release_build
+from tests.harness.addresses import loopback_address
+from tests.harness.wait import wait_until
+
+SNAPSHOT = Path(__file__).with_name("released_interface.txt")
+PUBLIC_MODULES = (
+    "sdk/pilotfish/*.py",
+    "agent/client/*.py",
+    "agent/hooks/*.py",
+    "plugins/**/*.py",
+    "agent/core/rediscluster/*.py",
+    "agent/runtime/redis/manager/*.py",
+    "agent/runtime/signatures.py",
+)
+
+
+def declared_exports(root):
+    """The public names that each documented module defines or lists in `__all__`."""
+    exports = {}
+    for path in (path for pattern in PUBLIC_MODULES for path in root.glob(pattern)):
+        names = []
+        for node in ast.parse(path.read_text()).body:
+            match node:
+                case ast.Assign(targets=[ast.Name("__all__")]):
+                    names += ast.literal_eval(node.value)
+                case ast.ClassDef(name) | ast.FunctionDef(name) | ast.AsyncFunctionDef(name):
+                    names.append(name)
+                case ast.Assign(targets=[ast.Name(name)]) | ast.AnnAssign(ast.Name(name)) if len(name) > 1:
+                    names.append(name)
+        module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__").removeprefix("sdk.")
+        exports[module] = [name for name in names if not name.startswith("_")]
+    return exports
+
+
+def chart_values(values, owner="chart $"):
+    for key, value in values.items():
+        yield owner, key
+        if isinstance(value, dict):
+            yield from chart_values(value, f"{owner}.{key}")
+
+
+def openapi(address):
+    return wait_until(lambda: json.load(urlopen(f"http://{address}/v1/openapi.json", timeout=60)), "the OpenAPI document")
+
+
+def routes(build):
+    with tempfile.TemporaryDirectory() as directory:
+        (config,) = group_configs(Path(directory), 1)
+        host = loopback_address()
+        config["coordinator"] = {"listen": f"{host}:15040", "agents": {"bind": f"{host}:15041", "security": {"keys": [KEY]}}}
+        with Agent(build, config, "coordinator") as agent:
+            documents = {"admin": agent.get("/openapi.json"), "api": openapi(agent.api), "coordinator": openapi(f"{host}:15040")}
+            agent.kill()
+    for server, document in documents.items():
+        for path, operations in document["paths"].items():
+            owner = f"route {server} {re.sub(r'{.*?}', '{}', path)}"
+            for method in operations.keys() & {"get", "head", "put", "post", "patch", "delete"}:
+                yield owner, method
+                for parameter in operations[method].get("parameters", ()):
+                    if parameter.get("in") != "path":
+                        yield owner, f"{method}?{parameter.get('name') or parameter['$ref']}"
+
+
+def collect(build, exports):
+    names = json.loads(build.run(Path(__file__).with_name("introspect.py"), stdin=json.dumps(exports)))
+    found = defaultdict(set, {owner: set(members) for owner, members in names.items()})
+    values = yaml.safe_load((build.directory / "charts/pilotfish/values.yaml").read_text())
+    for owner, member in (*chart_values(values), *routes(build)):
+        found[owner].add(member)
+    return dict(found)
+
+
+def load_snapshot():
+    return {owner: set(members) for owner, *members in (line.split("\t") for line in SNAPSHOT.read_text().splitlines())}
+
+
+def breaking_changes(old, new):
+    """Names that were removed, and parameters that became required. Additions are compatible."""
+    changes = [f"removed: {owner} {name}" for owner in old for name in old[owner] - new.get(owner, set()) if not name.endswith("!")]
+    for owner, names in new.items():
+        parent, _, function = owner.removesuffix("()").rpartition(".")
+        if function in old.get(parent, set()) | old.get(parent.replace("python ", "module "), set()):
+            changes += [f"now required: {owner} {name[:-1]}" for name in names - old.get(owner, set()) if name.endswith("!")]
+    return sorted(changes)
+
+
+if __name__ == "__main__":
+    release = release_build()
+    interface = collect(release, declared_exports(release.directory))
+    SNAPSHOT.write_text("".join("\t".join([owner, *sorted(interface[owner])]) + "\n" for owner in sorted(interface)))

@@ -1,0 +1,112 @@
+"""Print the public names of whichever build this interpreter imports, as JSON: {owner: [member, ...]}.
+
+This file runs as a script under both the release and the working tree, so it uses public entry points only.
+"""
+
+import argparse
+import contextlib
+import importlib
+import inspect
+import io
+import json
+import re
+import sys
+from collections import defaultdict
+from unittest import mock
+
+from agent.app.cli import main
+
+OUR_PACKAGES = ("agent.", "pilotfish.", "plugins.")
+PROTOCOL_METHODS = {"__enter__", "__aenter__", "__iter__", "__aiter__"}
+
+
+def cli_output(*arguments):
+    with contextlib.redirect_stdout(io.StringIO()) as output, contextlib.suppress(SystemExit):
+        main(list(arguments))
+    return output.getvalue()
+
+
+def commands():
+    pending = []
+    for command in re.findall(r"^  +([a-z][a-z-]+) ", cli_output("--help"), re.MULTILINE):
+        yield "cli", command
+        with mock.patch.object(argparse.ArgumentParser, "print_help", autospec=True) as print_help:
+            cli_output(command, "--help")
+        pending += [(f"cli {command}", call.args[0]) for call in print_help.call_args_list]
+    for owner, parser in pending:
+        for action in parser._actions:
+            for flag in action.option_strings or [""]:
+                if flag not in ("", "-h", "--help"):
+                    yield owner, flag
+                yield from ((owner, f"{flag}={choice}".lstrip("=")) for choice in action.choices or ())
+            if isinstance(action, argparse._SubParsersAction):
+                pending += [(f"{owner} {name}", child) for name, child in action.choices.items()]
+
+
+def config_keys():
+    schema = json.loads(cli_output("config", "schema"))
+    pending = [("config $", schema, ())]
+    for owner, node, parents in pending:
+        if "$ref" in node and node["$ref"] not in parents:
+            pending.append((owner, schema["$defs"][node["$ref"].rpartition("/")[2]], (*parents, node["$ref"])))
+        yield from ((owner, f"={choice}") for choice in node.get("enum", ()))
+        for key, child in node.get("properties", {}).items():
+            yield owner, key
+            pending.append((f"{owner}.{key}", child, parents))
+        nested = [node.get("items"), node.get("additionalProperties"), *node.get("anyOf", ()), *node.get("oneOf", ())]
+        pending += [(owner, child, parents) for child in nested if isinstance(child, dict)]
+
+
+def metrics():
+    for names, labels in re.findall(r"^\| (`[^|]*)\|[^|]*\|([^|]*)\|", cli_output("config", "metrics"), re.MULTILINE):
+        for name in re.findall(r"`(\w+)`", names):
+            yield from ((f"metric {name}", label) for label in ["__name__", *re.findall(r"`(\w+)`", labels)])
+
+
+def parameters(owner, function):
+    """Each parameter as `name`, plus `name@position` if it is positional and `name!` if it is required."""
+    try:
+        signature = inspect.signature(function)
+    except (TypeError, ValueError):
+        return
+    for position, (name, parameter) in enumerate(signature.parameters.items()):
+        if name != "self" and parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            yield f"{owner}()", name
+            if parameter.kind != parameter.KEYWORD_ONLY:
+                yield f"{owner}()", f"{name}@{position}"
+            if parameter.default is parameter.empty:
+                yield f"{owner}()", f"{name}!"
+
+
+def class_members(owner, cls):
+    bases = [base for base in cls.__mro__ if base.__module__.startswith(OUR_PACKAGES)]
+    names = {name for base in bases for name in (*vars(base), *inspect.get_annotations(base))}
+    if cls.__name__.endswith("Sidecar"):
+        names |= set(vars(cls()))  # the constructor does not connect
+    for name in names:
+        if not name.startswith("_") or name in PROTOCOL_METHODS:
+            yield owner, name
+            member = getattr(cls, name, None)
+            if inspect.isfunction(member) or inspect.ismethod(member):
+                yield from parameters(f"{owner}.{name}", member)
+
+
+def python_names(exports):
+    for module_name, names in exports.items():
+        module = importlib.import_module(module_name)
+        for name in names:
+            if not hasattr(module, name):
+                continue
+            yield f"module {module_name}", name
+            value, owner = getattr(module, name), f"python {module_name}.{name}"
+            if inspect.isclass(value) or inspect.isfunction(value):
+                yield from parameters(owner, value)
+            if inspect.isclass(value):
+                yield from class_members(owner, value)
+
+
+if __name__ == "__main__":
+    found = defaultdict(list)
+    for owner, member in (*commands(), *config_keys(), *metrics(), *python_names(json.load(sys.stdin))):
+        found[owner].append(member)
+    json.dump(found, sys.stdout)
