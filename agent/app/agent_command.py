@@ -12,8 +12,9 @@ from typing import Final
 import uvloop
 
 from agent.app.config import Settings
+from agent.app.config_env import conceal
 from agent.app.reload import Reloader
-from agent.app.settings import ConfigError, add_config, load, redacted
+from agent.app.settings import ConfigError, add_config, load_and_warn, redacted
 from agent.app.validate import listen_addresses
 from agent.app.wiring import Agent
 from agent.core.security import on_loopback
@@ -43,7 +44,7 @@ def run(args: argparse.Namespace) -> int:
         print("pilotfish agent: --config FILE is required", file=sys.stderr)
         return 2
     try:
-        settings = load(Path(args.config), os.environ)
+        settings = load_and_warn(Path(args.config), os.environ)
     except ConfigError as error:
         print(error, file=sys.stderr)
         return 2
@@ -101,7 +102,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float) ->
             agent.fabric.admin_at(admin.address)
         agent.collector.settle()
     except (PluginError, ListenError, OSError) as error:
-        log.error("cannot start", error=str(error))
+        log.error("cannot start", error=conceal(str(error)))
         return 2
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()

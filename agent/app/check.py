@@ -5,7 +5,8 @@ import os
 import sys
 from pathlib import Path
 
-from agent.app.settings import ConfigError, load
+from agent.app.config_env import conceal
+from agent.app.settings import ConfigError, read
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -14,7 +15,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        settings = load(args.config, os.environ)
+        loaded = read(args.config, os.environ)
     except ConfigError as error:
         for problem in error.problems:
             print(f"{error.source}: {problem}", file=sys.stderr)
@@ -22,12 +23,15 @@ def run(args: argparse.Namespace) -> int:
         return 2
     from agent.proxy.plugin_load import PluginError, build_plugin
 
+    for warning in loaded.warnings:
+        print(f"{args.config}: warning: {warning}", file=sys.stderr)
+    settings = loaded.settings
     failed = False
     for index, plugin in enumerate(settings.plugins):
         try:
             build_plugin(plugin, f"plugins[{index}]")
         except PluginError as error:
-            print(f"{args.config}: {error}", file=sys.stderr)
+            print(f"{args.config}: {conceal(str(error))}", file=sys.stderr)
             failed = True
     if failed:
         return 2

@@ -7,8 +7,9 @@ from pathlib import Path
 from time import time
 from typing import Any
 
-from agent.app.settings import ConfigError, compare, load
+from agent.app.settings import ConfigError, compare, read
 from agent.app.wiring import Agent
+from agent.app.yaml_walk import Problem
 from agent.runtime.log import Logger
 
 WATCH_S = 1.0
@@ -71,7 +72,11 @@ class Reloader:
             changed: list[str] = []
             problems: list[str] = []
             try:
-                settings = await asyncio.to_thread(load, self.path, os.environ)
+                loaded = await asyncio.to_thread(read, self.path, os.environ)
+                settings = loaded.settings
+                if loaded.empty and settings != agent.settings:  # what a failed `render > agent.yaml` leaves
+                    raise ConfigError(str(self.path), [Problem("", "is empty; keeping the running configuration (write {} to clear it)")])
+                loaded.log_warnings()
                 changed, refused = compare(agent.settings, settings)
                 result = "refused" if refused else "ok" if changed else "unchanged"
                 problems = [f"{path}: changing it needs a restart" for path in refused]

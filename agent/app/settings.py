@@ -5,6 +5,7 @@ knows its path (``services.web.endpoints[0]``) and line, and so that one wrong v
 """
 
 import argparse
+import codecs
 import difflib
 import os
 import re
@@ -17,8 +18,11 @@ import msgspec
 import yaml
 
 from agent.app.config import Settings
+from agent.app.config_env import conceal, remember_templates, with_templates
+from agent.app.config_shorthand import normalize
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
+from agent.runtime.log import Logger
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
 
@@ -75,6 +79,20 @@ class ConfigError(Exception):
         self.problems = problems
 
 
+class Loaded(msgspec.Struct, frozen=True):
+    """A valid configuration and the warnings about it."""
+
+    settings: Settings
+    warnings: list[Problem]
+    empty: bool
+    """The file holds only comments or whitespace."""
+
+    def log_warnings(self) -> None:
+        log = Logger(self.settings.log.level, self.settings.log.format)
+        if self.warnings:
+            log.warning("configuration warning", warnings=[str(warning) for warning in self.warnings])
+
+
 def add_config(parser: argparse.ArgumentParser) -> None:
     """The option that names the file."""
     parser.add_argument(
@@ -84,17 +102,35 @@ def add_config(parser: argparse.ArgumentParser) -> None:
 
 def load(path: Path, environ: Mapping[str, str]) -> Settings:
     """Read, check and complete a configuration. Raises `ConfigError` with every problem."""
+    return read(path, environ).settings
+
+
+def load_and_warn(path: Path, environ: Mapping[str, str]) -> Settings:
+    """`load` for a server that is starting: also logs the warnings."""
+    loaded = read(path, environ)
+    loaded.log_warnings()
+    return loaded.settings
+
+
+def read(path: Path, environ: Mapping[str, str]) -> Loaded:
+    """`load`, with the warnings."""
     source = str(path)
     try:
         size = path.stat().st_size
         if size > FILE_BYTES_MAX:
             raise ConfigError(source, [Problem("", f"found {size} bytes, expected at most {FILE_BYTES_MAX}")])
-        text = path.read_bytes().decode("utf-8")
+        text = decode(path.read_bytes())
     except OSError as error:
         raise ConfigError(source, [Problem("", f"cannot be read: {error.strerror}")]) from error
     except UnicodeDecodeError as error:
         raise ConfigError(source, [Problem("", f"is not UTF-8: byte {error.start}")]) from error
-    return _settled(parse(text, environ, source), path.parent)
+    loaded = _parse(text, environ, source)
+    return msgspec.structs.replace(loaded, settings=_settled(loaded.settings, path.parent))
+
+
+def decode(data: bytes) -> str:
+    """Decode UTF-8, or UTF-16 with a byte order mark, which PowerShell writes."""
+    return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
 
 
 def _settled(settings: Settings, directory: Path) -> Settings:
@@ -109,18 +145,57 @@ def _settled(settings: Settings, directory: Path) -> Settings:
 
 def parse(text: str, environ: Mapping[str, str], source: str = "configuration") -> Settings:
     """`load` from text."""
+    return _parse(text, environ, source).settings
+
+
+def _compose(text: str, source: str) -> yaml.Node | None:
     try:
-        node = yaml.compose(text, Loader=Loader)
+        node: yaml.Node | None = yaml.compose(text, Loader=Loader)
     except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark
-        raise ConfigError(source, [Problem("", f"is not YAML: {error.problem}", mark.line + 1 if mark else 0)]) from error
+        line = error.problem_mark.line + 1 if error.problem_mark else 0
+        start = error.context_mark.line + 1 if error.context_mark else 0
+        hints = _typing_hints(text)
+        hint = hints.get(line) or hints.get(line - 1) or hints.get(start, "")
+        if not hint and "flow" in (error.context or "") and "${" in "".join(text.splitlines()[line - 1 : line]):
+            hint = "; put ${...} in quotes inside [ ] and { }"
+        raise ConfigError(source, [Problem("", f"is not YAML: {error.problem}{hint}", line)]) from error
     except yaml.YAMLError as error:
         raise ConfigError(source, [Problem("", f"is not YAML: {str(error).splitlines()[0]}")]) from error
     except (RecursionError, UnicodeEncodeError) as error:
         raise ConfigError(source, [Problem("", "is not YAML: nested too deeply, or with characters that are none")]) from error
-    walker = Walker()
-    document = (walker.read(node, Settings, "") if node is not None else {}) or {}
+    return node
+
+
+_LOOKALIKES = {
+    "\t": "a tab: use spaces",
+    "\u00a0": "a non-breaking space (U+00A0): use a plain space",
+    "\u202f": "a non-breaking space (U+202F): use a plain space",
+    "\u3000": "an ideographic space (U+3000): use a plain space",
+    "\u200b": "a zero-width space (U+200B): remove it",
+    "\u201c": "typographic quotes: use straight quotes",
+    "\u2018": "typographic quotes: use straight quotes",
+}
+
+
+def _typing_hints(text: str) -> dict[int, str]:
+    """Name the characters that are hard to see in an editor, by line number. Comments are ignored."""
+    present = [character for character in _LOOKALIKES if character in text]
+    return {
+        number: f"; line {number} contains {_LOOKALIKES[character]}"
+        for number, line in enumerate(text.splitlines(), 1)
+        for character in present
+        if character in line.partition("#")[0]
+    }
+
+
+def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
+    node = _compose(text, source)
+    walker = Walker(environ)
+    document = walker.read_document(node, Settings) if node is not None else {}
+    if document is None:
+        raise ConfigError(source, _explained(walker, text))
     origins = _override(walker, document, environ)
+    walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in normalize(document)]
     problems = walker.problems
     try:
         settings = msgspec.convert(document, Settings)
@@ -135,8 +210,20 @@ def parse(text: str, environ: Mapping[str, str], source: str = "configuration") 
                 hint = f" (from ${origins[where]})" if where in origins else ""
                 problems.append(Problem(where, message + hint, _line(walker.lines, where)))
         if not problems:
-            return settings
-    raise ConfigError(source, sorted(problems, key=lambda problem: (problem.line, problem.path)))
+            remember_templates(document, walker.templates)
+            return Loaded(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
+    raise ConfigError(source, _explained(walker, text))
+
+
+def _explained(walker: Walker, text: str) -> list[Problem]:
+    """The problems in file order, with their likely causes and without the values of variables."""
+    hints = _typing_hints(text)
+    causes = {warning.path: f"; {warning.message}" for warning in walker.warnings}
+    problems = []
+    for problem in walker.problems:
+        message = conceal(problem.message, walker.templates.get(problem.path, "")) if walker.templates else problem.message
+        problems.append(Problem(problem.path, message + causes.get(problem.path, "") + hints.get(problem.line, ""), problem.line))
+    return sorted(problems, key=lambda problem: (problem.line, problem.path))
 
 
 def _section(path: str) -> str:
@@ -165,8 +252,8 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
         place = OVERRIDES.get(name)
         if place is None:
             near = difflib.get_close_matches(name, OVERRIDES, 1, 0.8)
-            hint = f"did you mean {near[0]}?" if near else f"expected one of {', '.join(OVERRIDES)}"
-            walker.problems.append(Problem(f"${name}", f"no such override; {hint}"))
+            hint = f"; did you mean {near[0]}?" if near else ""
+            walker.warnings.append(Problem(f"${name}", f"unknown variable, ignored{hint}"))
             continue
         section, field = place
         values: Any = document
@@ -186,6 +273,7 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
             value = walker.read_text(text, kind, f"${name}")
         if isinstance(values, dict) and value is not None:
             values[field] = value
+            walker.templates.pop(f"{section}.{field}", None)
             origins[f"{section}.{field}"] = name
     return origins
 
@@ -228,7 +316,7 @@ _HEADER_RULES = frozenset({"request_headers", "response_headers", "headers"})
 
 def redacted(settings: Settings) -> dict[str, Any]:
     """The running configuration for people: secrets of plugins and in header rules are not shown."""
-    plain: dict[str, Any] = msgspec.to_builtins(settings)
+    plain = with_templates(msgspec.to_builtins(settings))
     for plugin in plain["plugins"]:
         plugin["config"] = _hide(plugin["config"])
     if plain["cluster"] is not None:

@@ -49,7 +49,8 @@ def parse_address(text: str, port_min: int = 1) -> tuple[str, int] | None:
             return str(ipaddress.IPv6Address(host[1:-1])), int(port)
         except ValueError:
             return None
-    return (host, int(port)) if _NAME.fullmatch(host) else None
+    labels_valid = all(0 < len(label) <= 63 for label in host.removesuffix(".").split("."))
+    return (host, int(port)) if labels_valid and _NAME.fullmatch(host) else None
 
 
 def listen_addresses(value: Any) -> list[str]:
@@ -102,7 +103,8 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
             found.append(("services.application", "has the name of what is behind listen.ingress, which would get its requests"))
     elif settings.listen.ingress is not None:
         found.append(("listen.ingress", "is set, but application (where to send its requests) is not"))
-    if settings.cache.object_bytes_max > settings.cache.size:
+    # The store caps the default object limit at the cache size.
+    if settings.cache.size < settings.cache.object_bytes_max != Settings().cache.object_bytes_max:
         found.append(("cache.object_bytes_max", f"found {settings.cache.object_bytes_max}, expected at most cache.size"))
     found.extend(_cluster(settings))
     found.extend(_consensus(settings))

@@ -1,6 +1,6 @@
-"""YAML nodes beside the types that they are to become: plain values, and every problem with its path and line.
+"""Converts YAML nodes to plain values according to their target types, collecting every problem with its path and line.
 
-One wrong value does not hide the next, aliases are counted each time that they are used, and nothing in a document raises.
+Aliases, merge keys and variables count against the limits each time they are used. No document raises an exception.
 """
 
 import difflib
@@ -9,16 +9,20 @@ import math
 import re
 import types
 import typing
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
 import yaml
 
-from agent.core.units import quantity
+from agent.app.config_env import expand
+from agent.core.units import BOOLEANS, quantity
 
 NODES_MAX = 200_000
+CHARACTERS_MAX = 16 * 1024 * 1024
+PROBLEMS_MAX = 1000
 DEPTH_MAX = 64
-"""Levels of free-form values (a plugin's settings): no configuration is deeper, and an alias may lead to itself."""
+"""Levels of free-form values (a plugin's settings) and of merges: no configuration is deeper, and an alias may lead to itself."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -50,28 +54,103 @@ for _tag, _pattern, _first in (
     ("bool", _BOOL, "tTfF"),
     ("int", _INT, "-+0123456789"),
     ("float", _FLOAT, "-+.0123456789"),
+    ("merge", re.compile("<<"), "<"),
     ("null", _NULL, ["~", "n", "N", ""]),
 ):
     Loader.add_implicit_resolver(f"tag:yaml.org,2002:{_tag}", re.compile(f"(?:{_pattern.pattern})$"), list(_first))
 
 
+class _LimitError(Exception):
+    """Ends the walk. The problem is already recorded."""
+
+
+class _Expanded(yaml.ScalarNode):
+    """A scalar after variable expansion. Its type comes from the setting, not from YAML quoting."""
+
+
 class Walker:
     """Turns nodes into plain values beside the types, collecting problems as it goes."""
 
-    def __init__(self) -> None:
+    def __init__(self, environ: Mapping[str, str]) -> None:
         self.problems: list[Problem] = []
+        self.warnings: list[Problem] = []
         self.lines: dict[str, int] = {}
+        self.templates: dict[str, str] = {}
+        """The original text of each expanded value, by path."""
+        self._environ = environ
         self._count = 0
+        self._characters = 0
+
+    def read_document(self, node: yaml.Node, kind: type[msgspec.Struct]) -> dict[str, Any] | None:
+        """Read a whole file. Returns None if it exceeds a limit."""
+        try:
+            return self.read(node, kind, "") or {}
+        except _LimitError:
+            return None
 
     def _bad(self, path: str, node: yaml.Node, message: str) -> None:
         self.problems.append(Problem(path, message, node.start_mark.line + 1))
 
-    def read(self, node: yaml.Node, kind: Any, path: str) -> Any:
-        self._count += 1
-        if self._count == NODES_MAX:
-            self._bad(path, node, f"more than {NODES_MAX} values (aliases count each time)")
+    def _charge(self, path: str, node: yaml.Node, values: int, characters: int) -> None:
+        self._count += values
+        self._characters += characters
         if self._count >= NODES_MAX:
-            return None
+            self._bad(path, node, f"more than {NODES_MAX} values (aliases count each time)")
+        elif self._characters > CHARACTERS_MAX:
+            self._bad(path[:200], node, f"more than {CHARACTERS_MAX} characters (aliases and variables count each time)")
+        elif len(self.problems) >= PROBLEMS_MAX:
+            self._bad(path, node, f"stopped after {PROBLEMS_MAX} problems")
+        else:
+            return
+        raise _LimitError
+
+    def _visit(self, node: yaml.Node, path: str) -> yaml.Node:
+        """Count a node against the limits and expand its variables. Aliases share nodes, so the original is not modified."""
+        text = node.value if isinstance(node, yaml.ScalarNode) else ""
+        self._charge(path, node, 1, len(path) + len(text))
+        if "${" not in text or not isinstance(node, yaml.ScalarNode) or isinstance(node, _Expanded):
+            return node
+
+        def warn(message: str) -> None:
+            if len(self.warnings) < PROBLEMS_MAX:
+                self.warnings.append(Problem(path, message, node.start_mark.line + 1))
+
+        pieces = []
+        for piece in expand(text, self._environ, warn):
+            self._charge(path, node, 1, len(piece))
+            pieces.append(piece)
+        expanded = "".join(pieces)
+        if expanded != text:
+            self.templates[path] = text
+        return _Expanded(node.tag, expanded, node.start_mark, node.end_mark, node.style)
+
+    def _pairs(self, node: yaml.Node, path: str, depth: int = 0) -> list[tuple[yaml.Node, yaml.Node]]:
+        """A mapping's entries with ``<<`` resolved: its own keys win, then those of the earliest merged mapping."""
+        if depth > DEPTH_MAX:
+            self._bad(path, node, f"merges are more than {DEPTH_MAX} levels deep (or a mapping merges itself)")
+            raise _LimitError
+        pairs, sources = [], []
+        for key, value in node.value:
+            if key.tag == "tag:yaml.org,2002:merge":
+                self._charge(path, key, 1, 0)
+                sources += value.value if isinstance(value, yaml.SequenceNode) else [value]
+                self._charge(path, key, len(value.value) if isinstance(value, yaml.SequenceNode) else 0, 0)
+            else:
+                pairs.append((key, value))
+        taken = {_identity(key) for key, _ in pairs} if sources else set()
+        for source in sources:
+            merged = []
+            if isinstance(source, yaml.MappingNode):
+                merged = self._pairs(source, path, depth + 1)
+            else:
+                self._bad(path, source, f"found {_shown(source)} after <<, expected a mapping or a list of mappings")
+            self._charge(path, source, len(merged), 0)
+            pairs += [(key, value) for key, value in merged if _identity(key) not in taken]
+            taken.update(_identity(key) for key, _ in merged)
+        return pairs
+
+    def read(self, node: yaml.Node, kind: Any, path: str) -> Any:
+        node = self._visit(node, path)
         self.lines[path] = node.start_mark.line + 1
         unit = ""
         if typing.get_origin(kind) is typing.Annotated:
@@ -84,7 +163,10 @@ class Walker:
     def read_text(self, text: str, kind: Any, path: str) -> Any:
         """The same of a text that is in no file, such as an environment variable's."""
         mark = yaml.Mark(path, 0, -1, 0, None, 0)
-        return self.read(yaml.ScalarNode("tag:yaml.org,2002:str", text, mark, mark, style='"'), kind, path)
+        try:
+            return self.read(_Expanded("tag:yaml.org,2002:str", text, mark, mark, style='"'), kind, path)
+        except _LimitError:
+            return None
 
     def _plain(self, node: yaml.Node, kind: Any, path: str, unit: str) -> Any:
         origin = typing.get_origin(kind)
@@ -128,9 +210,11 @@ class Walker:
         hints = hints_of(kind)
         found: dict[str, Any] = {}
         seen: set[str] = set()
-        for key_node, value_node in node.value:
+        for key_node, value_node in self._pairs(node, path):
             key = self._key(key_node, path)
             at = f"{path}.{key}" if path else key
+            if not path and key.startswith("x-"):
+                continue  # a place for anchors, as in Compose files
             if key in seen:
                 self._bad(at, key_node, "the key is there twice")
             elif key and key not in hints:
@@ -150,6 +234,7 @@ class Walker:
 
     def _key(self, node: yaml.Node, path: str) -> str:
         """A mapping's key; empty, and a problem, where it is none."""
+        self._charge(path, node, 0, len(path) + len(node.value))
         if isinstance(node, yaml.ScalarNode) and node.value:
             return str(node.value)
         self._bad(path, node, f"found {_shown(node)} as a key, expected text")
@@ -162,7 +247,7 @@ class Walker:
             self._bad(path, node, f"found {_shown(node)}, expected a mapping")
             return None
         found: dict[str, Any] = {}
-        for key_node, value_node in node.value:
+        for key_node, value_node in self._pairs(node, path):
             key = self._key(key_node, path)
             at = f"{path}.{key}"
             if key in found:
@@ -173,17 +258,17 @@ class Walker:
 
     def _free(self, node: yaml.Node, path: str, depth: int) -> Any:
         """A value of no type that is known here, as JSON would have it."""
-        self._count += 1
+        node = self._visit(node, path)
         if depth > DEPTH_MAX:
             self._bad(path, node, f"more than {DEPTH_MAX} levels deep (or an alias that leads to itself)")
             return None
-        if self._count >= NODES_MAX:
-            if self._count == NODES_MAX:
-                self._bad(path, node, f"more than {NODES_MAX} values (aliases count each time)")
-            return None
+        if isinstance(node, _Expanded) and (node.style or not (_BOOL.fullmatch(node.value) or _FLOAT.fullmatch(node.value))):
+            return node.value
+        if node.tag.endswith(":str") and isinstance(node, yaml.ScalarNode) and not isinstance(node, _Expanded):
+            return node.value
         if isinstance(node, yaml.MappingNode):
             found: dict[str, Any] = {}
-            for key_node, value_node in node.value:
+            for key_node, value_node in self._pairs(node, path):
                 key = self._key(key_node, path)
                 if key in found:
                     self._bad(f"{path}.{key}", key_node, "the key is there twice")
@@ -251,6 +336,10 @@ def hints_of(kind: type[msgspec.Struct]) -> dict[str, Any]:
     return typing.get_type_hints(kind, include_extras=True)
 
 
+def _identity(key: yaml.Node) -> object:
+    return key.value if isinstance(key, yaml.ScalarNode) else key
+
+
 def _scalar_value(node: yaml.Node, kind: Any) -> Any:
     """What a scalar says as a bool, int, float or text; None where it says no such thing."""
     if not isinstance(node, yaml.ScalarNode):
@@ -258,11 +347,13 @@ def _scalar_value(node: yaml.Node, kind: Any) -> Any:
     text = node.value
     tag = node.tag.rpartition(":")[2]
     if kind is str:
-        return text if tag == "str" or node.style in ("'", '"') else None
-    if node.style in ("'", '"'):
+        return text if tag in ("str", "merge") or node.style in ("'", '"') else None
+    if isinstance(node, _Expanded):
+        text, tag = text.strip(), getattr(kind, "__name__", "")
+    elif node.style in ("'", '"'):
         return None
     if kind is bool:
-        return text.lower() == "true" if tag == "bool" and _BOOL.fullmatch(text) else None
+        return BOOLEANS.get(text.lower()) if tag in ("bool", "str") else None
     if kind is int and tag == "int" and _INT.fullmatch(text):
         return int(text, 0) if text.startswith(("0x", "0o")) else int(text)
     if kind is float and tag in ("int", "float") and _FLOAT.fullmatch(text):

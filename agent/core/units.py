@@ -12,10 +12,10 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Struct
 
 Duration = Annotated[float, Meta(ge=0, extra={"unit": "duration"})]
-"""Seconds. Written as ``1.5``, ``250ms``, ``10s``, ``5m``, ``2h`` or ``1d``."""
+"""Seconds. Written as ``1.5``, ``250ms``, ``10s``, ``5m``, ``2h``, ``1d`` or ``1m30s``."""
 
 Size = Annotated[int, Meta(ge=0, extra={"unit": "size"})]
-"""Bytes. Written as ``65536``, ``64KiB``, ``1MiB``, ``2GiB`` or with the decimal ``kB``, ``MB``, ``GB``."""
+"""Bytes. Written as ``65536``, ``64KiB``, ``1MiB``, ``2GiB``, ``512Mi`` or with the decimal ``kB``, ``MB``, ``GB``."""
 
 Share = Annotated[float, Meta(ge=0, le=1, extra={"unit": "share"})]
 """A share between 0 and 1. Written as ``0.2`` or ``20%``."""
@@ -33,15 +33,25 @@ PLAIN_NAME: Final = re.compile(r"[0-9A-Za-z_.-]{1,64}")
 """Of a shard set, or of a service that is scaled: it becomes part of keys in a store."""
 
 _FACTORS: Final[dict[str, dict[str, float]]] = {
-    "duration": {"": 1, "us": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86_400},
-    "size": {"": 1, "b": 1, "kb": 1e3, "mb": 1e6, "gb": 1e9, "kib": 1024, "mib": 1024**2, "gib": 1024**3},
+    "duration": {"": 1, "ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86_400},
+    "size": {"": 1, "b": 1}
+    | {
+        prefix + suffix: base**power
+        for power, prefix in enumerate("kmgt", 1)
+        for suffix, base in (("", 1000), ("b", 1000), ("i", 1024), ("ib", 1024))
+    },
     "share": {"": 1, "%": 0.01},
 }
-_NUMBER: Final = re.compile(r"(-?[0-9]{1,18}(?:\.[0-9]{1,18})?)\s*([A-Za-z%]*)")
+_NUMBER: Final = re.compile(r"(-?[0-9]{1,18}(?:\.[0-9]{1,18})?)\s*([A-Za-zµ%]*)")
+_COMPOUND_DURATION: Final = re.compile(r"(?:[0-9]{1,18}(?:\.[0-9]{1,18})?(?:[nuµm]?s|[mhd]) ?){2,7}")
+BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+"""Accepted only where the type is bool, so that `region: no` stays text."""
 
 
 def quantity(text: str, unit: str) -> float | int | None:
     """The number that a text with a unit means; None where it is no such quantity. unit: of a type's ``extra`` above."""
+    if unit == "duration" and _COMPOUND_DURATION.fullmatch(text.strip()):
+        return round(sum(float(number) * _FACTORS[unit][suffix] for number, suffix in _NUMBER.findall(text)), 9)
     match = _NUMBER.fullmatch(text.strip())
     if match is None or unit not in _FACTORS:
         return None
@@ -54,7 +64,9 @@ def quantity(text: str, unit: str) -> float | int | None:
 
 def with_numbers(value: Any, kind: Any) -> Any:
     """The value with quantities that are written with a unit (``64KiB``, ``10s``, ``20%``) made numbers, where the type says
-    that they are of that unit."""
+    that they are of that unit. Likewise, ``yes`` and ``no`` become booleans."""
+    if kind is bool and isinstance(value, str):
+        return BOOLEANS.get(value.lower(), value)
     origin = typing.get_origin(kind)
     if origin is typing.Annotated:
         unit = next(((meta.extra or {}).get("unit", "") for meta in kind.__metadata__ if isinstance(meta, Meta)), "")
@@ -68,6 +80,8 @@ def with_numbers(value: Any, kind: Any) -> Any:
     if isinstance(value, dict) and origin is dict:
         return {key: with_numbers(item, typing.get_args(kind)[1]) for key, item in value.items()}
     for option in typing.get_args(kind) if origin is typing.Union or origin is types.UnionType else ():
+        if option is bool and set(typing.get_args(kind)) != {bool, type(None)}:
+            continue  # another member of the union may accept the text as it is
         read = with_numbers(value, option)
         if read is not value and read != value:
             return read

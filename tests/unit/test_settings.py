@@ -240,10 +240,8 @@ def test_an_empty_override_leaves_what_the_file_says() -> None:
 
 
 def test_wrong_overrides_are_told_by_the_variables_name() -> None:
-    found = told("", PILOTFISH_LOG_LEVEL="loud", PILOTFISH_AGENT_ZON="a", PILOTFISH_LISTEN_EGRESS="nowhere", PILOTFISH_NONSENSE="1")
+    found = told("", PILOTFISH_LOG_LEVEL="loud", PILOTFISH_LISTEN_EGRESS="nowhere")
     assert found["$PILOTFISH_LOG_LEVEL"] == "found 'loud', expected one of debug, info, warning, error"
-    assert found["$PILOTFISH_AGENT_ZON"] == "no such override; did you mean PILOTFISH_AGENT_ZONE?"
-    assert "expected one of PILOTFISH_AGENT_ID" in found["$PILOTFISH_NONSENSE"]
     assert "from $PILOTFISH_LISTEN_EGRESS" in found["listen.egress"]
 
 

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from agent.app import agent_command
-from agent.app.settings import ConfigError, add_config, load
+from agent.app.settings import ConfigError, add_config, load_and_warn
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -25,7 +25,7 @@ def run(args: argparse.Namespace) -> int:
         print("pilotfish coordinator: --config FILE is required", file=sys.stderr)
         return 2
     try:
-        settings = load(Path(args.config), os.environ)
+        settings = load_and_warn(Path(args.config), os.environ)
     except ConfigError as error:
         print(error, file=sys.stderr)
         return 2

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import yaml
 
-from agent.app.settings import ConfigError, add_config, load
+from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn
 from agent.app.yaml_walk import Problem
 from agent.injector.config import InjectorConfig
 from agent.injector.containers import environment
@@ -40,7 +40,7 @@ def run(args: argparse.Namespace) -> int:
     agent_config = alone_config = PASS_ALL
     try:
         if args.config is not None:
-            settings = load(Path(args.config), os.environ)
+            settings = load_and_warn(Path(args.config), os.environ)
             log = Logger(settings.log.level, settings.log.format)
             config = settings.injector or config
             agent_config = read_agent_config(config, config.agent_config, Path(args.config).parent)
@@ -60,7 +60,7 @@ def read_agent_config(config: InjectorConfig, name: str, folder: Path) -> str:
     path = folder / name
     environ = {one["name"]: one["value"] for one in environment(config, config.defaults) if "value" in one}
     load(path, environ)
-    text = path.read_text(encoding="utf-8")
+    text = decode(path.read_bytes())
     if len(text.encode()) > AGENT_CONFIG_BYTES_MAX:
         raise ConfigError(str(path), [Problem("", f"found {len(text.encode())} bytes, expected at most {AGENT_CONFIG_BYTES_MAX}")])
     return text

@@ -1,0 +1,42 @@
+"""Rewrites spellings that other tools use (endpoint URLs, wildcard prefixes) to the canonical form before validation."""
+
+import re
+from typing import Any, Final
+
+_HTTP_URL: Final = re.compile(r"http://(\[[^/\]]+\]|[^/:@?#]+)(:[0-9]+)?/?", re.IGNORECASE)
+_WILDCARDS: Final = ("/*", "/**")
+
+
+def normalize(document: dict[str, Any]) -> list[tuple[str, str]]:
+    """Rewrite the document in place and return warnings as (path, message). Values that failed to parse are None."""
+    warnings = []
+    services = {f"services.{name}": service for name, service in document.get("services", {}).items()}
+    for path, service in {**services, "application": document.get("application")}.items():
+        if not service:
+            continue
+        if "endpoints" in service:
+            service["endpoints"] = [_endpoint(item) for item in service["endpoints"]]
+        for index, route in enumerate(service.get("routes", ())):
+            if route and route.get("match"):
+                _wildcard_prefix(route)
+                warnings += [
+                    (f"{path}.routes[{index}].match.{field}", "* matches only a literal asterisk here; use `prefix: /path/*` or `regex`")
+                    for field in ("path", "prefix")
+                    if "*" in route["match"].get(field, "")
+                ]
+    return warnings
+
+
+def _endpoint(item: Any) -> Any:
+    if isinstance(item, dict) and "address" in item:
+        return {**item, "address": _endpoint(item["address"])}
+    url = _HTTP_URL.fullmatch(item) if isinstance(item, str) else None
+    return url[1] + (url[2] or ":80") if url else item
+
+
+def _wildcard_prefix(route: dict[str, Any]) -> None:
+    match, rewrite = route["match"], route.get("rewrite") or {}
+    if match.get("prefix", "").endswith(_WILDCARDS):
+        match["prefix"] = match["prefix"].rstrip("*")
+        if rewrite.get("prefix"):  # the matched prefix includes the slash, so its replacement needs one too
+            rewrite["prefix"] = rewrite["prefix"].rstrip("*").removesuffix("/") + "/"
