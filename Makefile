@@ -1,30 +1,47 @@
-# The whole life of a checkout. Needs Python 3.11 or later, make and a package index.
+# Sets up, runs and tests a checkout; `make help` lists the targets. Needs Python 3.11 or later, make and a package index.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
-# A checkout has the versions that its tests passed with, also those that build it; `pip install .` takes what is current.
+# A checkout builds and runs with the tested dependency versions; `pip install .` takes the latest ones.
 LOCKED := --constraint constraints.txt --build-constraint constraints.txt
 SOURCES := pyproject.toml constraints.txt $(wildcard setup.py) $(shell find agent plugins -name '*.py' -o -name '*.json')
 
-.PHONY: up test check static docs picture mesh-picture sim coherence chaos cache-suite newest-redis constraints clean
+# More workers than cores, because many tests wait for the processes that they start.
+WORKERS ?= 4
+PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadgroup
+# Without cached bytecode, every test run compiles all test modules again.
+unexport PYTHONDONTWRITEBYTECODE
 
-up: $(VENV)/.run ## set up and run the demo; ARGS="--for 10s" hands options on, ARGS=--fleet runs a fleet
+# Every target with a plain name is phony; `make help` prints its "##" comment.
+.PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
+
+up: $(VENV)/.run ## run the demo; pass options in ARGS, such as ARGS=--fleet or ARGS="--for 10s"
 	$(BIN)/pilotfish up $(ARGS)
 
-test: $(VENV)/.dev cache-suite newest-redis ## set up and run the whole suite
-	$(BIN)/python -m pytest -n $(WORKERS) --dist loadgroup $(ARGS)
+help: ## list these targets
+	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:/ { sub(/:.*/, "", $$1); printf "  %-17s %s\n", $$1, $$2 }' Makefile
 
-check: static ## lint, types, import contracts, quick tests
-	$(BIN)/python -m pytest -n $(WORKERS) --dist loadgroup -q -m "not slow" tests/unit tests/property tests/architecture
+test: test-tools ## run the quick suite on an interpreted install; pass pytest options in ARGS
+	$(PYTEST) -m "not slow" $(ARGS)
 
-static: $(VENV)/.dev
+test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
+	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/test_installed_build.py $(ARGS)
+
+test-all: test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
+	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
+	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS)
+
+check: static ## run the static checks and the quick unit, property and architecture tests
+	$(PYTEST) -q -m "not slow" tests/unit tests/property tests/architecture
+
+static: $(VENV)/.dev ## check lint rules, formatting, types and import layering
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-docs: $(VENV)/.dev ## write the generated pages again
+docs: $(VENV)/.dev ## regenerate the reference pages, schema, alert rules and dashboards
 	$(BIN)/python -m agent config schema > config/pilotfish.schema.json
 	$(BIN)/python -m agent config reference > docs/configuration.md
 	$(BIN)/python -m agent config plugins > docs/plugins-configuration.md
@@ -35,56 +52,70 @@ docs: $(VENV)/.dev ## write the generated pages again
 	$(BIN)/python charts/document.py
 	$(BIN)/python -m agent config endpoints > docs/coordinator-api.md
 
-picture: $(VENV)/.run ## draw docs/demo.svg from a running demo, in which an instance is killed
+picture: $(VENV)/.run ## redraw docs/demo.svg from a running demo
 	$(BIN)/python docs/draw_demo.py docs/demo.svg
 
-mesh-picture: $(VENV)/.dev ## draw docs/mesh-page.png: the page of one of eight running agents (needs Chromium)
+mesh-picture: $(VENV)/.dev ## redraw docs/mesh-page.png from eight running agents (needs Chromium)
 	$(BIN)/python docs/draw_mesh.py docs/mesh-page.png
 
-# More than two cores are busy with: half of the tests wait for processes of their own.
-WORKERS ?= 4
 SEEDS ?= 2000
 SEED ?= 1
-sim: $(VENV)/.dev ## run SEEDS schedules of crashes, cuts and worse from SEED on, and check every promise of consensus
+sim: $(VENV)/.dev ## check Raft invariants under simulated faults; SEED=1 SEEDS=2000
 	$(BIN)/python -m agent simulate raft --seed $(SEED) --seeds $(SEEDS) --processes 2
 
-cache-suite: $(VENV)/.dev ## get the public HTTP cache tests; without node or npm their test is skipped, with the reason
+system-packages: ## install the Debian packages that the tests use (needs root or sudo)
+	.ci/install-system-packages
+
+test-tools: $(VENV)/.dev .cache/conda.stamp .cache/npm.stamp ## install the tests' Python, conda-forge and npm packages into the checkout
 	@$(BIN)/python -m tests.conformance.cache_suite --fetch-only
 
-newest-redis: $(VENV)/.dev ## get the newest Redis for the tests of what only it can do; without micromamba they are skipped, with the reason
-	@test -x $(VENV)/redis/bin/redis-server || ! command -v micromamba > /dev/null || \
-		micromamba create --yes --quiet --prefix $(VENV)/redis --channel conda-forge 'redis-server>=8.4' > /dev/null || \
-		echo "redis-server 8.4 or later: not found by micromamba"
+# Tests check that the compiled code is correct, so they skip C optimization; `python -m loadtest` makes its own build.
+install-compiled: $(VENV)/.dev ## install an unoptimized compiled build into the virtual environment
+	rm -rf build/lib* $(VENV)/.dev $(VENV)/.run
+	PILOTFISH_COMPILE=1 PILOTFISH_OPTIMIZE=0 $(PIP) install --quiet $(LOCKED) --no-deps .
 
-coherence: $(VENV)/.dev ## cut, stall, stop and kill what agents share objects over in so many schedules, and judge every read; RUNS=10
+coherence: $(VENV)/.dev ## check object staleness bounds while links and servers fail; RUNS=10
 	COHERENCE_SEEDS=$(or $(RUNS),10) $(BIN)/python -m pytest -q tests/integration/test_objects_coherence.py \
 		tests/integration/test_objects_coherence_far.py -k "links or regions or linearizable"
 
-chaos: $(VENV)/.dev ## kill, stop and cut off agents of a group for so many minutes, and judge the histories; MINUTES=5 SEED=1 (as root: networks too)
+chaos: $(VENV)/.dev ## kill, pause and (as root) partition agents, then check the histories; MINUTES=5 SEED=1
 	$(BIN)/python -m tests.chaos --minutes $(or $(MINUTES),5) --seed $(or $(SEED),1) $(ARGS)
 
-constraints: ## take the current versions of everything, to be tested and committed
+constraints: ## update constraints.txt to the latest dependency versions
 	rm -rf $(VENV)/.fresh && $(PYTHON) -m venv $(VENV)/.fresh
 	$(VENV)/.fresh/bin/python -m pip install --quiet --upgrade pip setuptools
 	PILOTFISH_COMPILE=0 $(VENV)/.fresh/bin/python -m pip install --quiet '.[dev,ml,bench]' 'mypy[mypyc]' setuptools
 	$(VENV)/.fresh/bin/python -m pip freeze --all --exclude pilotfish > constraints.txt
 	rm -rf $(VENV)/.fresh
 
-clean:
-	rm -rf $(VENV) build *.egg-info
+clean: ## remove the virtual environment, test tools and build output
+	rm -rf $(VENV) .cache tests/node_modules build *.egg-info
 
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)
 	$(PIP) install --quiet --constraint constraints.txt --upgrade pip
 
-# Installed, not linked: what runs is what a user installs. A changed source is installed again.
-# A demo does without compiled modules, which take minutes to make; `make up COMPILE=auto` has them.
+# A regular install, not an editable one, so that it matches what users get. A source change installs it again;
+# build/lib* goes first, or setuptools would package deleted modules.
+# The demo is interpreted because compiling takes minutes; `make up COMPILE=auto` compiles it.
 COMPILE ?= 0
 $(VENV)/.run: $(VENV)/bin/python $(SOURCES)
+	rm -rf build/lib*
 	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) .
 	touch $@
 
-# Tests want to know whether the compiled modules are right, not how fast; `python -m loadtest` makes a build of its own.
 $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)
-	PILOTFISH_OPTIMIZE=0 $(PIP) install --quiet $(LOCKED) '.[dev,ml]'
+	rm -rf build/lib*
+	PILOTFISH_COMPILE=0 $(PIP) install --quiet $(LOCKED) '.[dev,ml]' matplotlib
 	touch $@ $(VENV)/.run
+
+# These installs may fail: tests then skip with the reason, and the next run tries again.
+.cache/conda.stamp: tests/conda-packages.txt
+	@rm -rf .cache/conda
+	@micromamba create --yes --quiet --prefix "$(CURDIR)/.cache/conda" --override-channels --channel conda-forge --file $< \
+		&& touch $@ || echo "Could not install $< with micromamba; tests that need those programs will be skipped."
+
+.cache/npm.stamp: tests/package.json tests/package-lock.json
+	@mkdir -p .cache
+	@npm ci --prefix tests --loglevel error --no-audit --no-fund \
+		&& touch $@ || echo "Could not install $< with npm; tests that need those packages will be skipped."

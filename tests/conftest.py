@@ -1,4 +1,4 @@
-"""Settings of the whole suite."""
+"""Suite-wide settings. See docs/testing.md."""
 
 import compileall
 import signal
@@ -7,19 +7,29 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.harness.agent import ROOT
+from tests.harness.budget import examples
 
-# A busy machine is no failure: how long an example takes says nothing about whether it holds.
-settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-# The suite judges a change by the same examples each time. New ones are looked for on purpose:
-# pytest tests/property --hypothesis-profile=search --hypothesis-seed=7
+pytest_plugins = ["tests.harness.strict_skips"]
+
+# No deadlines: a busy machine must not fail a property.
+settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow], max_examples=examples(100))
+# The default profile generates the same examples on every run; the search profile looks for new ones.
 settings.register_profile("pilotfish", settings.get_profile("search"), derandomize=True)
 settings.load_profile("pilotfish")
-# A shell that starts the suite in the background has it ignore Ctrl-C, and all that it starts too: tests send that signal.
+# A background job and its children inherit an ignored SIGINT, but some tests send that signal.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Our modules are compiled once, before the workers start, and not by each of a thousand processes: those write no bytecode."""
+    """Write bytecode once, before the workers start: the hundreds of processes that tests start do not write any."""
     if not hasattr(config, "workerinput"):
-        for folder in ("agent", "plugins"):
-            compileall.compile_dir(ROOT / folder, quiet=2)
+        for package in ("agent", "pilotfish", "plugins", "loadtest"):
+            compileall.compile_dir(ROOT / package, quiet=2)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run each module on one worker, so that its servers start once and its tests run in a repeatable order."""
+    for item in items:
+        if item.get_closest_marker("xdist_group") is None:
+            item.add_marker(pytest.mark.xdist_group(item.path.stem.removeprefix("test_")))

@@ -4,9 +4,12 @@ import contextlib
 import ctypes
 import os
 import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
+
+from tests.harness.programs import require_program
 
 NEW_NETWORK = 0x40000000
 
@@ -14,6 +17,8 @@ NEW_NETWORK = 0x40000000
 @contextlib.contextmanager
 def own_network(*addresses: str) -> Iterator[None]:
     """This thread, and what it starts, in a new network namespace with loopback alone, which has these addresses (``address/bits``)."""
+    if sys.platform != "linux":
+        pytest.skip("network namespaces need Linux")
     libc = ctypes.CDLL(None, use_errno=True)
     before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     try:
@@ -33,8 +38,9 @@ def own_network(*addresses: str) -> Iterator[None]:
 
 
 def run(*words: str, stdin: str = "") -> None:
-    """Skips the test where the kernel cannot do it."""
-    done = subprocess.run(words, input=stdin, capture_output=True, text=True, check=False)
+    """Run a command. Skips the test if the program is missing or the kernel does not support the operation."""
+    command = [require_program(words[0]), *words[1:]]
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
     if any(sign in done.stderr for sign in ("not permitted", "not supported", "No such file", "can't initialize")):
         pytest.skip(f"{' '.join(words)}: {done.stderr.strip()}")
     assert done.returncode == 0, done.stderr

@@ -1,15 +1,13 @@
-"""A choice of tests once more, on the build that is installed: compiled where there is a C compiler. All others run the sources."""
+"""Smoke test of the installed build, run by `make test-compiled`: proxy, cache and consensus through the compiled modules."""
 
 import filecmp
-import re
-import shutil
 import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.harness.agent import ROOT
+from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
 from tests.integration.test_cache_flights import rig, test_one_request_at_the_upstream_for_many_clients
 from tests.integration.test_protection import test_many_at_once_with_everything_on
@@ -35,7 +33,7 @@ __all__ = [
     "test_one_request_at_the_upstream_for_many_clients",
     "test_what_one_agent_was_told_every_agent_tells",
 ]
-pytestmark = pytest.mark.xdist_group("consensus")
+pytestmark = pytest.mark.slow
 
 
 def differing() -> list[str]:
@@ -54,12 +52,12 @@ def installed() -> Iterator[None]:
     others = differing()
     if others:
         pytest.skip(f"{len(others)} modules of the checkout are not installed as they are, such as {others[0]}")
+    if build_directory() == ROOT and not any(Path(sysconfig.get_path("platlib"), "agent").rglob("*.so")):
+        pytest.skip("the installed build is interpreted: run `make test-compiled`")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PILOTFISH_TEST_BUILD", "installed")
         yield
 
 
-def test_it_is_compiled_where_there_is_a_compiler() -> None:
-    compiler = (sysconfig.get_config_var("CC") or "cc").split()[0]
-    expected = "compiled" if shutil.which(compiler) else "interpreted"
-    assert re.search(rf"\({expected}, ", pilotfish("version").stdout)
+def test_the_installed_build_is_compiled() -> None:
+    assert "(compiled, " in pilotfish("version").stdout

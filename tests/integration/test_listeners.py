@@ -7,13 +7,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 import yaml
 
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.command import pilotfish
+from tests.harness.network import own_network
 from tests.harness.upstream import Received, Upstream, response
 from tests.harness.wait import wait_until
 
@@ -279,11 +279,11 @@ def test_every_address_of_a_wildcard_listener_is_its_own() -> None:
 
 
 def test_a_proxy_for_others_does_not_take_them_to_the_admin_port() -> None:
-    rows = [row for rows in psutil.net_if_addrs().values() for row in rows]
-    outer = next((row.address for row in rows if row.family == socket.AF_INET and not row.address.startswith("127.")), "")
-    if not outer:
-        pytest.skip("this host has no address but loopback's")
-    with AgentProcess({"services": {}, "egress": {"unmatched": "pass"}, "listen": {"egress": "0.0.0.0:0"}}) as agent:
+    outer = "192.0.2.7"  # not loopback, and present only in the test's own network namespace
+    with (
+        own_network(f"{outer}/32"),
+        AgentProcess({"services": {}, "egress": {"unmatched": "pass"}, "listen": {"egress": "0.0.0.0:0"}}) as agent,
+    ):
         for host in ("127.0.0.1", "0.0.0.0", "127.1"):  # and whatever names there are for it
             admin = f"{host}:{agent.admin[1]}"
             with RawClient((outer, agent.egress[1])) as client:

@@ -1,7 +1,6 @@
 """No read is further behind than its namespace's mode allows, whatever happens to the links between real agents and Redis; and the judge
 of that sees it where a rule is left out."""
 
-import os
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -111,8 +110,8 @@ guards.Guards.trusts = lambda self, seal, now: True
     [(SLOW, True, False), (SLOW + KEEPS_WHAT_CHANGED, False, True), (OUTLIVES_ITS_CONNECTION, True, True)],
     ids=["slow", "keeps what changed", "outlives its connection"],
 )
-@pytest.mark.skipif(os.environ.get("PILOTFISH_TEST_BUILD") == "installed", reason="patches sources")
-def test_an_agent_with_a_rule_left_out_is_caught(patch: str, cuts: bool, caught: bool, tmp_path: Path) -> None:
+def test_an_agent_with_a_rule_left_out_is_caught(patch: str, cuts: bool, caught: bool, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")  # compiled modules cannot be patched
     with RedisServer() as server, fleet(server, 2, broken(tmp_path, ROOT, patch)) as (agents, links):
         with Load(agents, 7, ("inv",), 4, writers=1) as load:  # what is old at the other agent stays old there
             end = time.monotonic() + (30.0 if caught else 3.0)

@@ -55,6 +55,11 @@ def test_a_failover_leaves_every_mode_within_its_bound() -> None:
         worked(load.history)
 
 
+def metric_names(agent: AgentProcess) -> set[str]:
+    lines = agent.call("/metrics")[1].decode().splitlines()
+    return {line.split("{")[0].split(" ")[0].removesuffix("_created") for line in lines if line[:1] != "#"}
+
+
 @contextmanager
 def regions() -> Iterator[tuple[list[AgentProcess], list[SlowLink]]]:
     """Two agents in each of two regions with an L2 each; every agent has its own links to its L2 and to the shared L3."""
@@ -88,9 +93,9 @@ def test_two_regions_stay_within_the_bounds_of_regions_whatever_is_cut(seed: int
         time.sleep(REGION_HORIZON_S)
         disturb(links[1::2], random, 1.0)
         wait_until(lambda: agents[0].get("/status")["coherence"]["regions"]["trusted"], "the stream to be heard again")
-        text = agents[0].call("/metrics")[1].decode()
-        names = {line.split("{")[0].split(" ")[0].removesuffix("_created") for line in text.splitlines() if line[:1] != "#"}
-        assert {sample for name in COHERENCE for sample in sample_names(name)} <= names
+        # Only the agent that reads the stream for its region measures lag, and either agent may hold that role.
+        expected = {sample for name in COHERENCE for sample in sample_names(name)}
+        wait_until(lambda: any(expected <= metric_names(agent) for agent in agents[:2]), "the stream reader to export every metric")
         assert agents[0].get("/status")["coherence"]["guards"]["l2"]["of"] >= 1
     assert judged(load.history, bound) == []
     worked(load.history)

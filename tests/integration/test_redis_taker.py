@@ -26,7 +26,7 @@ SLOW_US = 100_000
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RedisCluster]:
     if not newest():
-        pytest.skip("no redis-server of 8.4 or later: `make newest-redis` gets one where micromamba is")
+        pytest.skip("no redis-server of 8.4 or later: `make test-tools` installs one with micromamba")
     with RedisCluster(program=newest()) as found:
         yield found
 
