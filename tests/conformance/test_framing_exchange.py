@@ -286,6 +286,43 @@ def test_targets(bench: Bench, line: str, target: str, host: str) -> None:
     assert (seen[0].target, seen[0].header("host"), seen[0].method) == (target, host, line.split(" ")[0])
 
 
+@pytest.mark.parametrize("origin", ["", "http://test"])
+@pytest.mark.parametrize(
+    ("sent", "forwarded"),
+    [("/?q=a>1&b<2", "/?q=a>1&b<2"), ("/?q=\xc3\xb1", "/?q=\xc3\xb1"), ("/<\xc3\xb1>%20?\xe9", "/%3C%C3%B1%3E%20?\xe9")],
+)
+def test_unescaped_targets_pass(bench: Bench, origin: str, sent: str, forwarded: str) -> None:
+    seen = bench.script(lambda _: response())
+    with bench.client() as client:
+        assert client.get(origin + sent).status == 200
+    assert seen[0].target == forwarded
+
+
+@pytest.mark.parametrize("target", ["/?>\x7f", "/?>#a", "/>\t", "http://t\xe9st/", "?>"])
+def test_illegal_targets_are_refused(bench: Bench, target: str) -> None:
+    with bench.client() as client:
+        assert client.get(target).status == 400
+
+
+@pytest.mark.parametrize("tail", [b"", b"0\r\n\r\n"])
+def test_chunked_204_passes_without_connection_reuse(bench: Bench, tail: bytes) -> None:
+    seen = bench.script(lambda _: b"HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n" + tail)
+    with bench.client() as client:
+        for _ in range(2):
+            reply = client.get()
+            assert (reply.status, reply.header("transfer-encoding")) == (204, None)
+    assert seen[0].connection != seen[1].connection
+
+
+def test_optional_tls_upgrade_uses_the_cache(bench: Bench) -> None:
+    seen = bench.script(lambda _: response(headers=[("Cache-Control", "max-age=600")]))
+    offer = ("Connection: Upgrade", "Upgrade: TLS/1.2, tls/1.3")
+    with bench.client() as client:
+        assert [client.get("/tls", "stored", *offer).status for _ in range(3)] == [200] * 3
+        client.get("*", "stored", *offer, method="OPTIONS")
+    assert [request.header("upgrade") for request in seen] == [None, "TLS/1.2, tls/1.3"]
+
+
 def test_h2c_is_not_offered_to_an_upstream(bench: Bench) -> None:
     """Through an h2c tunnel requests would pass that nothing has looked at (RFC 9113 section 3.1 withdrew the upgrade)."""
     seen = bench.script(lambda _: response("hello"))

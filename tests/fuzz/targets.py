@@ -80,16 +80,22 @@ def without_tabs(raw: bytes) -> bytes:
     return FRAMING_ENDS.sub(rb"\1", raw)
 
 
+def escape_target(raw: bytes) -> bytes:
+    """Percent-encode the first line's ``<``, ``>`` and non-ASCII bytes, which the agent tolerates in a target."""
+    line, end, rest = raw.partition(b"\r\n")
+    return re.sub(rb"[<>\x80-\xff]", lambda found: b"%%%02X" % found[0][0], line) + end + rest
+
+
 def check_request(raw: bytes, head: RequestHead, target: bytes | None) -> None:
     if head.method not in METHODS:
         return
     reader = Requests()
-    reader.feed(raw)
+    reader.feed(escape_target(raw))
     if not reader.messages or len(reader.messages[0].fields) != len(head.fields):
         raise AssertionError("llhttp did not come to the end of the head")
     message = reader.messages[0]
     assert reader.method() == head.method
-    assert target is None or message.target == target
+    assert target is None or message.target == escape_target(target)
     assert message.fields == [(field.name, field.value) for field in head.fields]
     if not reader.switched:
         assert message.complete == (not head.has_body)
@@ -209,7 +215,7 @@ class Seen:
                 method, space, rest = news.partition(b" ")
                 if method not in METHODS and all(message.complete for message in reader.messages):
                     news = b"GET" + space + rest  # a method that llhttp does not know: under another name it is read all the same
-                reader.feed(news)
+                reader.feed(escape_target(news) if all(message.complete for message in reader.messages) else news)
             done = [message for message in reader.messages if message.complete]
             self.readers[upstream] = (reader, len(written), len(done))
             for message in done[answered:]:

@@ -67,7 +67,7 @@ def _implied(head: ResponseHead, directives: Directives, policy: CachePolicy, da
 
 def initial_age(head: ResponseHead, requested_at: float, received_at: float) -> float:
     """The corrected initial age in seconds (RFC 9111 section 4.2.3). Of a list in Age the first member counts, and what is no
-    number counts as 0 (section 5.1): but see `age_is_clear`."""
+    number counts as 0 (section 5.1)."""
     date = parse_http_date(head.get(b"date") or b"")
     apparent = max(0.0, received_at - date) if date is not None else 0.0
     age_value = 0.0
@@ -77,25 +77,6 @@ def initial_age(head: ResponseHead, requested_at: float, received_at: float) -> 
         if first.isdigit():
             age_value = float(min(int(first[:12]), DELTA_MAX))
     return max(apparent, age_value + max(received_at - requested_at, 0.0))
-
-
-def age_is_clear(head: ResponseHead) -> bool:
-    """Whether Age is absent, one number, or one line with a list of different numbers, whose first counts.
-
-    RFC 9111 section 5.1 has caches pass over what is no number. A response whose age nobody can tell is taken for stale here
-    instead, as the public cache tests require: that costs one validation. Several lines, or a number said twice, are what two
-    careless hops in a row leave behind, and tell as little.
-    """
-    lines = head.all(b"age")
-    if not lines:
-        return True
-    if len(lines) > 1:
-        return False
-    members = [member.strip() for member in lines[0].split(b",")]
-    for member in members:
-        if not member.isdigit():
-            return False
-    return len(set(members)) == len(members)
 
 
 def age_seconds(entry: Entry, now: float) -> int:

@@ -8,16 +8,16 @@ _DAYS: Final = (b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat", b"Sun")
 _MONTHS: Final = (b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec")
 _MONTH_NUMBER: Final[dict[bytes, int]] = {name: number for number, name in enumerate(_MONTHS, 1)}
 
-_FIXDATE: Final = re.compile(rb"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun), (\d{2}) (\w{3}) (\d{4}) (\d{2}):(\d{2}):(\d{2}) GMT")
-_RFC850: Final = re.compile(rb"(?:Mon|Tues|Wednes|Thurs|Fri|Satur|Sun)day, (\d{2})-(\w{3})-(\d{2}) (\d{2}):(\d{2}):(\d{2}) GMT")
-_ASCTIME: Final = re.compile(rb"(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun) (\w{3}) ([ \d]\d) (\d{2}):(\d{2}):(\d{2}) (\d{4})")
+_FIXDATE: Final = re.compile(rb"(?i)(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun), (\d{2}) (\w{3}) (\d{4}) (\d{2}):(\d{2}):(\d{2}) GMT")
+_RFC850: Final = re.compile(rb"(?i)(?:Mon|Tues|Wednes|Thurs|Fri|Satur|Sun)day, (\d{2})-(\w{3})-(\d{2}) (\d{2}):(\d{2}):(\d{2}) GMT")
+_ASCTIME: Final = re.compile(rb"(?i)(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun) (\w{3}) ([ \d]\d) (\d{2}):(\d{2}):(\d{2}) (\d{4})")
 
 _MEMO_MAX: Final = 512
 _memo: Final[dict[bytes, int]] = {}
 
 
 def parse_http_date(value: bytes) -> int | None:
-    """Seconds since 1970 UTC, or None where `value` is no HTTP date."""
+    """Seconds since 1970 UTC, or None where `value` is no HTTP date. Case-insensitive (RFC 9111 section 4.2)."""
     known = _memo.get(value)
     if known is not None:
         return known
@@ -48,7 +48,7 @@ def _parse(value: bytes) -> int | None:
 
 
 def _seconds(year: int, month: bytes, day: int, hour: int, minute: int, second: int) -> int | None:
-    number = _MONTH_NUMBER.get(month)
+    number = _MONTH_NUMBER.get(month.title())
     if number is None or not 1 <= day <= 31 or hour > 23 or minute > 59 or second > 60 or year < 1:
         return None
     return timegm((year, number, day, hour, minute, second))

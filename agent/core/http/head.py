@@ -190,11 +190,21 @@ def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max
         head.chunked = head._read_framing("request")
     _read_authority(head)
     if flags & f.UPGRADE and first.minor == 1 and b"upgrade" in head.connection_options():
-        head.upgrade = head.get(b"upgrade") or b""
-        if b"h2c" in head.upgrade.lower():
-            # RFC 9113 section 3.1 withdrew it; through its tunnel requests would pass that nothing here has looked at.
-            head.upgrade = b""
+        head.upgrade = _forwarded_upgrades(head)
     return head
+
+
+def _forwarded_upgrades(head: RequestHead) -> bytes:
+    """The Upgrade offers without h2c and optional TLS, which clients add to ordinary requests and which would bypass routes and cache.
+
+    ``OPTIONS *`` keeps its TLS offer: that client cannot continue without the upgrade (RFC 2817 section 3.2).
+    """
+    kept: list[bytes] = []
+    for offer in (head.get(b"upgrade") or b"").split(b","):
+        name = offer.strip().lower()
+        if name and b"h2c" not in name and (name.partition(b"/")[0] != b"tls" or head.target == b"*"):
+            kept.append(offer.strip())
+    return b", ".join(kept)
 
 
 def complaint_of_beginning(data: bytes) -> str:
@@ -336,8 +346,10 @@ def parse_response_head(raw: bytes, method: bytes, header_count_max: int = 128) 
     chunked = head._read_framing("response") if flags & _LENGTH_OR_CODING else False
     status = head.status
     if status < 200 or status == 204 or status == 304 or method == b"HEAD":
-        if chunked and (status < 200 or status == 204):
+        if chunked and status < 200:
             raise BadMessage(502, f"{status} response with Transfer-Encoding")
+        if chunked and status == 204:
+            head.keep_alive = False  # it ends at its head (RFC 9112 section 6.3), but the upstream may still send a last chunk
         if status < 200 and (minor == 0 or head.content_length > 0):
             # HTTP/1.0 has no such responses (RFC 9110 section 15.2), and there are readers that wait for the body.
             raise BadMessage(502, f"{status} response of HTTP/1.0, or with a length")

@@ -4,11 +4,14 @@ of Connection."""
 import re
 from hashlib import sha256
 from typing import Final
+from urllib.parse import quote_from_bytes
 
 from agent.core.http.errors import BadMessage
 
 _TOKEN: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _TARGET: Final = re.compile(rb"[!\"$-;=?-~]+")  # visible ASCII without # < >
+_UNESCAPED_TARGET: Final = re.compile(rb"([A-Za-z]+://[!$-.0-;=@-~]+)?(/[!\"$->@-~\x80-\xff]*)?(\?[!\"$-~\x80-\xff]*)?")
+_PATH_SAFE: Final = bytes([byte for byte in range(33, 127) if byte not in b"<>"])
 _STATUS: Final = re.compile(rb"HTTP/1\.([01]) ([1-5][0-9][0-9])(?: ([^\x00-\x08\x0a-\x1f\x7f]*))?")
 
 
@@ -68,8 +71,20 @@ def _request_line(line: bytes, target_bytes_max: int) -> tuple[bytes, bytes, int
     if len(target) > target_bytes_max:
         raise BadMessage(414, f"target of {len(target)} octets; at most {target_bytes_max} are accepted")
     if _TARGET.fullmatch(target) is None:
-        raise BadMessage(400, f"target {target[:60]!r} has a character that is not allowed")
+        target = _escape_path(target)
     return method, target, minor
+
+
+def _escape_path(target: bytes) -> bytes:
+    """Accept ``<``, ``>`` and non-ASCII bytes, which clients such as curl send unescaped. Raises `BadMessage` for other illegal bytes.
+
+    The query passes unchanged. The path is percent-encoded, so that a raw spelling cannot bypass a route or an access rule.
+    """
+    match = _UNESCAPED_TARGET.fullmatch(target)
+    if match is None or not target:
+        raise BadMessage(400, f"target {target[:60]!r} has a character that is not allowed")
+    origin, path, query = match.groups(b"")
+    return origin + quote_from_bytes(path, _PATH_SAFE).encode("ascii") + query
 
 
 class StatusLine:
