@@ -1,65 +1,16 @@
-"""The SDK for applications beside an agent: `Sidecar`, which waits, and `AsyncSidecar`.
+"""The SDK's import path in 0.1. New code imports `pilotfish`.
 
-Typed; needs aiohttp alone, and nothing of the agent. docs/client.md tells it with examples.
+Each submodule is the same object as its `pilotfish` counterpart. The `.pyi` files declare these aliases to type checkers.
 """
 
-from agent.client.aio import AsyncSidecar
-from agent.client.codecs import JSON, MSGPACK, OCTETS, TEXT, Codec
-from agent.client.errors import (
-    AgentUnreachable,
-    Compacted,
-    CompareFailed,
-    Conflict,
-    Full,
-    InvalidRequest,
-    LeaseLost,
-    Locked,
-    LockLost,
-    NotConfigured,
-    NotFound,
-    NotOwner,
-    OutcomeUnknown,
-    SidecarError,
-    TooLarge,
-    Unavailable,
-    WaitOver,
-)
-from agent.client.objects import Object, Put
-from agent.client.sync import Sidecar
-from agent.client.types import Consistency, Event, Holder, Item, LeaseInfo, Page, Written
+import importlib
+import sys
 
-__all__ = [
-    "JSON",
-    "MSGPACK",
-    "OCTETS",
-    "TEXT",
-    "AgentUnreachable",
-    "AsyncSidecar",
-    "Codec",
-    "Compacted",
-    "CompareFailed",
-    "Conflict",
-    "Consistency",
-    "Event",
-    "Full",
-    "Holder",
-    "InvalidRequest",
-    "Item",
-    "LeaseInfo",
-    "LeaseLost",
-    "LockLost",
-    "Locked",
-    "NotConfigured",
-    "NotFound",
-    "NotOwner",
-    "Object",
-    "OutcomeUnknown",
-    "Page",
-    "Put",
-    "Sidecar",
-    "SidecarError",
-    "TooLarge",
-    "Unavailable",
-    "WaitOver",
-    "Written",
-]
+from pilotfish import *  # noqa: F403
+from pilotfish import __all__ as __all__
+
+_RENAMED = {'seats': 'locks', 'local': 'admin', 'seen': 'versions', 'claims': 'ownership'}
+_UNCHANGED = ('address', 'aio', 'codecs', 'counters', 'errors', 'kv', 'leases', 'objects', 'portal', 'session', 'sync', 'sync_kv', 'sync_objects', 'transport', 'types', 'watch')
+
+for _name in (*_RENAMED, *_UNCHANGED):
+    globals()[_name] = sys.modules[f"{__name__}.{_name}"] = importlib.import_module(f"pilotfish.{_RENAMED.get(_name, _name)}")

@@ -1,7 +1,7 @@
-"""The whole contract with plugins: what they see, what they may answer, and when they are asked.
+"""The plugin API: the hooks, their arguments and their return types.
 
-A plugin is a subclass of `Plugin` that overrides the hooks it wants; the data path pays for no others. Hooks are plain
-functions that return at once. What takes longer goes to `Context.background`. See docs/plugins.md.
+A plugin subclasses `Plugin` and overrides the hooks it needs; the others cost nothing. Hooks are synchronous and must not block. Pass
+slow work to `Context.background`. See docs/plugins.md.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -44,58 +44,59 @@ _REQUEST = _FRAMING | _f.HOST | _f.EXPECT | _f.RANGE | _f.CONDITIONAL | _f.FORWA
 _RESPONSE = _FRAMING | _f.VIA | _f.CACHE_STATUS | _f.AGE | _f.DATE
 
 REQUEST_RESERVED: Final = frozenset(name.decode("ascii") for name, flag in _f.FLAGS.items() if flag & _REQUEST)
-"""Request fields (lower-case) that no plugin may set, because the agent writes them itself: framing, routing, conditions and
-forwarding depend on them."""
+"""Lower-case request headers that plugins may not set, because framing, routing, conditional requests or forwarding depend on them."""
 RESPONSE_RESERVED: Final = frozenset(name.decode("ascii") for name, flag in _f.FLAGS.items() if flag & _RESPONSE)
-"""The same for responses."""
+"""Lower-case response headers that plugins may not set."""
 
 
 class Answer(Struct, frozen=True):
-    """A response in place of what would have come: returned by `on_request`."""
+    """Return this from `on_request` to respond directly, without the cache or the upstream."""
 
     status: int
     """200 to 599."""
     headers: Mapping[str, str] = {}
     body: bytes = b""
     reason: str = ""
-    """For the access log and explanations."""
+    """Shown in the access log and in request diagnostics."""
 
 
 class RequestChanges(Struct, frozen=True):
-    """What `on_request` may change of a request on its way. Later plugins, the cache (Vary, Authorization) and the upstream all
-    see the request as changed; the route was matched before."""
+    """Return this from `on_request` to modify the request.
+
+    Later plugins, the cache (Vary, Authorization) and the upstream see the changes. The route has already been matched.
+    """
 
     set_headers: Mapping[str, str] = {}
-    """Fields in the place of the client's of the same names."""
+    """Headers to set, replacing any with the same name."""
     remove_headers: tuple[str, ...] = ()
     service: str = ""
-    """Send it to this service instead of the route's."""
+    """Send the request to this service instead of the route's."""
     cache_key: str = ""
-    """Part of the cache key besides what the policy says: requests with different ones share no stored response."""
+    """An extra cache key component. Requests with different values never share a cached response."""
     body_bytes_max: int = 0
-    """Refuse a body larger than this with 413; 0 leaves the agent's own bound. The smallest that any plugin asks for holds."""
+    """Reject larger bodies with 413; 0 keeps the agent's limit. The smallest limit from any plugin applies."""
     copy_body_bytes: int = -1
-    """From 0 on: call `on_request_body` once the request's body has come whole, if it has at most so many octets."""
+    """If 0 or more, pass the complete body to `on_request_body`, provided it has at most this many bytes."""
 
 
 class ResponseChanges(Struct, frozen=True):
-    """What `on_response` may change of a response on its way to the client (what is stored stays as it came)."""
+    """Return this from `on_response` to modify the client's response. The cached copy is unchanged."""
 
     set_headers: Mapping[str, str] = {}
-    """Fields in the place of all of the same names: another ``Set-Cookie`` here would take the application's away."""
+    """Headers to set, replacing all with the same name. Setting ``Set-Cookie`` here drops the application's cookies."""
     remove_headers: tuple[str, ...] = ()
     add_headers: Mapping[str, str] = {}
-    """Fields beside those of the same names, such as one more ``Set-Cookie`` or ``Vary``."""
+    """Headers to append, such as an additional ``Set-Cookie`` or ``Vary``."""
 
 
 class RequestView(Struct, frozen=True, eq=False):
-    """A request as plugins see it, with the changes of the plugins before. Read-only; cheap to make."""
+    """A cheap, read-only view of a request, including changes by earlier plugins."""
 
     _head: RequestHead
     client: str
     """The client's address; empty on a Unix socket."""
     service: str
-    """The service that claims the request; empty where none does."""
+    """The matched service, or an empty string."""
     route: str
     listener: str = "egress"
     """``egress``, ``ingress`` or ``transparent``."""
@@ -116,27 +117,27 @@ class RequestView(Struct, frozen=True, eq=False):
 
     @property
     def path(self) -> str:
-        """As it came: not decoded, dot segments not removed."""
+        """The raw path, without percent-decoding or dot-segment removal."""
         return self._head.path.decode("latin-1")
 
     @property
     def content_length(self) -> int:
-        """Octets of the body; -1 where the request does not say (chunked), 0 without a body."""
+        """The body size in bytes: -1 if chunked, 0 if there is no body."""
         if self._head.chunked:
             return -1
         return max(self._head.content_length, 0)
 
     def header(self, name: str) -> str | None:
-        """The value of a field, several lines joined by ", "; None where it is absent."""
+        """Return a header's value, or None. Repeated headers are joined with ", "."""
         value = self._head.get(name.lower().encode("latin-1"))
         return value.decode("latin-1") if value is not None else None
 
     def headers(self) -> list[tuple[str, str]]:
-        """All fields in order; names are lower-case."""
+        """Return all headers in order, with lower-case names."""
         return [(field.name.decode("latin-1"), field.value.decode("latin-1")) for field in self._head.fields]
 
     def cookie(self, name: str) -> str | None:
-        """The value of a cookie; the first where there are several."""
+        """Return the first cookie with this name, or None."""
         for line in self._head.all(b"cookie"):
             for pair in line.decode("latin-1").split(";"):
                 key, _, value = pair.strip().partition("=")
@@ -145,7 +146,7 @@ class RequestView(Struct, frozen=True, eq=False):
         return None
 
     def query(self, name: str) -> str | None:
-        """The value of a query parameter, decoded; the first where there are several, None where there is none."""
+        """Return the first query parameter with this name, decoded, or None."""
         _, _, text = self.target.partition("?")
         if name not in text and "%" not in text:
             return None
@@ -153,39 +154,39 @@ class RequestView(Struct, frozen=True, eq=False):
 
 
 class ResponseView(Struct, frozen=True, eq=False):
-    """A response head as plugins see it."""
+    """A read-only view of a response's status and headers."""
 
     _fields: list[Field]
     status: int
     cached: bool
-    """It came from the store."""
+    """Whether the response came from the cache."""
 
     def header(self, name: str) -> str | None:
-        """The value of a field, several lines joined by ", "; None where it is absent."""
+        """Return a header's value, or None. Repeated headers are joined with ", "."""
         wanted = name.lower().encode("latin-1")
         found = [field.value.decode("latin-1") for field in self._fields if field.name == wanted]
         return ", ".join(found) if found else None
 
     def headers(self) -> list[tuple[str, str]]:
-        """All fields in order; names are lower-case."""
+        """Return all headers in order, with lower-case names."""
         return [(field.name.decode("latin-1"), field.value.decode("latin-1")) for field in self._fields]
 
 
 class UpstreamResult(Struct, frozen=True):
-    """How one try at an endpoint went."""
+    """The result of one attempt at an upstream endpoint."""
 
     service: str
     endpoint: str
     outcome: str
     """``ok``, ``server-error``, ``gateway-error``, ``connect-failure``, ``reset``, ``timeout`` or ``overloaded``."""
     latency_s: float
-    """To the response head, or to the failure."""
+    """Seconds until the response headers arrived or the attempt failed."""
     attempt: int
-    """1 for the first try."""
+    """The attempt number, starting at 1."""
 
 
 class CacheStoreView(Struct, frozen=True):
-    """A response about to be stored."""
+    """A response that is about to be cached."""
 
     service: str
     host: str
@@ -195,14 +196,14 @@ class CacheStoreView(Struct, frozen=True):
 
 
 class Scope(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Which requests something applies to, for plugins' configurations: all that is named must match."""
+    """A request filter for plugin configurations. Every field that is set must match."""
 
     services: tuple[str, ...] = ()
-    """Services that claim the request; empty: any."""
+    """Services to match; empty matches all."""
     paths: tuple[str, ...] = ()
-    """Paths, ``/exact`` or ``/prefix*``; empty: any. A path counts by what it means: ``//a`` and ``/%61`` are ``/a``."""
+    """Paths to match, ``/exact`` or ``/prefix*``; empty matches all. Paths are normalized: ``//a`` and ``/%61`` match ``/a``."""
     methods: tuple[str, ...] = ()
-    """Methods, upper-case; empty: any."""
+    """Upper-case methods to match; empty matches all."""
 
     def matches(self, request: RequestView) -> bool:
         return (
@@ -213,27 +214,29 @@ class Scope(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 def any_path(patterns: tuple[str, ...], path: str) -> bool:
-    """Whether a path is one of ``/exact`` or ``/prefix*``."""
+    """Return whether `path` matches any ``/exact`` or ``/prefix*`` pattern."""
     return any(path.startswith(pattern[:-1]) if pattern.endswith("*") else path == pattern for pattern in patterns)
 
 
 class Context(Protocol):
-    """What a plugin gets when it starts."""
+    """The agent's services for a plugin, passed to `Plugin.start`."""
 
     agent_id: str
 
     def background(self, work: Callable[..., Awaitable[None]], *args: Any) -> bool:
-        """Run a coroutine function behind the requests. False where the plugin's queue is full: it is dropped and counted."""
+        """Run a coroutine function off the request path. If the plugin's queue is full, counts a drop and returns False."""
 
     def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
-        """Send a request to a service and forget it. False where it cannot be taken (counted): too many are under way, the
-        service is not known, or it is no legal request."""
+        """Send a fire-and-forget request to a service.
+
+        Counts a drop and returns False if too many are in flight, the service is unknown or the request is invalid.
+        """
 
     def count(self, event: str, amount: int = 1) -> None:
-        """Add to the counter ``pilotfish_plugin_events_total{plugin, event}``; a plugin has at most 32 of them."""
+        """Increment ``pilotfish_plugin_events_total{plugin, event}``. A plugin may use up to 32 event names."""
 
     def log(self, event: str, **details: Any) -> None:
-        """A line in the agent's log, under the plugin's name."""
+        """Write an event to the agent's log under the plugin's name."""
 
 
 class NoConfig(Struct, frozen=True, forbid_unknown_fields=True):
@@ -246,39 +249,41 @@ class Plugin:
     Config: ClassVar[type[Struct]] = NoConfig
     """A msgspec struct: the type of the plugin's own configuration. Make it frozen and ``forbid_unknown_fields``."""
     required: ClassVar[bool] = False
-    """Whether it is `required` whatever the configuration says: for one that keeps requests out. Else who makes it slow is let in."""
+    """Forces `required` regardless of the configuration. Set it for access control, or a client could bypass the plugin by slowing it."""
 
     def __init__(self, config: Any) -> None:
-        """Raise ValueError to refuse a configuration that the types let through; begin the message with the field's path."""
+        """Raise ValueError to reject a well-typed but invalid configuration. Start the message with the field's path."""
         self.config = config
 
     def start(self, context: Context) -> None:
-        """Before the first request. Raise to refuse to start."""
+        """Called before the first request. Raise an exception to fail start-up."""
 
     def stop(self) -> None:
-        """After the last request. Background work that waits is still done, for a moment."""
+        """Called after the last request. Queued background work gets a short grace period."""
 
     def on_request(self, request: RequestView) -> Answer | RequestChanges | None:
-        """A request has come, and its route is known; neither the cache nor an upstream has been asked."""
+        """Called after route matching and before the cache lookup or upstream request."""
 
     def on_request_body(self, request: RequestView, body: bytes | None) -> None:
-        """The body of a request for which `on_request` set `copy_body_bytes` has come whole; None where it was larger."""
+        """Called with the complete body if `on_request` set `copy_body_bytes`. `body` is None if it exceeded that limit."""
 
     def on_route(self, request: RequestView) -> str | None:
-        """Name another service for the request. Asked after `on_request`, if nothing has answered or named one; the first name
-        holds."""
+        """Return a service name to reroute the request; the first plugin to return one wins.
+
+        Called after `on_request`, unless a plugin already responded or chose a service.
+        """
 
     def on_response(self, request: RequestView, response: ResponseView) -> ResponseChanges | None:
-        """A response is about to go to the client. Not asked about those that the agent itself made."""
+        """Called before a response is sent to the client, except for responses that the agent generates."""
 
     def on_upstream_result(self, result: UpstreamResult) -> None:
-        """A try at an endpoint has ended."""
+        """Called after each attempt at an upstream endpoint."""
 
     def on_cache_store(self, store: CacheStoreView) -> bool | None:
-        """A response is about to be stored; False keeps it out."""
+        """Called before a response is cached. Return False to prevent caching."""
 
     def on_tick(self, now: float) -> None:
-        """About once a second; `now` is monotonic seconds."""
+        """Called about once a second. `now` is monotonic time in seconds."""
 
 
 HOOKS = ("on_request", "on_request_body", "on_route", "on_response", "on_upstream_result", "on_cache_store", "on_tick")

@@ -1,4 +1,4 @@
-"""What a plugin's own tests need: requests and responses as the agent would show them, and a context that remembers."""
+"""Helpers for testing plugins: request and response builders, and a recording context."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeVar
@@ -13,8 +13,7 @@ P = TypeVar("P", bound=Plugin)
 
 
 def configured(plugin: type[P], config: Mapping[str, Any] | None = None) -> P:
-    """The plugin with a configuration as the YAML file has it (``64KiB``, ``10s``, ``20%``). Raises msgspec.ValidationError, or
-    what the plugin itself raises."""
+    """Create a plugin from YAML-style values (``64KiB``, ``10s``, ``20%``). Raises msgspec.ValidationError or the plugin's own error."""
     return plugin(msgspec.convert(with_numbers(dict(config or {}), plugin.Config), plugin.Config))
 
 
@@ -29,21 +28,21 @@ def request(
     route: str = "",
     listener: str = "egress",
 ) -> RequestView:
-    """A request. Raises agent.core.http.errors.BadMessage where it is none."""
+    """Build a request. Raises agent.core.http.errors.BadMessage if it is not valid HTTP."""
     lines = [f"{method} {target} HTTP/1.1", f"Host: {host}", *(f"{name}: {value}" for name, value in (headers or {}).items())]
     head = parse_request_head("\r\n".join(lines).encode("latin-1") + b"\r\n\r\n")
     return RequestView(head, client, service, route, listener)
 
 
 def response(status: int = 200, headers: Mapping[str, str] | None = None, *, cached: bool = False) -> ResponseView:
-    """A response to a GET."""
+    """Build a response to a GET request."""
     lines = [f"HTTP/1.1 {status} OK", *(f"{name}: {value}" for name, value in (headers or {}).items())]
     head = parse_response_head("\r\n".join(lines).encode("latin-1") + b"\r\n\r\n", b"GET")
     return ResponseView(head.fields, status, cached)
 
 
 class Recorder:
-    """`agent.hooks.Context` that keeps what a plugin does with it. taken: what `send` and `background` answer."""
+    """An `agent.hooks.Context` that records a plugin's calls. `send` and `background` return `taken`."""
 
     def __init__(self, agent_id: str = "test", taken: bool = True) -> None:
         self.agent_id = agent_id

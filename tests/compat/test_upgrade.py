@@ -1,7 +1,6 @@
 """Run the release beside the working tree: stored data, a rolling upgrade and the released SDK. Run by `make compat`."""
 
 import itertools
-import os
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -11,14 +10,14 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from agent.client import OCTETS, Sidecar, SidecarError
+from pilotfish import OCTETS, Sidecar, SidecarError
 from tests.compat.builds import CURRENT, Agent, group_configs, release_build
 from tests.compat.interface import collect, declared_exports, load_snapshot
 from tests.harness.addresses import loopback_address
 from tests.harness.redis import RedisServer
 from tests.harness.wait import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif("COMPAT_RELEASE" not in os.environ, reason="run `make compat`")]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from rich.text import Text
 
 from agent.cli import cluster_text as text
 from agent.cli.admin_client import Admin, AdminError
-from agent.client.address import find_api
+from pilotfish.address import find_api
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

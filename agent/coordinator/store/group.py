@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
-from agent.client import AgentUnreachable, AsyncSidecar, SidecarError, Unavailable
-from agent.client import Compacted as HistoryGone
-from agent.client import OutcomeUnknown as Unheard
-from agent.client.leases import Lease
-from agent.client.types import to_json
+from pilotfish import AgentUnreachable, AsyncSidecar, SidecarError, Unavailable
+from pilotfish import Compacted as HistoryGone
+from pilotfish import OutcomeUnknown as Unheard
+from pilotfish.leases import Lease
+from pilotfish.types import to_json
 from agent.coordinator.store.face import (
     TERM_TTL_S,
     Change,

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.client import address
-from agent.client.address import find_admin, find_api
+from pilotfish import address
+from pilotfish.address import find_admin, find_api
 
 
 def test_the_argument_comes_first_then_the_environment_then_a_socket_then_the_default(

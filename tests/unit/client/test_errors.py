@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.client import (
+from pilotfish import (
     CompareFailed,
     Conflict,
     Full,
@@ -17,8 +17,8 @@ from agent.client import (
     Unavailable,
     WaitOver,
 )
-from agent.client.errors import error_of
-from agent.client.types import Holder, Item
+from pilotfish.errors import error_of
+from pilotfish.types import Holder, Item
 from agent.core.machine.outcome import Outcome
 from agent.state.errors import _OUTCOMES, _REASONS, of_outcome, of_reason
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.client.seen import SEEN_MAX, Seen, rank
+from pilotfish.versions import SEEN_MAX, Seen, rank
 from agent.core.objects import version as versions
 from agent.core.objects.version import Version
 

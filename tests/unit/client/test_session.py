@@ -5,7 +5,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.client.session import SessionNumbers, Sessions
+from pilotfish.session import SessionNumbers, Sessions
 
 
 @given(st.lists(st.integers(0, 100), max_size=200), st.integers(1, 40))

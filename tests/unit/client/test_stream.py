@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.client.watch import server_sent
+from pilotfish.watch import server_sent
 
 TEXT = (
     b": hello\n\nevent: open\ndata: {}\n\nevent: put\ndata: one\ndata: two\n\n"

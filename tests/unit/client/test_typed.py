@@ -6,7 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = """
-from agent.client import AsyncSidecar, Sidecar
+from pilotfish import AsyncSidecar, Sidecar
 
 def wait(sidecar: Sidecar) -> bytes:
     item = sidecar.kv.get("a")
@@ -30,8 +30,8 @@ def test_a_program_of_an_applications_is_checked(tmp_path: Path) -> None:
     )
     said = checked.stdout
     for expected in (
-        'Revealed type is "agent.client.types.Item | None"',
-        'Revealed type is "agent.client.types.Event"',
+        'Revealed type is "pilotfish.types.Item | None"',
+        'Revealed type is "pilotfish.types.Event"',
         'Revealed type is "int"',
         'Item "None" of "Item | None" has no attribute "value"',
         'Argument 2 to "put" of "Kv" has incompatible type "int"; expected "bytes | str"',

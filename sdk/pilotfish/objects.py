@@ -1,4 +1,4 @@
-"""The cache of the application's own objects: `sidecar.objects`."""
+"""The application object cache: `sidecar.objects`."""
 
 import asyncio
 import time
@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from os import urandom
 from typing import Any, Final, Generic, Literal, TypeVar, overload
 
-from agent.client.codecs import JSON, Codec
-from agent.client.errors import (
+from pilotfish.codecs import JSON, Codec
+from pilotfish.errors import (
     AgentUnreachable,
     CompareFailed,
     Full,
@@ -20,9 +20,9 @@ from agent.client.errors import (
     Unavailable,
     error_of,
 )
-from agent.client.seen import Seen
-from agent.client.transport import Answer, Api, Call, duration, segment
-from agent.client.types import Item, Octets, each_octets, from_json, octets, tag_names, to_json
+from pilotfish.versions import Seen
+from pilotfish.transport import Answer, Api, Call, duration, segment
+from pilotfish.types import Item, Octets, each_octets, from_json, octets, tag_names, to_json
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -30,19 +30,22 @@ Layer = Literal["l1", "peer", "l2", "l3", "stale"]
 DataType = Literal["generic", "user_profile", "ai_persona_state", "session", "static", "derived", "configuration"]
 BATCH_MAX: Final = 256
 BATCH_BYTES: Final = 1024 * 1024
-"""Of values that are put together: as JSON they still are less than what an agent accepts as a rule."""
+"""Value bytes per batch. Encoded as JSON, this normally fits the agent's request limit."""
 BRIEF_S: Final = 0.1
-"""So long an agent that is not there is asked again by who can load, where nothing else is said."""
+"""Default time for which `get_or_load` retries an unreachable agent before it calls the loader."""
 _ANSWERS: Final = frozenset((304, 404))
 _REFUSALS: Final = frozenset((409, 412))
 _refreshing: Final[set[asyncio.Task[None]]] = set()
-"""Loads in the background, so that they are not forgotten."""
+"""Strong references to background refreshes, so that they are not garbage-collected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Object(Generic[T]):
-    """What was found. `layer`: what served it: the agent's memory (l1), another agent's (peer), the region's Redis (l2), the global one
-    (l3); `stale`: past its time, within its grace. `version`: for `if_version` and `seen`."""
+    """A cached object. Pass `version` as `if_version` or `seen`.
+
+    `layer` is its source: the agent's memory (l1), another agent (peer), regional Redis (l2) or global Redis (l3). `stale` means expired
+    but within the grace period.
+    """
 
     key: bytes
     value: T
@@ -53,7 +56,7 @@ class Object(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """A write. `stored`: the layers that have it. `degraded`: the tiers that could not take it yet, and why; empty: none."""
+    """A write's result. `stored` lists the layers written; `degraded` names any tiers not yet written, with the reason."""
 
     version: str
     stored: tuple[str, ...]
@@ -62,7 +65,7 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How long an object lasts and what it is; None and empty: as its namespace says."""
+    """An object's lifetime and metadata. Unset fields use the namespace's defaults."""
 
     ttl_s: float | None = None
     stale_s: float | None = None
@@ -89,7 +92,7 @@ class Options:
 
 
 class ToLoad(Exception):
-    """Nothing fresh is there. token: of the lease to load it; empty: another is loading it, and took too long."""
+    """A cache miss. `token` identifies the fill lease; it is empty if none was granted, as when another loader took too long."""
 
     def __init__(self, token: str) -> None:
         super().__init__("to be loaded")
@@ -97,9 +100,10 @@ class ToLoad(Exception):
 
 
 class Namespace(Generic[T]):
-    """Objects of one kind: `sidecar.objects.namespace("profiles")`. Values are what its codec makes of octets.
+    """Objects that share a name and a codec: `sidecar.objects.namespace("profiles")`.
 
-    Reads never return what is older than this client (`sidecar.objects`) has written or read of the object before."""
+    A read never returns a version older than one this client has already read or written.
+    """
 
     def __init__(self, api: Api, name: str, codec: Codec[T], seen: Seen) -> None:
         self.name = name
@@ -111,7 +115,7 @@ class Namespace(Generic[T]):
     # -- one object
 
     async def get(self, key: Octets, *, fresh: bool = False, seen: str = "", timeout_s: float | None = None) -> Object[T] | None:
-        """None where there is none. fresh: nothing past its time. seen: a version that another client has seen; nothing older than it."""
+        """Return the object, or None. `fresh` excludes stale objects; `seen` sets a minimum version, such as another client's."""
         call = Call("GET", self._of(key), {"fresh": "true"} if fresh else {}, self._headers(key, seen), None, _ANSWERS)
         answer = await self._api.ask(call, timeout_s)
         return self._found(key, answer)
@@ -130,12 +134,12 @@ class Namespace(Generic[T]):
         if_absent: bool = False,
         timeout_s: float | None = None,
     ) -> Put:
-        """Raises CompareFailed, whose `version` is what is there, where `if_version` or `if_absent` does not hold."""
+        """Store an object. If `if_version` or `if_absent` fails, raises CompareFailed with the current `version`."""
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         headers = {}
         if if_absent or if_version:
             headers = {"If-None-Match": "*"} if if_absent else {"If-Match": f'"{if_version}"'}
-            headers["Idempotency-Key"] = urandom(12).hex()  # so that it can be said again where an answer got lost
+            headers["Idempotency-Key"] = urandom(12).hex()  # makes a retry safe if the response is lost
         return await self._put(key, self._codec.encode(value), options, headers, timeout_s)
 
     async def _put(self, key: Octets, value: bytes, options: Options, headers: dict[str, str], timeout_s: float | None) -> Put:
@@ -144,10 +148,10 @@ class Namespace(Generic[T]):
         return self._noted(key, _put(await self._api.ask(call, timeout_s)))
 
     async def delete(self, key: Octets, *, timeout_s: float | None = None) -> Put:
-        """It is gone in every layer, also where it was not there."""
+        """Delete the object from every layer. Succeeds even if it does not exist."""
         return self._noted(key, _put(await self._api.ask(Call("DELETE", self._of(key), {}, {}, None, _REFUSALS), timeout_s)))
 
-    # -- what is missing is loaded once
+    # -- read-through loading
 
     async def get_or_load(
         self,
@@ -163,12 +167,12 @@ class Namespace(Generic[T]):
         wait_s: float = 5.0,
         timeout_s: float | None = None,
     ) -> T | None:
-        """The value, or what `load` makes; None where it makes none, which is remembered for a while too.
+        """Return the cached value, or call `load` and cache its result. A result of None is also cached for a while.
 
-        One caller in the whole fleet loads; the others wait for it, `wait_s` at most, and then load for themselves. Who loads has `lease_s`
-        for it before another is told to. A stale value is returned at once, and loaded anew in the background. Where no agent answers, or
-        its cache cannot serve, the value is loaded and not kept: a cache that fails costs time, never the answer. Raises what `load`
-        raises."""
+        One caller in the fleet gets the fill lease, which passes to another after `lease_s`. The rest wait up to `wait_s`, then load the
+        value themselves. A stale value is returned immediately and refreshed in the background. If the agent or cache is unavailable, the
+        value is loaded without caching. Exceptions from `load` propagate.
+        """
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         try:
             found, token = await self.find_or_lease(key, lease_s, wait_s, timeout_s)
@@ -179,13 +183,13 @@ class Namespace(Generic[T]):
         return found
 
     def begin_refresh(self, key: Octets, load: Callable[[], Awaitable[T | None]], options: Options, token: str) -> None:
-        """Load it anew, beside what the caller does."""
+        """Start reloading the object in the background."""
         task = asyncio.get_running_loop().create_task(self._refresh(key, load, options, token))
         _refreshing.add(task)
         task.add_done_callback(_refreshing.discard)
 
     async def find_or_lease(self, key: Octets, lease_s: float, wait_s: float, timeout_s: float | None) -> tuple[T | None, str]:
-        """The value (None: it is known that there is none), and the token where it is stale and to be loaded anew. Raises ToLoad."""
+        """Return the value (None if known to be absent) and, if it needs a refresh, a fill token. Raises ToLoad on a miss."""
         query = {"lease": duration(lease_s), "wait": duration(wait_s)}
         for asks in ({}, {"refresh": "true"}):
             try:
@@ -201,13 +205,13 @@ class Namespace(Generic[T]):
             self._seen.note(self.name, octets(key), answer.headers.get("Pilotfish-Version", ""))
             try:
                 return self._codec.decode(answer.body), token
-            except ValueError:  # not this codec's: of another release of the program, perhaps. To be loaded anew, fresh or not
+            except ValueError:  # written with another codec, perhaps by another application version: reload it even if fresh
                 if token:
                     break
         raise ToLoad(token)
 
     async def fill(self, key: Octets, value: T | None, options: Options, token: str, cost_s: float) -> None:
-        """Keep what was loaded. Where that cannot be, or must not be any more, it is as well."""
+        """Cache a loaded value. An unavailable cache or an invalidated fill lease is not an error."""
         if not token:
             return
         query = {**options.query(), "cost": duration(cost_s)}
@@ -220,7 +224,7 @@ class Namespace(Generic[T]):
         except (AgentUnreachable, Unavailable, OutcomeUnknown):
             return
         except BaseException as error:
-            await asyncio.shield(self.give_up(key, token))  # nobody needs to wait for it
+            await asyncio.shield(self.give_up(key, token))  # unblock the waiters
             if isinstance(error, TooLarge | Full):
                 return
             raise
@@ -228,7 +232,7 @@ class Namespace(Generic[T]):
             self._seen.note(self.name, octets(key), answer.headers.get("Pilotfish-Version", ""))
 
     async def give_up(self, key: Octets, token: str) -> None:
-        """It could not be loaded: another may try."""
+        """Release the fill lease so that another client can load the object."""
         if token:
             with suppress(SidecarError):
                 await self._api.ask(Call("DELETE", self._of(key), {"fill": token}, {}, None), BRIEF_S, again=False)
@@ -244,13 +248,13 @@ class Namespace(Generic[T]):
         return value
 
     async def _refresh(self, key: Octets, load: Callable[[], Awaitable[T | None]], options: Options, token: str) -> None:
-        with suppress(Exception):  # the stale value was returned; whoever asks next tries again
+        with suppress(Exception):  # the stale value was already returned, and the next read retries
             await self._load(key, load, options, token)
 
-    # -- many
+    # -- batches
 
     async def get_many(self, keys: Iterable[Octets], *, timeout_s: float | None = None) -> dict[bytes, Object[T]]:
-        """Those that are there, by their keys. Each layer is asked once for all that is missing."""
+        """Return the objects that exist, by key. The agent queries each layer once per batch for the missing keys."""
         found: dict[bytes, Object[T]] = {}
         batches = _batches(each_octets(keys))
         while batches:
@@ -280,7 +284,7 @@ class Namespace(Generic[T]):
         affinity: str | None = None,
         timeout_s: float | None = None,
     ) -> dict[bytes, Put]:
-        """All with the same options. Raises what the first failed with."""
+        """Store several objects with the same options. Raises the first error."""
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         kind = {"application/json": "json", "application/msgpack": "msgpack"}.get(self._codec.content_type, "octets")
         done: dict[bytes, Put] = {}
@@ -293,7 +297,7 @@ class Namespace(Generic[T]):
             except TooLarge:
                 if len(some) > 1:
                     batches[:0] = [some[: len(some) // 2], some[len(some) // 2 :]]
-                else:  # as JSON, perhaps, which says some octets in six
+                else:  # JSON escaping can expand a byte to six, so the raw value may still fit
                     key, value = some[0]
                     done[key] = await self._put(key, value, options, {}, timeout_s)
                 continue
@@ -308,14 +312,14 @@ class Namespace(Generic[T]):
                 self._noted(key, _row(row))
 
     async def purge(self, tag: str | None = None, *, everything: bool = False, timeout_s: float | None = None) -> int:
-        """All objects with a tag, or all of the namespace, on every agent and in every tier. How many were in this agent's memory."""
+        """Purge a tag or the whole namespace from every agent and tier. Returns the number removed from this agent's memory."""
         if (tag is None) != everything:
             raise ValueError("expected either a tag or everything=True")
         query = {"all": "true"} if tag is None else {"tag": tag}
         answer = await self._api.ask(Call("DELETE", self._path, query, {}, None), timeout_s)
         return int(answer.json()["purged_here"])
 
-    # -- answers
+    # -- requests and responses
 
     def _of(self, key: Octets) -> str:
         return f"{self._path}/{segment(key)}"
@@ -338,7 +342,7 @@ class Namespace(Generic[T]):
         return Object(octets(key), self._codec.decode(answer.body), version, layer, float(answer.headers.get("Age", "0")))
 
     def _code(self, answer: Answer) -> str:
-        """Of a 404: why. Raises NotConfigured where there is no cache, or no such namespace."""
+        """Return the error code of a 404. Raises NotConfigured if the cache is disabled or the namespace is unknown."""
         code = str(answer.json().get("error", ""))
         if "Pilotfish-Cache" not in answer.headers:
             hint = "" if code == "unknown_namespace" else "; does its configuration have `objects:`?"
@@ -347,7 +351,7 @@ class Namespace(Generic[T]):
 
 
 class Objects:
-    """`sidecar.objects`."""
+    """The object cache's namespaces and status: `sidecar.objects`."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -358,11 +362,11 @@ class Objects:
     @overload
     def namespace(self, name: str, codec: Codec[U]) -> Namespace[U]: ...
     def namespace(self, name: str, codec: Codec[Any] = JSON) -> Namespace[Any]:
-        """Values are JSON unless another codec is given (`agent.client.codecs`)."""
+        """Return a namespace. Values are JSON unless another codec is given (see `pilotfish.codecs`)."""
         return Namespace(self._api, name, codec, self._seen)
 
     async def status(self) -> dict[str, Any]:
-        """What the agent's memory holds, by namespace, and how its tiers are."""
+        """Return the agent's in-memory usage by namespace and the status of its tiers."""
         answer: dict[str, Any] = (await self._api.read("/v1/objects")).json()
         return answer
 
@@ -383,14 +387,14 @@ def _row(fields: dict[str, Any]) -> Put:
 
 
 def _batches(items: list[U], weight: Callable[[U], int] = lambda item: 0) -> list[list[U]]:
-    """At most so many, and so many octets by that weight, at a time."""
+    """Split items into batches bounded by BATCH_MAX items and BATCH_BYTES of `weight`."""
     batches: list[list[U]] = []
-    octets_left = 0
+    bytes_left = 0
     for item in items:
-        octets_left -= weight(item)
-        if not batches or octets_left < 0 or len(batches[-1]) >= BATCH_MAX:
+        bytes_left -= weight(item)
+        if not batches or bytes_left < 0 or len(batches[-1]) >= BATCH_MAX:
             batches.append([])
-            octets_left = BATCH_BYTES - weight(item)
+            bytes_left = BATCH_BYTES - weight(item)
         batches[-1].append(item)
     return batches
 

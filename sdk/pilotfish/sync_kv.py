@@ -1,16 +1,16 @@
-"""The key-value store for programs that wait: `sidecar.kv`."""
+"""The blocking interface to the key-value store: `sidecar.kv`."""
 
 from collections.abc import Iterator
 from typing import Any
 
-from agent.client import kv as async_kv
-from agent.client import watch as async_watch
-from agent.client.portal import Portal
-from agent.client.types import Consistency, Event, Item, Octets, Page, Written
+from pilotfish import kv as async_kv
+from pilotfish import watch as async_watch
+from pilotfish.portal import Portal
+from pilotfish.types import Consistency, Event, Item, Octets, Page, Written
 
 
 class Watch:
-    """`for event in sidecar.kv.watch("users/")`; `with` closes it. `revision`: everything up to it was given."""
+    """An iterator of changes, closed by `with`. All events up to `revision` have been delivered."""
 
     def __init__(self, portal: Portal, watch: async_watch.Watch) -> None:
         self._portal = portal
@@ -21,11 +21,11 @@ class Watch:
         return self._watch.revision
 
     def open(self) -> int:
-        """Connect now, rather than with the first event; the revision after which changes are given."""
+        """Connect now instead of on first iteration. Returns the revision after which events start."""
         return self._portal.run(self._watch.open())
 
     def close(self) -> None:
-        """End it; a thread that waits in it sees its end."""
+        """Close the watch. Iteration ends in any thread that is waiting on it."""
         self._portal.run(self._watch.close())
 
     def __iter__(self) -> Iterator[Event]:
@@ -40,7 +40,7 @@ class Watch:
 
 
 class Kv:
-    """See `agent.client.kv.Kv`, whose arguments these are."""
+    """The replicated key-value store. See `pilotfish.kv.Kv` for the arguments."""
 
     def __init__(self, portal: Portal, kv: async_kv.Kv) -> None:
         self._portal = portal
@@ -54,7 +54,7 @@ class Kv:
         max_staleness_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Item | None:
-        """None where there is nothing."""
+        """Return the item, or None if the key does not exist."""
         return self._portal.run(self._kv.get(key, consistency=consistency, max_staleness_s=max_staleness_s, timeout_s=timeout_s))
 
     def put(
@@ -69,7 +69,7 @@ class Kv:
         if_absent: bool = False,
         timeout_s: float | None = None,
     ) -> Written:
-        """Set it, under a condition (`if_…`) or not. Raises CompareFailed."""
+        """Set a key. Raises CompareFailed if `if_revision`, `if_version` or `if_absent` does not hold."""
         work = self._kv.put(
             key,
             value,
@@ -92,11 +92,11 @@ class Kv:
         lease: int | None = None,
         timeout_s: float | None = None,
     ) -> Written | None:
-        """Set it if its value is `expect` (None: if there is nothing). None where it is not."""
+        """Set the key if its value equals `expect` (None: if absent), else return None."""
         return self._portal.run(self._kv.cas(key, value, expect=expect, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s))
 
     def delete(self, key: Octets, *, if_revision: int | None = None, if_version: int | None = None, timeout_s: float | None = None) -> bool:
-        """Was it there?"""
+        """Delete a key and return whether it existed."""
         return self._portal.run(self._kv.delete(key, if_revision=if_revision, if_version=if_version, timeout_s=timeout_s))
 
     def range(
@@ -112,7 +112,7 @@ class Kv:
         max_staleness_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Page:
-        """A page of items in the order of keys; `scan` gives all."""
+        """Return one page of items in key order. `scan` reads every page."""
         work = self._kv.range(
             prefix,
             start=start,
@@ -135,11 +135,11 @@ class Kv:
         keys_only: bool = False,
         consistency: Consistency = "linearizable",
     ) -> Iterator[Item]:
-        """Every item of a range, a page at a time."""
+        """Yield every item in a range, page by page."""
         return self._portal.iterate(self._kv.scan(prefix, start=start, end=end, keys_only=keys_only, consistency=consistency))
 
     def snapshot(self, prefix: Octets = b"", *, timeout_s: float | None = None) -> Page:
-        """Every item of a range as they all were at one revision. Raises Compacted."""
+        """Return every item under `prefix` at a single revision. Raises Compacted if the history runs out during the read."""
         return self._portal.run(self._kv.snapshot(prefix, timeout_s=timeout_s))
 
     def count(
@@ -161,7 +161,7 @@ class Kv:
         end: Octets | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """How many there were."""
+        """Delete a range and return the number of keys deleted."""
         return self._portal.run(self._kv.delete_range(prefix, start=start, end=end, timeout_s=timeout_s))
 
     def txn(
@@ -172,7 +172,7 @@ class Kv:
         *,
         timeout_s: float | None = None,
     ) -> dict[str, Any]:
-        """Several operations as one, in the API's own JSON."""
+        """Run a transaction in the API's JSON format."""
         return self._portal.run(self._kv.txn(conditions, then, otherwise, timeout_s=timeout_s))
 
     def watch(
@@ -185,5 +185,5 @@ class Kv:
         after: int | None = None,
         values: bool = True,
     ) -> Watch:
-        """Changes as they are committed, from now on or after a revision."""
+        """Stream committed changes from now, or `after` a revision."""
         return Watch(self._portal, self._kv.watch(prefix, key=key, start=start, end=end, after=after, values=values))

@@ -1,4 +1,4 @@
-"""What goes in and comes out. Keys and values are octets; text is taken as UTF-8."""
+"""Argument and result types. Keys and values are bytes; strings are encoded as UTF-8."""
 
 import base64
 import json
@@ -7,15 +7,16 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 Octets = bytes | str
-Consistency = Literal["linearizable", "lease", "stale"]
 Scope = Literal["local", "global"]
-"""linearizable: sees everything that was acknowledged before it was asked. lease: the same, by the leader's lease, which trusts that
-clocks run alike, and without a round to the other voters. stale: what the local agent has, not older than `max_staleness_s` where that
-is given."""
+Consistency = Literal["linearizable", "lease", "stale"]
+"""linearizable: sees every write acknowledged before the read began.
+lease: the same without a quorum round trip, relying on the leader's lease and bounded clock drift.
+stale: reads the local replica, at most `max_staleness_s` behind if that is given.
+"""
 
 
 def octets(value: Octets) -> bytes:
-    """Raises TypeError for anything else: `bytes(5)` would be five zeros."""
+    """Convert a string or buffer to bytes. Raises TypeError for other types, unlike `bytes(5)`."""
     if isinstance(value, str):
         return value.encode()
     try:
@@ -25,14 +26,14 @@ def octets(value: Octets) -> bytes:
 
 
 def each_octets(values: Iterable[Octets]) -> list[bytes]:
-    """Raises TypeError for one in place of several."""
+    """Convert each value to bytes. Raises TypeError if given a single value instead of a collection."""
     if isinstance(values, str | bytes):
         raise TypeError(f"found {values!r}, expected a list of such")
     return [octets(value) for value in values]
 
 
 def to_json(name: str, value: Octets) -> dict[str, str]:
-    """As text where it is text, else as base64 under another name."""
+    """Encode a value as the JSON field `name` if it is UTF-8, otherwise as `<name>_base64`."""
     data = octets(value)
     try:
         return {name: data.decode()}
@@ -41,13 +42,13 @@ def to_json(name: str, value: Octets) -> dict[str, str]:
 
 
 def from_json(fields: dict[str, Any], name: str) -> bytes:
-    """Empty where it is not there."""
+    """Decode a field written by `to_json`. A missing field gives empty bytes."""
     coded = fields.get(f"{name}_base64")
     return base64.b64decode(coded) if coded is not None else str(fields.get(name, "")).encode()
 
 
 def tag_names(tags: Iterable[str]) -> tuple[str, ...]:
-    """The tags of an object. Raises TypeError, ValueError."""
+    """Validate tags. Raises TypeError for a bare string and ValueError for a tag with a comma."""
     if isinstance(tags, str):
         raise TypeError(f"tags: found the text {tags!r}, expected a list of texts")
     found = tuple(tags)
@@ -58,7 +59,7 @@ def tag_names(tags: Iterable[str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A key and what the store knows of it. `version`: 1 when it was made, one more with each change. `lease`: 0 for none."""
+    """A key with its value and metadata. `version` starts at 1 and grows with each write; `lease` is 0 if there is none."""
 
     key: bytes
     value: bytes
@@ -90,8 +91,10 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A change. `revision`: the store's, which it made; `version`: the key's. Both 0: it is committed (by the fast path), and its place
-    among the others is not known yet; `get` tells them."""
+    """A write's result: the store's new `revision` and the key's new `version`.
+
+    Both are 0 if the write was committed on the fast path and is not ordered yet. `get` returns the final values.
+    """
 
     revision: int
     version: int
@@ -99,7 +102,7 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Items in the order of their keys, as of `revision`. `next`: for `after`, None at the end."""
+    """Items in key order as of `revision`. Pass `next` as `after` for the next page; it is None on the last page."""
 
     items: tuple[Item, ...]
     revision: int
@@ -108,7 +111,7 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change of a key. `kind` "delete": `item` has the key alone; `expired`: because its lease ended. Go on after `revision`."""
+    """A change to a key. For a delete, `item` has only the key, and `expired` means its lease ended. Resume after `revision`."""
 
     kind: Literal["put", "delete"]
     item: Item
@@ -118,7 +121,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Who holds a lock, or leads. `token`: the fencing token."""
+    """A lock's holder or an election's leader, with its fencing `token`."""
 
     lease: int
     owner: str
@@ -135,7 +138,7 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class LeaseInfo:
-    """A lease as the group knows it, in its own time, which stands still while nobody leads."""
+    """A lease's state by the group's clock, which pauses while there is no leader."""
 
     id: int
     ttl_s: float

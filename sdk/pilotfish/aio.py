@@ -10,16 +10,16 @@ import os
 import socket
 from typing import Any, Final
 
-from agent.client.address import find_admin, find_api
-from agent.client.counters import Barrier, Counter
-from agent.client.errors import SidecarError
-from agent.client.kv import Kv
-from agent.client.leases import Leases
-from agent.client.local import Admin, Cache, Cluster
-from agent.client.objects import Objects
-from agent.client.seats import Election, Leadership, Lock
-from agent.client.transport import Api
-from agent.client.types import Scope
+from pilotfish.address import find_admin, find_api
+from pilotfish.counters import Barrier, Counter
+from pilotfish.errors import SidecarError
+from pilotfish.kv import Kv
+from pilotfish.leases import Leases
+from pilotfish.admin import Admin, Cache, Cluster
+from pilotfish.objects import Objects
+from pilotfish.locks import Election, Leadership, Lock
+from pilotfish.transport import Api
+from pilotfish.types import Scope
 
 __all__ = ["AsyncSidecar", "Barrier", "Cache", "Cluster", "Counter", "Election", "Leadership", "Lock"]
 TIMEOUT_S: Final = 10.0
@@ -27,12 +27,15 @@ SESSION_TTL_S: Final = 60.0
 
 
 class AsyncSidecar:
-    """The local agent. Belongs to one event loop, and may be used by any number of its tasks.
+    """An asyncio client of the local agent. It connects on first use and can be shared by all tasks of one event loop.
 
-    api, admin: ``host:port`` or ``unix:/path``; otherwise ``$PILOTFISH_API`` and ``$PILOTFISH_ADMIN``, a socket in /run/pilotfish, or the
-    ports 15030 and 15020 of 127.0.0.1. timeout_s: of each call, repetitions included, unless it has its own. owner: how this program is
-    called in locks and elections; its host's name and process id otherwise. scope: whose replicated state is meant, that of the region's
-    own group (``local``) or of all regions (``global``, where `consensus.hierarchy` is configured). Connects when it is first used."""
+    api, admin: ``host:port`` or ``unix:/path``. The defaults are ``$PILOTFISH_API`` and ``$PILOTFISH_ADMIN``, then the sockets in
+    /run/pilotfish, then ports 15030 and 15020 on 127.0.0.1.
+    timeout_s: the default time limit of a call, including retries.
+    session_ttl_s: the TTL of the session that deduplicates retried commands.
+    owner: this client's name in locks and elections. Defaults to the host name and process ID.
+    scope: ``local`` for the region's replicated state, ``global`` for that of all regions (requires `consensus.hierarchy`).
+    """
 
     def __init__(
         self,
@@ -57,13 +60,13 @@ class AsyncSidecar:
 
     @property
     def _owner(self) -> str:
-        """Of this process, which may be a fork of the one that made this."""
+        """Computed on each use, because the process may have forked since the client was created."""
         return self._named or f"{socket.gethostname()}/{os.getpid()}"
 
     # -- coordination
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:
-        """A lock that is kept while this program lives, and passes on `ttl_s` after it died."""
+        """Return a lock that is renewed while this process runs and expires `ttl_s` after it dies."""
         return Lock(self._api, name, ttl_s, wait_s, self._owner)
 
     def election(self, name: str, *, ttl_s: float = 10.0) -> Election:
@@ -73,33 +76,33 @@ class AsyncSidecar:
         return Counter(self._api, name)
 
     def barrier(self, name: str, parties: int, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Barrier:
-        """For one of `parties` programs (or tasks, each with an object of its own)."""
+        """Return one participant's handle on a barrier of `parties` participants. Each task needs its own handle."""
         return Barrier(self._api, name, parties, ttl_s, wait_s, self._owner)
 
     # -- status
 
     async def status(self) -> dict[str, Any]:
-        """Of the group, as the local agent knows it: `ready`, `leader`, `term`, `revision`. Asks nobody."""
+        """Return the agent's local view of the consensus group: `ready`, `leader`, `term` and `revision`."""
         answer: dict[str, Any] = (await self._api.read("/v1/status")).json()
         return answer
 
     async def agent_status(self) -> dict[str, Any]:
-        """Of the agent: uptime, services, how the last reload went."""
+        """Return the agent's uptime, services and last reload result."""
         answer: dict[str, Any] = await self._admin.get("/status")
         return answer
 
     async def is_ready(self) -> bool:
-        """Whether the agent takes requests; False too where none answers. Does not raise."""
+        """Return whether the agent accepts requests. An unreachable agent gives False, not an exception."""
         try:
             await self._admin.get("/readyz/outbound", None, 1.0)
         except SidecarError:
             return False
         return True
 
-    # -- life
+    # -- lifecycle
 
     async def close(self) -> None:
-        """End the leases that are kept (with what they hold), the session, and every connection."""
+        """Revoke the leases being renewed, which releases their keys and locks, then close the session and all connections."""
         await self._api.close()
         await self._admin.close()
 

@@ -1,15 +1,15 @@
 """Counters and barriers."""
 
-from agent.client.claims import claim
-from agent.client.leases import Lease, let_go
-from agent.client.transport import Api, duration, segment
-from agent.client.types import Consistency
+from pilotfish.ownership import claim
+from pilotfish.leases import Lease, let_go
+from pilotfish.transport import Api, duration, segment
+from pilotfish.types import Consistency
 
 LEAVE_WAIT_S = 30.0
 
 
 class Counter:
-    """A 64-bit number (two's complement; it wraps), which any number of programs add to."""
+    """A shared signed 64-bit counter that wraps on overflow."""
 
     def __init__(self, api: Api, name: str) -> None:
         self.name = name
@@ -17,33 +17,29 @@ class Counter:
         self._path = f"/v1/counters/{segment(name)}"
 
     async def add(self, amount: int = 1, *, timeout_s: float | None = None) -> int:
-        """The value after. Added once, however often it had to be sent."""
+        """Add `amount` exactly once, even across retries, and return the new value."""
         return int((await self._api.command("POST", self._path, None, {"add": amount}, timeout_s)).json()["value"])
 
     async def bump(self, amount: int = 1, *, timeout_s: float | None = None) -> None:
-        """Add without asking for the value: additions in any order come to the same, so that the group may take a shorter way."""
+        """Add `amount` without returning the value. Such additions commute, so consensus may use its fast path."""
         await self._api.command("POST", self._path, None, {"add": amount, "value": False}, timeout_s)
 
     async def get(
         self, *, consistency: Consistency = "linearizable", max_staleness_s: float | None = None, timeout_s: float | None = None
     ) -> int:
-        """0 where there is none."""
+        """Return the value, or 0 if the counter does not exist."""
         query = {} if consistency == "linearizable" else {"consistency": str(consistency)}
         if max_staleness_s is not None:
             query["max_staleness"] = duration(max_staleness_s)
         return int((await self._api.read(self._path, query, timeout_s)).json()["value"])
 
     async def delete(self, *, timeout_s: float | None = None) -> int:
-        """The last value; it is 0 from here on."""
+        """Delete the counter and return its last value."""
         return int((await self._api.command("DELETE", self._path, None, None, timeout_s)).json().get("value", 0))
 
 
 class Barrier:
-    """A double barrier: all `parties` enter together, and leave together.
-
-    async with sidecar.barrier("step", parties=3):
-        ...                                              (all three are within)
-    """
+    """A double barrier: all participants enter `async with sidecar.barrier("step", parties=3)` together and leave it together."""
 
     def __init__(self, api: Api, name: str, parties: int, ttl_s: float, wait_s: float | None, owner: str) -> None:
         self.name = name
@@ -56,7 +52,7 @@ class Barrier:
         self._lease: Lease | None = None
 
     async def enter(self) -> int:
-        """Wait until all are there; the number of the barrier's opening. Raises WaitOver, having gone out again."""
+        """Wait for all participants and return the barrier's generation. On timeout, withdraw and raise WaitOver."""
 
         async def attempt(lease: Lease, wait_s: float) -> int:
             body = {"lease": lease.id, "owner": self._owner, "parties": self.parties, "wait": duration(wait_s)}
@@ -69,7 +65,7 @@ class Barrier:
         return generation
 
     async def leave(self) -> None:
-        """Wait until all have left, or have ended. Raises WaitOver; this one has left all the same."""
+        """Wait until all participants have left or died. On timeout, leave anyway and raise WaitOver."""
         lease, self._lease = self._lease, None
         if lease is None:
             raise RuntimeError(f"the barrier {self.name!r} is not entered")

@@ -1,16 +1,16 @@
-"""What is held under a lease of its own: the way to it, and what is known of it afterwards."""
+"""Acquire and hold a lock, leadership or barrier slot under a dedicated lease."""
 
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from agent.client.errors import AgentUnreachable, LeaseLost, Locked, LockLost, NotFound, OutcomeUnknown, SidecarError, Unavailable, WaitOver
-from agent.client.leases import Lease, Leases, let_go
-from agent.client.transport import BACKOFF_S, BACKOFF_S_MAX, Api
+from pilotfish.errors import AgentUnreachable, LeaseLost, Locked, LockLost, NotFound, OutcomeUnknown, SidecarError, Unavailable, WaitOver
+from pilotfish.leases import Lease, Leases, let_go
+from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api
 
 WAIT_S_MAX: Final = 3600.0
-"""So long an agent lets one wait. Who waits longer asks again then, and stands at the queue's end."""
+"""The longest wait the agent allows. A client that waits longer sends a new request and rejoins the queue at the back."""
 T = TypeVar("T")
 
 _AGAIN: Final = (OutcomeUnknown, Unavailable, AgentUnreachable, LeaseLost, NotFound)
@@ -18,10 +18,11 @@ _WAITED: Final = (Locked, WaitOver)
 
 
 class Held:
-    """A lock that is held, or a leadership. Give `token` to whatever you change under it, and let that refuse a smaller one than it has
-    seen: no lock alone keeps out a holder that was stopped for longer than its time to live.
+    """A held lock or leadership. `lost` is set once it is lost or can no longer be confirmed.
 
-    `lost` is set as soon as it is not held any more, or nobody can say that it is."""
+    Pass the fencing `token` to the resource you protect, and have the resource reject tokens lower than the highest it has seen. A lock
+    alone cannot exclude a holder that was paused for longer than the TTL.
+    """
 
     def __init__(self, lease: Lease, name: str, token: int, what: str) -> None:
         self.lease = lease
@@ -34,18 +35,18 @@ class Held:
         return self.lease.lost
 
     def on_lost(self, call: Callable[[], None]) -> None:
-        """Called once, on the loop, as soon as it is lost; at once where it is."""
+        """Run `call` once on the event loop when the lease is lost, or immediately if it already is."""
         self.lease.on_lost(call)
 
     def check(self) -> None:
-        """Raises LockLost where it is lost. Ask before each step that relies on it."""
+        """Raise LockLost if the lock is no longer held. Call this before each step that relies on it."""
         try:
             self.lease.check()
         except LeaseLost:
             raise LockLost(f"{self._what} {self.name!r} is not held any more: stop what it guards", "lock_lost") from None
 
     async def release(self) -> None:
-        """The next one's turn. Where the agent cannot be reached it ends by itself."""
+        """Release the lock. If the agent is unreachable, the lock expires with its lease."""
         try:
             await self.lease.revoke()
         except SidecarError:
@@ -62,10 +63,11 @@ class Held:
 
 
 async def claim(api: Api, ttl_s: float, wait_s: float | None, attempt: Callable[[Lease, float], Awaitable[T]]) -> tuple[Lease, T]:
-    """Try with a lease of its own, which is kept alive, and wait at most `wait_s` (None: without an end; 0: not at all).
+    """Run `attempt` under a new, renewed lease, waiting up to `wait_s` (None: forever; 0: no wait).
 
-    Where it is not known what became of a try, its lease is ended before the next one: a claim that was left behind would stand in
-    the way of ours, and be kept alive by us."""
+    If an attempt's outcome is unknown, its lease is revoked before the retry. Otherwise this client would keep renewing an orphaned claim
+    that blocks the new one.
+    """
     began = time.monotonic()
     wait_end = None if wait_s is None else began + wait_s
     end = None if wait_s is None else began + max(wait_s, api.timeout_s)

@@ -1,4 +1,4 @@
-"""Requests to one agent: tried again while that is safe and there is time, and errors as what they mean."""
+"""HTTP transport to one agent, with safe retries, deadlines and typed errors."""
 
 import asyncio
 import json
@@ -13,17 +13,17 @@ from urllib.parse import quote
 import aiohttp
 from yarl import URL
 
-from agent.client.address import Address
-from agent.client.errors import AgentUnreachable, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
-from agent.client.session import Sessions
-from agent.client.types import Item, Octets, Scope, octets
+from pilotfish.address import Address
+from pilotfish.errors import AgentUnreachable, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
+from pilotfish.session import Sessions
+from pilotfish.types import Item, Octets, Scope, octets
 
 BACKOFF_S: Final = 0.02
-"""Before the second try, at most; twice as much before each further one,"""
+"""The maximum delay before the first retry. It doubles with each retry."""
 BACKOFF_S_MAX: Final = 1.0
-"""up to this. A share of it drawn at random: clients that failed together do not come back together."""
+"""The cap on the retry delay. Delays are jittered so that clients do not retry in step."""
 ANSWER_S: Final = 1.0
-"""So long after its own time limit an agent has to say that it is over."""
+"""Extra time for the agent to report that its own timeout expired."""
 SERVER_TIMEOUT_S_MAX: Final = 60.0
 CLOSE_S: Final = 1.0
 CONNECTIONS_MAX: Final = 256
@@ -39,7 +39,7 @@ class Answer:
     body: bytes
 
     def json(self) -> Any:
-        """The body. Raises SidecarError where it is not JSON."""
+        """Parse the body. Raises SidecarError if it is not JSON."""
         try:
             return json.loads(self.body) if self.body else {}
         except ValueError as error:
@@ -52,7 +52,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A request as it goes out. `query` and `headers` are the same in every repetition."""
+    """A request. Retries reuse its `query` and `headers`."""
 
     method: str
     path: str
@@ -60,11 +60,11 @@ class Call:
     headers: Mapping[str, str]
     body: bytes | None
     expect: frozenset[int] = frozenset()
-    """Statuses from 400 on that are answers to the caller, not errors."""
+    """Error statuses that are returned to the caller instead of raised."""
 
 
 class Transport:
-    """One agent's address. `timeout_s`: of a call with all its repetitions."""
+    """Connections to one address. `timeout_s` is the default time limit of a call, including retries."""
 
     def __init__(self, address: Address, timeout_s: float) -> None:
         self.address = address
@@ -73,8 +73,7 @@ class Transport:
         self._closed = False
 
     def _session(self, waits: bool = False) -> aiohttp.ClientSession:
-        """waits: for watches, and for those who stand in a queue. They have connections of their own, as many as they are: what keeps
-        leases must not wait for them."""
+        """Watches and queued requests (`waits`) use a separate, unlimited pool so that they cannot block lease renewals."""
         if self._closed:
             raise SidecarError("this Sidecar is closed: make another", "closed")
         if waits not in self._http:
@@ -94,12 +93,12 @@ class Transport:
             await self._http.popitem()[1].close()
 
     def url(self, path: str, query: Mapping[str, str]) -> URL:
-        """The path is encoded already."""
+        """Build a URL from a path that is already percent-encoded."""
         text = "&".join(f"{name}={quoted(value)}" for name, value in query.items())
         return URL(f"{self.address.base}{path}{'?' + text if text else ''}", encoded=True)
 
     async def once(self, call: Call, attempt_s: float, server_s: float | None, waits: bool = False) -> Answer:
-        """One try. Raises what aiohttp raises, and TimeoutError."""
+        """Make one attempt. Raises aiohttp's exceptions or TimeoutError."""
         query = dict(call.query) if server_s is None else {**call.query, "timeout": duration(server_s)}
         timeout = aiohttp.ClientTimeout(total=attempt_s)
         url = self.url(call.path, query)
@@ -109,7 +108,7 @@ class Transport:
             return Answer(response.status, response.headers, await response.read())
 
     async def stream(self, path: str, query: Mapping[str, str], headers: Mapping[str, str], silence_s: float) -> aiohttp.ClientResponse:
-        """A response that goes on. Raises what aiohttp raises; SidecarError for an answer that is an error."""
+        """Open a streaming response. Raises aiohttp's exceptions, or SidecarError for an error response."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self.timeout_s, sock_read=silence_s)
         response = await self._session(True).get(self.url(path, query), headers=headers, timeout=timeout, allow_redirects=False)
         if response.status != 200:
@@ -121,8 +120,11 @@ class Transport:
     async def ask(
         self, call: Call, timeout_s: float | None, *, again: bool = True, waits_s: float = 0.0, tells_server: bool = True
     ) -> Answer:
-        """Try until there is an answer. `again`: a repetition does no harm, whatever became of the try before; else OutcomeUnknown is
-        raised where nobody knows that. `waits_s`: so long the agent may take beside the time that it needs."""
+        """Send a request, retrying until the timeout.
+
+        again: the request is idempotent. If False, an attempt with an unknown outcome raises OutcomeUnknown.
+        waits_s: additional time for which the agent may hold the request.
+        """
         limit_s = self.timeout_s if timeout_s is None else timeout_s
         end = time.monotonic() + limit_s
         unknown = False
@@ -150,19 +152,19 @@ class Transport:
                     raise last
                 unknown = unknown or (isinstance(body, dict) and body.get("applied") == "unknown") or isinstance(last, OutcomeUnknown)
                 if last.code == "busy":
-                    # Of the others, a new leader may be there sooner than the agent guesses.
+                    # Other errors ignore Retry-After: an election may finish sooner than the agent estimates.
                     with suppress(ValueError):
                         wait = float(answer.headers.get("Retry-After", ""))
             if unknown and not again:
                 raise _unknown(last) from last
             pause = min(pause * 2, BACKOFF_S_MAX)
             if end - time.monotonic() <= wait:
-                raise _unknown(last) if unknown and call.method not in ("GET", "HEAD") else _in_vain(last, limit_s)
+                raise _unknown(last) if unknown and call.method not in ("GET", "HEAD") else _timed_out(last, limit_s)
             await asyncio.sleep(wait)
 
 
 class Api(Transport):
-    """The application's API: commands exactly once. `scope`: whose state is meant."""
+    """Transport for the application API, with exactly-once commands. `scope` selects regional or global state."""
 
     def __init__(self, address: Address, timeout_s: float, session_ttl_s: float, scope: Scope = "local") -> None:
         super().__init__(address, timeout_s)
@@ -170,9 +172,9 @@ class Api(Transport):
         self._session_ttl_s = session_ttl_s
         self.sessions = Sessions(self._make_session, self._keep_session, self._end_session)
         self.at_close: list[Callable[[], Awaitable[None]]] = []
-        """What ends before the connections do: leases that are kept."""
+        """Callbacks that revoke leases before the connections close."""
         self.ending: set[asyncio.Task[None]] = set()
-        """Leases that are being ended."""
+        """Lease revocations in flight."""
 
     def url(self, path: str, query: Mapping[str, str]) -> URL:
         return super().url(path, {**query, **self._scope})
@@ -180,7 +182,7 @@ class Api(Transport):
     async def read(
         self, path: str, query: Mapping[str, str] | None = None, timeout_s: float | None = None, expect: frozenset[int] = frozenset()
     ) -> Answer:
-        """A GET, tried again at will."""
+        """Send a GET, with retries."""
         return await self.ask(Call("GET", path, query or {}, {}, None, expect), timeout_s)
 
     async def command(
@@ -191,7 +193,7 @@ class Api(Transport):
         body: Any = None,
         timeout_s: float | None = None,
     ) -> Answer:
-        """Carried out once at most, and once if there is an answer; body: octets, or what is made JSON."""
+        """Send a command that is applied at most once, and exactly once on success. `body` is bytes or a JSON value."""
         headers, data = _body(body)
         while True:
             async with self.sessions.command() as numbers:
@@ -204,12 +206,12 @@ class Api(Transport):
                     self.sessions.forget(numbers["Pilotfish-Session"])
                     if isinstance(error, OutcomeUnknown):
                         raise
-                    # It was not carried out: the session ended while nothing was asked. Again, in a new one.
+                    # The session expired while idle and the command was not applied. Retry in a new session.
 
     async def plain(
         self, method: str, path: str, body: Any = None, timeout_s: float | None = None, *, again: bool = True, waits_s: float = 0.0
     ) -> Answer:
-        """A command without a session: one that says the same when it is said twice (`again`), or whose caller sees to that."""
+        """Send a command without a session. It must be idempotent (`again`), or the caller must handle an unknown outcome."""
         headers, data = _body(body)
         return await self.ask(Call(method, path, {}, headers, data), timeout_s, again=again, waits_s=waits_s)
 
@@ -261,7 +263,7 @@ def _unknown(last: SidecarError) -> SidecarError:
     return OutcomeUnknown(f"the command may have been carried out: {last.detail}", last.code, last.status)
 
 
-def _in_vain(last: SidecarError, limit_s: float) -> SidecarError:
+def _timed_out(last: SidecarError, limit_s: float) -> SidecarError:
     if isinstance(last, OutcomeUnknown):
         return Unavailable(f"{last.detail}; tried for {limit_s:g} s", last.code, last.status)
     return type(last)(f"{last.detail}; tried for {limit_s:g} s", last.code, last.status)
@@ -272,15 +274,15 @@ def duration(seconds: float) -> str:
 
 
 def segment(name: Octets) -> str:
-    """A key or a name as the last part of a path. Raises InvalidRequest where it is empty: the path would be that of all of them."""
+    """Encode a key or name as a path segment. Raises InvalidRequest if empty, which would address the whole collection."""
     if not name:
         raise InvalidRequest("an empty key or name; expected at least one character", "bad_request")
     return quoted(octets(name))
 
 
 def quoted(value: str | bytes) -> str:
-    """Percent-encoded for a path's segment or a query. A text may carry any octets (surrogateescape)."""
+    """Percent-encode a path segment or query value. Strings may carry arbitrary bytes through surrogateescape."""
     if isinstance(value, str):
         value = value.encode("utf-8", "surrogateescape")
-    # A path of dots alone would be taken for a way up.
+    # Unescaped, "." and ".." would be resolved as dot segments.
     return quote(value, safe="").replace(".", "%2E") if value in (b".", b"..") else quote(value, safe="")

@@ -1,4 +1,4 @@
-"""The same for programs that wait: `Sidecar`. Usable from any thread, also of a program that has a running loop (which then waits).
+"""The blocking client, `Sidecar`. Any thread may call it; a call from an event loop blocks that loop.
 
 with Sidecar() as sidecar:
     sidecar.kv.put("greeting", "hello")
@@ -9,17 +9,17 @@ with Sidecar() as sidecar:
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from agent.client import aio
-from agent.client import claims as async_claims
-from agent.client import leases as async_leases
-from agent.client.portal import Portal
-from agent.client.sync_kv import Kv
-from agent.client.sync_objects import Objects
-from agent.client.types import Consistency, Holder, LeaseInfo, Octets, Scope
+from pilotfish import aio
+from pilotfish import ownership
+from pilotfish import leases as async_leases
+from pilotfish.portal import Portal
+from pilotfish.sync_kv import Kv
+from pilotfish.sync_objects import Objects
+from pilotfish.types import Consistency, Holder, LeaseInfo, Octets, Scope
 
 
 class Lease:
-    """A lease that is kept in the background within `with`, or from `keep_alive` on."""
+    """A lease that is renewed in the background inside `with`, or after `keep_alive`."""
 
     def __init__(self, portal: Portal, lease: async_leases.Lease) -> None:
         self.id = lease.id
@@ -33,26 +33,26 @@ class Lease:
 
     @property
     def left_s(self) -> float:
-        """Until it would end, if it were not kept; 0 where it is lost."""
+        """Seconds until the lease expires unless renewed; 0 if it is lost."""
         return self._lease.left_s
 
     def wait_lost(self, timeout_s: float | None = None) -> bool:
-        """Wait until it is lost, at most so long. Is it?"""
+        """Wait up to `timeout_s` for the lease to be lost, and return whether it is."""
         return self._portal.run(async_leases.wait_lost(self._lease, timeout_s))
 
     def on_lost(self, call: Callable[[], None]) -> None:
-        """Called once, on the SDK's own thread, as soon as it is lost. It must not wait for the Sidecar."""
+        """Run `call` once on the SDK's thread when the lease is lost. The callback must not call the Sidecar."""
         self._portal.run(_soon(lambda: self._lease.on_lost(call)))
 
     def check(self) -> None:
-        """Raises LeaseLost."""
+        """Raise LeaseLost if the lease has ended."""
         self._portal.run(_soon(self._lease.check))
 
     def keep_alive(self) -> None:
         self._portal.run(_soon(self._lease.keep_alive))
 
     def keep_once(self) -> None:
-        """Confirm it now. Raises LeaseLost where it has ended."""
+        """Renew the lease now. Raises LeaseLost if it has ended."""
         self._portal.run(self._lease.keep_once())
 
     def revoke(self) -> None:
@@ -67,29 +67,29 @@ class Lease:
 
 
 class Leases:
-    """`sidecar.leases`."""
+    """Grant and inspect leases: `sidecar.leases`."""
 
     def __init__(self, portal: Portal, leases: async_leases.Leases) -> None:
         self._portal = portal
         self._leases = leases
 
     def grant(self, ttl_s: float = 10.0, *, timeout_s: float | None = None) -> Lease:
-        """A new lease. It is kept within `with`, or from `keep_alive` on."""
+        """Create a lease. Renewal starts with `with` or `keep_alive`."""
         return Lease(self._portal, self._portal.run(self._leases.grant(ttl_s, timeout_s=timeout_s)))
 
     def get(self, id: int, *, timeout_s: float | None = None) -> LeaseInfo | None:
-        """None where there is none (any more)."""
+        """Return the lease's state, or None if it does not exist."""
         return self._portal.run(self._leases.get(id, timeout_s=timeout_s))
 
     def list(self, *, timeout_s: float | None = None) -> list[LeaseInfo]:
-        """The first thousand."""
+        """Return the first 1,000 leases."""
         return self._portal.run(self._leases.list(timeout_s=timeout_s))
 
 
 class Held:
-    """A lock that is held, or a leadership: see `agent.client.claims.Held`."""
+    """A held lock or leadership. See `pilotfish.ownership.Held` for how to use its fencing `token`."""
 
-    def __init__(self, portal: Portal, held: async_claims.Held) -> None:
+    def __init__(self, portal: Portal, held: ownership.Held) -> None:
         self.lease = Lease(portal, held.lease)
         self.name = held.name
         self.token = held.token
@@ -101,15 +101,15 @@ class Held:
         return self._held.lost.is_set()
 
     def on_lost(self, call: Callable[[], None]) -> None:
-        """Called once, on the SDK's own thread, as soon as it is lost. It must not wait for the Sidecar."""
+        """Run `call` once on the SDK's thread when the lease is lost. The callback must not call the Sidecar."""
         self.lease.on_lost(call)
 
     def check(self) -> None:
-        """Raises LockLost where it is lost. Ask before each step that relies on it."""
+        """Raise LockLost if the lock is no longer held. Call this before each step that relies on it."""
         self._portal.run(_soon(self._held.check))
 
     def release(self) -> None:
-        """The next one's turn."""
+        """Release the lock. If the agent is unreachable, the lock expires with its lease."""
         self._portal.run(self._held.release())
 
     def __enter__(self) -> "Held":
@@ -121,14 +121,14 @@ class Held:
 
 class Leadership(Held):
     def proclaim(self, value: Octets, *, timeout_s: float | None = None) -> None:
-        """Change what the others see of the leader. Raises LockLost."""
+        """Update the leader's published value. Raises LockLost if this client no longer leads."""
         held = self._held
         assert isinstance(held, aio.Leadership)
         self._portal.run(held.proclaim(value, timeout_s=timeout_s))
 
 
 class Lock:
-    """`with sidecar.lock("nightly") as held`."""
+    """A distributed lock: `with sidecar.lock("nightly") as held`."""
 
     def __init__(self, portal: Portal, lock: aio.Lock) -> None:
         self.name = lock.name
@@ -136,11 +136,11 @@ class Lock:
         self._lock = lock
 
     def acquire(self) -> Held:
-        """Raises Locked where another holds it and the wait is over."""
+        """Acquire the lock. Raises Locked if another client still holds it after `wait_s`."""
         return Held(self._portal, self._portal.run(self._lock.acquire()))
 
     def holder(self, *, timeout_s: float | None = None) -> Holder | None:
-        """Who holds it now; None for nobody."""
+        """Return the current holder, or None if the lock is free."""
         return self._portal.run(self._lock.holder(timeout_s=timeout_s))
 
     def __enter__(self) -> Held:
@@ -151,7 +151,7 @@ class Lock:
 
 
 class Election:
-    """`with sidecar.election("indexer").campaign("10.0.0.7:80") as leadership`."""
+    """A leader election: `with sidecar.election("indexer").campaign("10.0.0.7:80") as leadership`."""
 
     def __init__(self, portal: Portal, election: aio.Election) -> None:
         self.name = election.name
@@ -159,20 +159,20 @@ class Election:
         self._election = election
 
     def campaign(self, value: Octets = b"", *, wait_s: float | None = None) -> Leadership:
-        """Stand, and lead when all before have gone. Raises Locked when the wait is over."""
+        """Queue as a candidate and wait to become leader. Raises Locked after `wait_s`."""
         return Leadership(self._portal, self._portal.run(self._election.campaign(value, wait_s=wait_s)))
 
     def leader(self, *, timeout_s: float | None = None) -> Holder | None:
-        """None where nobody leads."""
+        """Return the current leader, or None."""
         return self._portal.run(self._election.leader(timeout_s=timeout_s))
 
     def observe(self) -> Iterator[Holder | None]:
-        """Who leads, now and at each change; without an end."""
+        """Yield the current leader, then each change, indefinitely."""
         return self._portal.iterate(self._election.observe())
 
 
 class Counter:
-    """See `agent.client.counters.Counter`."""
+    """A shared signed 64-bit counter that wraps on overflow."""
 
     def __init__(self, portal: Portal, counter: aio.Counter) -> None:
         self.name = counter.name
@@ -180,21 +180,21 @@ class Counter:
         self._counter = counter
 
     def add(self, amount: int = 1, *, timeout_s: float | None = None) -> int:
-        """The value after. Added once, however often it had to be sent."""
+        """Add `amount` exactly once, even across retries, and return the new value."""
         return self._portal.run(self._counter.add(amount, timeout_s=timeout_s))
 
     def bump(self, amount: int = 1, *, timeout_s: float | None = None) -> None:
-        """Add without asking for the value."""
+        """Add `amount` without returning the value."""
         self._portal.run(self._counter.bump(amount, timeout_s=timeout_s))
 
     def get(
         self, *, consistency: Consistency = "linearizable", max_staleness_s: float | None = None, timeout_s: float | None = None
     ) -> int:
-        """0 where there is none."""
+        """Return the value, or 0 if the counter does not exist."""
         return self._portal.run(self._counter.get(consistency=consistency, max_staleness_s=max_staleness_s, timeout_s=timeout_s))
 
     def delete(self, *, timeout_s: float | None = None) -> int:
-        """The last value; it is 0 from here on."""
+        """Delete the counter and return its last value."""
         return self._portal.run(self._counter.delete(timeout_s=timeout_s))
 
 
@@ -208,11 +208,11 @@ class Barrier:
         self._barrier = barrier
 
     def enter(self) -> int:
-        """Wait until all are there; the number of the barrier's opening. Raises WaitOver, having gone out again."""
+        """Wait for all participants and return the barrier's generation. On timeout, withdraw and raise WaitOver."""
         return self._portal.run(self._barrier.enter())
 
     def leave(self) -> None:
-        """Wait until all have left, or have ended."""
+        """Wait until all participants have left or died."""
         self._portal.run(self._barrier.leave())
 
     def __enter__(self) -> "Barrier":
@@ -224,7 +224,7 @@ class Barrier:
 
 
 class Cache:
-    """`sidecar.cache`: see `agent.client.local.Cache`, whose arguments these are."""
+    """The HTTP cache, `sidecar.cache`. See `pilotfish.admin.Cache` for the arguments."""
 
     def __init__(self, portal: Portal, cache: aio.Cache) -> None:
         self._portal = portal
@@ -250,7 +250,7 @@ class Cache:
         wait_s: float | None = None,
         after: str = "",
     ) -> dict[str, Any]:
-        """Remove what is under one of these, on every agent."""
+        """Purge responses by exactly one of `url`, `prefix`, `host`, `tag`, `service` or `everything`."""
         work = self._cache.purge(
             url=url,
             prefix=prefix,
@@ -267,7 +267,7 @@ class Cache:
 
 
 class Cluster:
-    """`sidecar.cluster`: who else there is. Raises NotConfigured where the agent is alone."""
+    """Cluster membership: `sidecar.cluster`. Methods raise NotConfigured if clustering is disabled."""
 
     def __init__(self, portal: Portal, cluster: aio.Cluster) -> None:
         self._portal = portal
@@ -284,7 +284,7 @@ class Cluster:
 
 
 class Sidecar:
-    """The local agent; see `AsyncSidecar` for the arguments. One serves a whole process; after a fork each process makes its own."""
+    """A blocking, thread-safe client of the local agent. Create one per process, after any fork. Arguments: see `AsyncSidecar`."""
 
     def __init__(
         self,
@@ -305,7 +305,7 @@ class Sidecar:
         self.cluster = Cluster(self._portal, self._async.cluster)
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:
-        """A lock that is kept while this program lives, and passes on `ttl_s` after it died."""
+        """Return a lock that is renewed while this process runs and expires `ttl_s` after it dies."""
         return Lock(self._portal, self._async.lock(name, ttl_s=ttl_s, wait_s=wait_s))
 
     def election(self, name: str, *, ttl_s: float = 10.0) -> Election:
@@ -315,24 +315,23 @@ class Sidecar:
         return Counter(self._portal, self._async.counter(name))
 
     def barrier(self, name: str, parties: int, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Barrier:
-        """For one of `parties` programs (or threads, each with an object of its own)."""
+        """Return one participant's handle on a barrier of `parties` participants. Each thread needs its own handle."""
         return Barrier(self._portal, self._async.barrier(name, parties, ttl_s=ttl_s, wait_s=wait_s))
 
     def status(self) -> dict[str, Any]:
-        """Of the group, as the local agent knows it. Asks nobody."""
+        """Return the agent's local view of the consensus group."""
         return self._portal.run(self._async.status())
 
     def agent_status(self) -> dict[str, Any]:
-        """Of the agent: uptime, services, how the last reload went."""
+        """Return the agent's uptime, services and last reload result."""
         return self._portal.run(self._async.agent_status())
 
     def is_ready(self) -> bool:
-        """Whether the agent takes requests; False too where none answers. Does not raise."""
+        """Return whether the agent accepts requests. An unreachable agent gives False, not an exception."""
         return self._portal.run(self._async.is_ready())
 
     def close(self) -> None:
-        """End the leases that are kept (with what they hold), the session, and every connection. Nothing in a process that was forked
-        meanwhile: they are its parent's."""
+        """Revoke the leases being renewed, then close the session and connections. In a forked child, leaves the parent's alone."""
         if self._portal.is_anothers:
             return
         self._portal.run(self._async.close())
@@ -346,5 +345,5 @@ class Sidecar:
 
 
 async def _soon(call: Callable[[], None]) -> None:
-    """On the loop's thread."""
+    """Wrap a function so that the portal runs it on the event loop's thread."""
     call()

@@ -1,4 +1,4 @@
-"""How values of objects become octets, and back."""
+"""Codecs that convert cached objects to and from bytes."""
 
 import json
 from collections.abc import Callable
@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Codec(Generic[T]):
-    """`decode` raises ValueError for octets that it did not make."""
+    """A content type with its encoder and decoder. `decode` must raise ValueError for data in another format."""
 
     content_type: str
     encode: Callable[[T], bytes]
@@ -18,7 +18,7 @@ class Codec(Generic[T]):
 
 
 def _octets(value: bytes) -> bytes:
-    return bytes(memoryview(value))  # of a number `bytes` alone would make as many zeros
+    return bytes(memoryview(value))  # bytes(5) would silently produce five zero bytes
 
 
 def _json(value: Any) -> bytes:
@@ -46,4 +46,4 @@ OCTETS: Final[Codec[bytes]] = Codec("application/octet-stream", _octets, bytes)
 TEXT: Final[Codec[str]] = Codec("text/plain; charset=utf-8", str.encode, bytes.decode)
 JSON: Final[Codec[Any]] = Codec("application/json", _json, json.loads)
 MSGPACK: Final[Codec[Any]] = Codec("application/msgpack", _packed, _unpacked)
-"""Smaller and faster than JSON; has octets. Needs the package msgpack."""
+"""Smaller and faster than JSON, and supports bytes. Requires the msgpack package."""

@@ -1,17 +1,17 @@
-"""The agent itself, by its admin API: its cache, its status, its cluster."""
+"""Clients of the agent's admin API: HTTP cache, status and cluster."""
 
 import json
 from typing import Any, Final
 
-from agent.client.errors import NotConfigured, SidecarError
-from agent.client.transport import Answer, Call, Transport
+from pilotfish.errors import NotConfigured, SidecarError
+from pilotfish.transport import Answer, Call, Transport
 
 PATIENCE_S: Final = 20.0
-"""For what asks every member, which waits for those that do not answer."""
+"""Timeout of cluster-wide operations, which wait for unresponsive members."""
 
 
 class Admin(Transport):
-    """Requests to the admin API. It speaks JSON throughout, and everything that is asked of it here may be asked again."""
+    """JSON transport for the admin API. Every request the SDK sends through it is safe to retry."""
 
     async def get(self, path: str, query: dict[str, str] | None = None, timeout_s: float | None = None) -> Any:
         return (await self._ask(Call("GET", path, query or {}, {}, None), timeout_s)).json()
@@ -31,12 +31,12 @@ class Cache:
         self._admin = admin
 
     async def stats(self) -> dict[str, Any]:
-        """Entries, octets, hits and so on, in the admin API's words."""
+        """Return cache statistics, such as entries, bytes and hits."""
         answer: dict[str, Any] = await self._admin.get("/cache")
         return answer
 
     async def list(self, *, service: str = "", host: str = "", prefix: str = "", limit: int = 100) -> list[dict[str, Any]]:
-        """What is in it, at most `limit` (10,000)."""
+        """Return up to `limit` cache entries (at most 10,000)."""
         query = {"list": "1", "limit": str(limit)}
         query |= {name: value for name, value in (("service", service), ("host", host), ("prefix", prefix)) if value}
         rows: list[dict[str, Any]] = (await self._admin.get("/cache", query))["listing"]
@@ -56,8 +56,13 @@ class Cache:
         wait_s: float | None = None,
         after: str = "",
     ) -> dict[str, Any]:
-        """Remove what is under one of these, on every agent (`cluster`). `soft`: it may still be served stale. `wait_s`: wait for the
-        others' acknowledgements; the answer has `acked`, `of` and `missing`. `after`: the `context` of a purge that must come first."""
+        """Purge responses by exactly one of `url`, `prefix`, `host`, `tag`, `service` or `everything`.
+
+        cluster: purge on every agent.
+        soft: allow the responses to be served stale.
+        wait_s: wait for acknowledgements; the result then has `acked`, `of` and `missing`.
+        after: the `context` of a purge that must be applied first.
+        """
         given = {"url": url, "prefix": prefix, "host": host, "tag": tag, "service": service}
         body: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         if everything:
@@ -74,7 +79,7 @@ class Cache:
 
 
 class Cluster:
-    """`sidecar.cluster`: who else there is. Raises NotConfigured where the agent is alone."""
+    """Cluster membership: `sidecar.cluster`. Methods raise NotConfigured if clustering is disabled."""
 
     def __init__(self, admin: Admin) -> None:
         self._admin = admin
@@ -88,16 +93,16 @@ class Cluster:
             raise
 
     async def info(self) -> dict[str, Any]:
-        """The cluster as this agent sees it."""
+        """Return this agent's view of the cluster."""
         answer: dict[str, Any] = await self._get("/cluster")
         return answer
 
     async def members(self) -> list[dict[str, Any]]:
-        """Members, their state and what they tell of themselves."""
+        """Return the members with their state and metadata."""
         rows: list[dict[str, Any]] = await self._get("/cluster/members")
         return rows
 
     async def health(self) -> dict[str, Any]:
-        """Who is not well, and how well this agent hears."""
+        """Return the unhealthy members and this agent's local health."""
         answer: dict[str, Any] = await self._get("/cluster/health")
         return answer

@@ -1,4 +1,4 @@
-"""Where the local agent is: what the caller says, else the environment, else a socket that is there, else the ports that agents have."""
+"""Find the local agent. In order of precedence: the argument, the environment, the default Unix socket, the default port."""
 
 import os
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ ADMIN_DEFAULT: Final = "127.0.0.1:15020"
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """`base`: before every path. `socket`: the Unix socket's path, or None. `source`: how it was found, for messages."""
+    """`base` is the URL prefix, `socket` the Unix socket path if any, and `source` the address's origin for error messages."""
 
     base: str
     socket: str | None
@@ -27,12 +27,12 @@ class Address:
 
 
 def find_api(given: str | None = None, environ: Mapping[str, str] | None = None) -> Address:
-    """Of the application's API: kv, locks and so on. Raises ValueError for an address that is none."""
+    """Return the address of the application API (keys, locks, objects). Raises ValueError if it is malformed."""
     return _find(given, API_VARIABLE, API_SOCKET, API_DEFAULT, os.environ if environ is None else environ)
 
 
 def find_admin(given: str | None = None, environ: Mapping[str, str] | None = None) -> Address:
-    """Of the admin API: cache, status, cluster. Raises ValueError for an address that is none."""
+    """Return the address of the admin API (cache, status, cluster). Raises ValueError if it is malformed."""
     return _find(given, ADMIN_VARIABLE, ADMIN_SOCKET, ADMIN_DEFAULT, os.environ if environ is None else environ)
 
 
@@ -42,7 +42,7 @@ def _find(given: str | None, variable: str, socket: str, default: str, environ: 
     if environ.get(variable):
         return _parse(environ[variable], f"${variable}")
     if Path(socket).is_socket():
-        return Address("http://localhost", socket, "the socket that is there")
+        return Address("http://localhost", socket, "the default socket")
     return Address(f"http://{default}", None, f"the default, as ${variable} is not set")
 
 

@@ -1,22 +1,22 @@
-"""The cache of objects for programs that wait: `sidecar.objects`."""
+"""The blocking interface to the object cache: `sidecar.objects`."""
 
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar, overload
 
-from agent.client import objects as async_objects
-from agent.client.codecs import JSON, Codec
-from agent.client.objects import DataType, Object, Options, Put, ToLoad
-from agent.client.portal import Portal
-from agent.client.types import Octets, tag_names
+from pilotfish import objects as async_objects
+from pilotfish.codecs import JSON, Codec
+from pilotfish.objects import DataType, Object, Options, Put, ToLoad
+from pilotfish.portal import Portal
+from pilotfish.types import Octets, tag_names
 
 T = TypeVar("T")
 U = TypeVar("U")
 
 
 class Namespace(Generic[T]):
-    """See `agent.client.objects.Namespace`, whose arguments these are."""
+    """Objects that share a name and a codec. See `pilotfish.objects.Namespace` for the arguments."""
 
     def __init__(self, portal: Portal, namespace: async_objects.Namespace[T]) -> None:
         self.name = namespace.name
@@ -24,7 +24,7 @@ class Namespace(Generic[T]):
         self._namespace = namespace
 
     def get(self, key: Octets, *, fresh: bool = False, seen: str = "", timeout_s: float | None = None) -> Object[T] | None:
-        """None where there is none. fresh: nothing past its time. seen: a version; nothing older than it."""
+        """Return the object, or None. `fresh` excludes stale objects; `seen` sets a minimum version."""
         return self._portal.run(self._namespace.get(key, fresh=fresh, seen=seen, timeout_s=timeout_s))
 
     def put(
@@ -41,7 +41,7 @@ class Namespace(Generic[T]):
         if_absent: bool = False,
         timeout_s: float | None = None,
     ) -> Put:
-        """Raises CompareFailed, whose `version` is what is there, where `if_version` or `if_absent` does not hold."""
+        """Store an object. If `if_version` or `if_absent` fails, raises CompareFailed with the current `version`."""
         work = self._namespace.put(
             key,
             value,
@@ -57,7 +57,7 @@ class Namespace(Generic[T]):
         return self._portal.run(work)
 
     def delete(self, key: Octets, *, timeout_s: float | None = None) -> Put:
-        """It is gone in every layer, also where it was not there."""
+        """Delete the object from every layer. Succeeds even if it does not exist."""
         return self._portal.run(self._namespace.delete(key, timeout_s=timeout_s))
 
     def get_or_load(
@@ -74,7 +74,7 @@ class Namespace(Generic[T]):
         wait_s: float = 5.0,
         timeout_s: float | None = None,
     ) -> T | None:
-        """The value, or what `load` makes, which is called in this thread; in another one where a stale value is loaded anew."""
+        """Return the cached value, or call `load` in this thread and cache it. Stale values are refreshed in another thread."""
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         try:
             found, token = self._portal.run(self._namespace.find_or_lease(key, lease_s, wait_s, timeout_s))
@@ -98,7 +98,7 @@ class Namespace(Generic[T]):
         self._namespace.begin_refresh(key, lambda: asyncio.to_thread(load), options, token)
 
     def get_many(self, keys: Iterable[Octets], *, timeout_s: float | None = None) -> dict[bytes, Object[T]]:
-        """Those that are there, by their keys. Each layer is asked once for all that is missing."""
+        """Return the objects that exist, by key. The agent queries each layer once per batch for the missing keys."""
         return self._portal.run(self._namespace.get_many(keys, timeout_s=timeout_s))
 
     def put_many(
@@ -112,7 +112,7 @@ class Namespace(Generic[T]):
         affinity: str | None = None,
         timeout_s: float | None = None,
     ) -> dict[bytes, Put]:
-        """All with the same options. Raises what the first failed with."""
+        """Store several objects with the same options. Raises the first error."""
         work = self._namespace.put_many(
             values, ttl_s=ttl_s, stale_s=stale_s, tags=tags, data_type=data_type, affinity=affinity, timeout_s=timeout_s
         )
@@ -122,12 +122,12 @@ class Namespace(Generic[T]):
         self._portal.run(self._namespace.delete_many(keys, timeout_s=timeout_s))
 
     def purge(self, tag: str | None = None, *, everything: bool = False, timeout_s: float | None = None) -> int:
-        """All objects with a tag, or all of the namespace, on every agent and in every tier. How many were in this agent's memory."""
+        """Purge a tag or the whole namespace from every agent and tier. Returns the number removed from this agent's memory."""
         return self._portal.run(self._namespace.purge(tag, everything=everything, timeout_s=timeout_s))
 
 
 class Objects:
-    """`sidecar.objects`."""
+    """The object cache's namespaces and status: `sidecar.objects`."""
 
     def __init__(self, portal: Portal, objects: async_objects.Objects) -> None:
         self._portal = portal
@@ -138,9 +138,9 @@ class Objects:
     @overload
     def namespace(self, name: str, codec: Codec[U]) -> Namespace[U]: ...
     def namespace(self, name: str, codec: Codec[Any] = JSON) -> Namespace[Any]:
-        """Values are JSON unless another codec is given (`agent.client.codecs`)."""
+        """Return a namespace. Values are JSON unless another codec is given (see `pilotfish.codecs`)."""
         return Namespace(self._portal, self._objects.namespace(name, codec))
 
     def status(self) -> dict[str, Any]:
-        """What the agent's memory holds, by namespace, and how its tiers are."""
+        """Return the agent's in-memory usage by namespace and the status of its tiers."""
         return self._portal.run(self._objects.status())

@@ -1,25 +1,27 @@
-"""What this application has written and read of each object: sent along with its reads, so that none returns older (read your writes, and
-monotonic reads), whichever agent answers and whatever its caches hold."""
+"""Track the object versions this client has observed.
+
+Reads send that version to the agent, which gives read-your-writes and monotonic reads on any agent.
+"""
 
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
 SEEN_MAX: Final = 4_096
-"""Objects of which this is kept, the latest. Of others a read is as new as its namespace's mode says, and by then they are old."""
+"""Number of recently used objects tracked. Reads of other objects get only their namespace's consistency guarantee."""
 
 
 class Seen:
-    """Versions are texts, as answers say them."""
+    """A bounded map from objects to the newest version string observed."""
 
     def __init__(self) -> None:
         self._versions: dict[tuple[str, bytes], str] = {}
 
     def of(self, namespace: str, key: bytes) -> str:
-        """The newest that was seen; empty: none."""
+        """Return the newest observed version, or an empty string."""
         return self._versions.get((namespace, key), "")
 
     def note(self, namespace: str, key: bytes, version: str) -> None:
-        """This was seen."""
+        """Record an observed version."""
         versions = self._versions
         name = (namespace, key)
         before = versions.pop(name, "")
@@ -28,7 +30,7 @@ class Seen:
         versions[name] = version if not before or rank(version) >= rank(before) else before
 
     def allows(self, namespace: str, key: bytes, version: str) -> bool:
-        """Whether this is no older than what was seen; it is seen now, then."""
+        """Return whether `version` is at least as new as any observed, and record it if so."""
         if rank(version) < rank(self.of(namespace, key)):
             return False
         self.note(namespace, key, version)
@@ -36,8 +38,10 @@ class Seen:
 
 
 def rank(version: str) -> tuple[int, bytes]:
-    """What orders the versions of an object: its newest stamp, then its writer (`eu=19a2f3b4c5d60000+us=19a2f3b4c5000001@web-7`). The
-    lowest for what is no version."""
+    """Return a version's sort key: its newest timestamp, then its writer. Malformed versions sort first.
+
+    A version looks like `eu=19a2f3b4c5d60000+us=19a2f3b4c5000001@web-7`.
+    """
     vector, _, origin = version.partition("@")
     try:
         return max(int(part.rpartition("=")[2], 16) for part in vector.split("+")), unquote_to_bytes(origin)

@@ -3,10 +3,10 @@
 from collections.abc import AsyncIterator
 from typing import Any, Final
 
-from agent.client.errors import CompareFailed, error_of
-from agent.client.transport import Api, duration, segment
-from agent.client.types import Consistency, Item, Octets, Page, Written, octets, to_json
-from agent.client.watch import Watch
+from pilotfish.errors import CompareFailed, error_of
+from pilotfish.transport import Api, duration, segment
+from pilotfish.types import Consistency, Item, Octets, Page, Written, octets, to_json
+from pilotfish.watch import Watch
 
 PAGE_ITEMS: Final = 500
 SNAPSHOT_ITEMS: Final = 1000
@@ -14,7 +14,7 @@ NOT_FOUND: Final = frozenset({404})
 
 
 def reading(consistency: Consistency, max_staleness_s: float | None) -> dict[str, str]:
-    """The query of a read."""
+    """Return the query parameters for a read."""
     query = {} if consistency == "linearizable" else {"consistency": str(consistency)}
     if max_staleness_s is not None:
         query["max_staleness"] = duration(max_staleness_s)
@@ -22,7 +22,7 @@ def reading(consistency: Consistency, max_staleness_s: float | None) -> dict[str
 
 
 def span(prefix: Octets | None, start: Octets | None, end: Octets | None) -> dict[str, str]:
-    """The query for a range. Raises ValueError where it says nothing, or two things."""
+    """Return the query parameters for a key range. Raises ValueError if `prefix` is combined with `start` or `end`."""
     if prefix is not None and (start is not None or end is not None):
         raise ValueError("found prefix and start or end, expected one or the other")
     given = {"prefix": prefix, "start": start, "end": end}
@@ -30,12 +30,12 @@ def span(prefix: Octets | None, start: Octets | None, end: Octets | None) -> dic
 
 
 def _raw(value: Octets) -> str:
-    """Any octets in a text that is percent-encoded to the same octets."""
+    """Wrap arbitrary bytes in a string that percent-encodes to the same bytes."""
     return octets(value).decode("utf-8", "surrogateescape")
 
 
 class Kv:
-    """Every change is carried out once, however often it had to be sent."""
+    """The replicated key-value store. Each write is applied once, even across retries."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -48,7 +48,7 @@ class Kv:
         max_staleness_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Item | None:
-        """None where there is nothing."""
+        """Return the item, or None if the key does not exist."""
         query = reading(consistency, max_staleness_s)
         answer = await self._api.read(_path(key), query, timeout_s, NOT_FOUND)
         if answer.status == 404:
@@ -77,8 +77,11 @@ class Kv:
         if_absent: bool = False,
         timeout_s: float | None = None,
     ) -> Written:
-        """Set it. `ttl_s`: gone after so long unless it is put again. `lease`: gone when that ends. `if_…`: only where the key is at this
-        revision or version (0: not there), or absent; else CompareFailed, with what is there."""
+        """Set a key. It is deleted after `ttl_s` unless written again, or when `lease` ends.
+
+        `if_revision`, `if_version` (0 means absent) and `if_absent` make the write conditional. A failed condition raises CompareFailed
+        with the current item.
+        """
         query = _conditions(if_revision, if_version, if_absent)
         if ttl_s is not None:
             query["ttl"] = duration(ttl_s)
@@ -97,7 +100,7 @@ class Kv:
         lease: int | None = None,
         timeout_s: float | None = None,
     ) -> Written | None:
-        """Set it if its value is `expect` (None: if there is nothing). None where it is not; `put(if_revision=…)` compares revisions."""
+        """Set the key if its value equals `expect` (None: if absent), else return None. To compare revisions, use `put`."""
         condition: dict[str, Any] = {"absent": True} if expect is None else to_json("value", expect)
         body: dict[str, Any] = {**to_json("key", key), **to_json("value", value), "if": condition}
         if ttl_s is not None:
@@ -113,7 +116,7 @@ class Kv:
     async def delete(
         self, key: Octets, *, if_revision: int | None = None, if_version: int | None = None, timeout_s: float | None = None
     ) -> bool:
-        """Was it there?"""
+        """Delete a key and return whether it existed."""
         query = _conditions(if_revision, if_version, False)
         answer = await self._api.command("DELETE", _path(key), query, None, timeout_s)
         return bool(answer.json()["deleted"])
@@ -131,8 +134,7 @@ class Kv:
         max_staleness_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Page:
-        """A page of items in the order of keys: those that begin with `prefix`, or from `start` up to before `end`, or all. `scan` gives
-        all pages."""
+        """Return one page in key order: keys with `prefix`, keys in [`start`, `end`), or all keys. `scan` reads every page."""
         query = {**span(prefix, start, end), **reading(consistency, max_staleness_s), "limit": str(limit)}
         if after is not None:
             query["after"] = after
@@ -151,7 +153,7 @@ class Kv:
         keys_only: bool = False,
         consistency: Consistency = "linearizable",
     ) -> AsyncIterator[Item]:
-        """Every item of a range, a page at a time: what changes meanwhile may be seen as before or as after."""
+        """Yield every item in a range, page by page. Concurrent writes may or may not be visible."""
         after: str | None = None
         while True:
             page = await self.range(prefix, start=start, end=end, after=after, keys_only=keys_only, consistency=consistency)
@@ -162,8 +164,10 @@ class Kv:
                 return
 
     async def snapshot(self, prefix: Octets = b"", *, timeout_s: float | None = None) -> Page:
-        """Every item of a range as they all were at one revision, however many pages that takes: what to read before a `watch` after that
-        revision. Raises Compacted where more was changed meanwhile than is kept."""
+        """Return every item under `prefix` at a single revision, from which a `watch` can continue.
+
+        Raises Compacted if the writes during the read exceed the retained history.
+        """
         page = await self.range(prefix, limit=SNAPSHOT_ITEMS, timeout_s=timeout_s)
         if page.next is None:
             return page
@@ -173,7 +177,7 @@ class Kv:
             page = await self.range(prefix, limit=SNAPSHOT_ITEMS, after=page.next, timeout_s=timeout_s)
             items.update((item.key, item) for item in page.items)
         more = True
-        while more:  # what changed since the first page, in order: some pages have it already
+        while more:  # replay changes since the first page in order; later pages already include some
             query = {**span(prefix, None, None), "after": str(revision), "limit": str(SNAPSHOT_ITEMS)}
             fields = (await self._api.read("/v1/events", query, timeout_s)).json()
             revision, more = int(fields["revision"]), bool(fields["more"])
@@ -205,7 +209,10 @@ class Kv:
         end: Octets | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """How many there were. In steps of some hundred; what others add meanwhile may stay. Raises ValueError without a range."""
+        """Delete a range and return the number of keys deleted. Raises ValueError if no range is given.
+
+        Keys are deleted in batches of a few hundred, so keys added concurrently may remain.
+        """
         query = span(prefix, start, end)
         if not query:
             raise ValueError("found no range, expected prefix, start or end: everything is prefix=''")
@@ -224,7 +231,7 @@ class Kv:
         *,
         timeout_s: float | None = None,
     ) -> dict[str, Any]:
-        """Several operations as one, in the API's own JSON: `{"key": "a", "revision": 7}`, `{"put": {"key": "a", "value": "b"}}`."""
+        """Run a transaction in the API's JSON format: `{"key": "a", "revision": 7}`, `{"put": {"key": "a", "value": "b"}}`."""
         body = {"if": conditions, "then": then, "else": otherwise or []}
         answer: dict[str, Any] = (await self._api.command("POST", "/v1/txn", None, body, timeout_s)).json()
         return answer
@@ -239,7 +246,7 @@ class Kv:
         after: int | None = None,
         values: bool = True,
     ) -> Watch:
-        """Changes as they are committed, from now on or after a revision: `async for event in sidecar.kv.watch("users/")`."""
+        """Stream committed changes from now, or `after` a revision: `async for event in sidecar.kv.watch("users/")`."""
         query = {"key": _raw(key)} if key is not None else span(prefix, start, end)
         if not values:
             query["values"] = "false"

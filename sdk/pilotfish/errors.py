@@ -1,19 +1,19 @@
-"""What can go wrong, by what to do about it. Every message says that too.
+"""SDK exceptions, grouped by what the caller should do.
 
-AgentUnreachable   no agent answers at the address: is it running, is the address right?
-Unavailable        the agent answers, its group cannot serve now; certainly nothing was done. Try again later.
-OutcomeUnknown     time ran out on a command that may have been carried out, or still may be. Read before doing it again.
-InvalidRequest     the request cannot be used as it is: a mistake of the caller's or of the configuration.
-everything else    an answer of the store's: a comparison failed, a lock is held, a lease is gone.
+AgentUnreachable   Check the address and that the agent is running.
+Unavailable        The call had no effect. Retry later.
+OutcomeUnknown     The command timed out and may still take effect. Read the state before retrying.
+InvalidRequest     Fix the request or the configuration.
+All others         Results from the store, such as a failed comparison, a held lock or an expired lease.
 """
 
 from typing import Any
 
-from agent.client.types import Holder, Item
+from pilotfish.types import Holder, Item
 
 
 class SidecarError(Exception):
-    """`code`: the agent's word for it. `status`: of the HTTP answer, 0 where there was none."""
+    """Base class. `code` is the agent's error code; `status` is the HTTP status, or 0 if there was no response."""
 
     def __init__(self, detail: str, code: str = "", status: int = 0) -> None:
         super().__init__(f"{detail} [{code}]" if code else detail)
@@ -23,39 +23,39 @@ class SidecarError(Exception):
 
 
 class AgentUnreachable(SidecarError):
-    """Nothing answers at the agent's address, during the whole time that the call had."""
+    """The client could not connect to the agent before the timeout."""
 
 
 class Unavailable(SidecarError):
-    """No leader, a full disk, too much under way: it stayed so for the whole time that the call had. The call had no effect."""
+    """The agent could not serve the call before the timeout (no leader, full disk, overload). The call had no effect."""
 
 
 class OutcomeUnknown(SidecarError):
-    """The command may have been carried out, or may be yet: its answer did not come in time. Read the state before doing it again."""
+    """No response arrived in time. The command may have been applied, or may be applied later: read the state before retrying."""
 
 
 class InvalidRequest(SidecarError):
-    """The request cannot be used; it was not carried out and never will be as it is."""
+    """The agent rejected the request. Retrying it unchanged will fail again."""
 
 
 class NotFound(SidecarError):
-    """There is nothing of this name."""
+    """The named resource does not exist."""
 
 
 class NotConfigured(NotFound):
-    """This agent has no such part switched on (no cluster, no consensus)."""
+    """The feature, such as the cluster or consensus, is not enabled on this agent."""
 
 
 class LeaseLost(SidecarError):
-    """The lease ended (or was revoked): its keys are deleted, its locks are passed on."""
+    """The lease expired or was revoked. Its keys are deleted and its locks released."""
 
 
 class LockLost(LeaseLost):
-    """The lock is not held any more, or nobody can say that it is: stop what it guards."""
+    """The lock was lost or can no longer be confirmed. Stop the work it protects."""
 
 
 class CompareFailed(SidecarError):
-    """The key is not as the condition wants it. `current`: what is there, None for nothing; of an object, `version` alone is told."""
+    """A conditional write failed. `current` is the stored item, or None if absent. For cached objects only `version` is set."""
 
     def __init__(self, detail: str, current: Item | None, version: str = "") -> None:
         super().__init__(detail, "compare_failed", 412)
@@ -64,7 +64,7 @@ class CompareFailed(SidecarError):
 
 
 class Locked(SidecarError):
-    """Another holds it, and the wait (if any) is over."""
+    """Another client still held the lock when the wait ended."""
 
     def __init__(self, detail: str, holder: Holder | None) -> None:
         super().__init__(detail, "locked", 409)
@@ -72,20 +72,22 @@ class Locked(SidecarError):
 
 
 class NotOwner(SidecarError):
-    """It is another's: the lease or token is not the holder's."""
+    """The lease or token does not belong to the current holder."""
 
 
 class Conflict(SidecarError):
-    """It is there already with other properties."""
+    """The resource already exists with different properties."""
 
 
 class WaitOver(SidecarError):
-    """The time to wait was over before enough others were there."""
+    """The wait ended before enough participants arrived."""
 
 
 class Compacted(SidecarError):
-    """Changes since that revision are not kept any more. Read the range anew, then watch after the revision of that reading.
-    `oldest`: the first revision still kept; `revision`: now."""
+    """The requested history was compacted. Read the range again, then watch after the revision of that read.
+
+    `oldest` is the oldest retained revision and `revision` the current one.
+    """
 
     def __init__(self, detail: str, oldest: int, revision: int) -> None:
         super().__init__(detail, "compacted", 410)
@@ -94,19 +96,19 @@ class Compacted(SidecarError):
 
 
 class TooLarge(InvalidRequest):
-    """A key, a value or a transaction beyond its bound."""
+    """A key, value or transaction exceeds its size limit."""
 
 
 class Full(SidecarError):
-    """A bound of the store's is reached (keys, leases, sessions, waiters): delete something, or have it raised."""
+    """The store reached its limit on keys, leases, sessions or waiters. Delete some, or raise the limit."""
 
 
 UNAVAILABLE = frozenset({"no_leader", "not_ready", "read_only", "too_stale", "stopped", "busy"})
-"""Certainly without effect, and worth another try."""
+"""Error codes of requests that had no effect and can be retried."""
 
 
 def error_of(status: int, body: Any, item_of: Any) -> SidecarError:
-    """The exception for an answer. `item_of`: makes an `Item` of its JSON."""
+    """Return the exception for an error response. `item_of` builds an `Item` from JSON."""
     fields: dict[str, Any] = body if isinstance(body, dict) else {}
     code = str(fields.get("error", "")) or f"http_{status}"
     detail = str(fields.get("detail", "")) or f"the agent answered {status} {code}"

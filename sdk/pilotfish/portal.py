@@ -1,4 +1,4 @@
-"""A loop on a thread of its own, for programs that have none, or that are within one and want to wait all the same."""
+"""A background event loop that lets blocking code call the async client, even from inside another event loop."""
 
 import asyncio
 import os
@@ -13,7 +13,7 @@ CLOSE_S: Final = 5.0
 
 
 class Portal:
-    """Runs coroutines on the thread; the caller waits. Started with the first one. Any number of threads may call."""
+    """Runs coroutines on a lazily started thread and blocks for their results. Thread-safe."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -34,11 +34,11 @@ class Portal:
 
     @property
     def is_anothers(self) -> bool:
-        """Whether it was used before a fork, by the process that still has it."""
+        """Whether the loop was started before a fork and belongs to the parent process."""
         return self._loop is not None and self._process != os.getpid()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Its result, or what it raises. An interrupt (Ctrl-C) cancels it."""
+        """Run a coroutine and return its result. KeyboardInterrupt cancels it."""
         try:
             loop = self._running()
         except RuntimeError:
@@ -57,7 +57,7 @@ class Portal:
             raise
 
     def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
-        """What it gives, one by one, each when it is asked for."""
+        """Iterate lazily over an async iterator."""
 
         async def step() -> Any:
             return await anext(source, END)
@@ -66,7 +66,7 @@ class Portal:
             yield found
 
     def close(self) -> None:
-        """Stop the thread, and whatever still runs on it."""
+        """Cancel the remaining tasks and stop the thread."""
         if self.is_anothers:
             return
         with self._starting:

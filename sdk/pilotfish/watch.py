@@ -1,4 +1,4 @@
-"""Changes as they are committed, each once and in order, through broken connections and changes of the agent."""
+"""Watches deliver each committed change once and in order, across reconnects and agent restarts."""
 
 import asyncio
 import json
@@ -8,18 +8,18 @@ from typing import Any, Final, Literal
 
 import aiohttp
 
-from agent.client.errors import AgentUnreachable, Compacted, OutcomeUnknown, SidecarError, Unavailable
-from agent.client.transport import BACKOFF_S, BACKOFF_S_MAX, Api
-from agent.client.types import Event, Item
+from pilotfish.errors import AgentUnreachable, Compacted, OutcomeUnknown, SidecarError, Unavailable
+from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api
+from pilotfish.types import Event, Item
 
 SILENCE_S: Final = 45.0
-"""A stream says something each 15 s; after three times that it is dead."""
+"""The agent sends a heartbeat every 15 s. A stream that misses three is considered dead."""
 LINE_BYTES_MAX: Final = 8 << 20
-"""A value of 1 MiB fits, also where JSON has six characters for each of its octets (`\\u0000`)."""
+"""Fits a 1 MiB value even if JSON escapes every byte to six characters."""
 
 
 async def server_sent(response: aiohttp.ClientResponse) -> AsyncGenerator[tuple[str, str, str], None]:
-    """(event, id, data) of a stream of server-sent events. Ends with it."""
+    """Yield (event, id, data) for each server-sent event until the stream ends."""
     event, number = "", ""
     data: list[str] = []
     rest = b""
@@ -44,10 +44,11 @@ async def server_sent(response: aiohttp.ClientResponse) -> AsyncGenerator[tuple[
 
 
 class Watch:
-    """`async for event in watch`. `revision`: everything up to it was given; another watch `after` it goes on where this one was.
+    """An async iterator of changes. All events up to `revision` have been delivered; pass it as `after` to resume.
 
-    Raises Compacted where changes were missed for good, also because the group lost its state and began anew. Broken connections are
-    made again without an end; `close` ends it, also for one who waits in it."""
+    Reconnects indefinitely until `close`, which also ends a waiting iteration. Raises Compacted if missed changes cannot be recovered,
+    including when the group lost its state.
+    """
 
     def __init__(self, api: Api, query: dict[str, str], after: int | None) -> None:
         self.revision = after
@@ -72,7 +73,7 @@ class Watch:
         return event
 
     async def open(self) -> int:
-        """Connect now, rather than with the first event; the revision after which changes are given."""
+        """Connect now instead of on first iteration. Returns the revision after which events start."""
         if self._response is None:
             await self._or_closed(self._connect_until())
         if self.revision is None:
@@ -80,7 +81,7 @@ class Watch:
         return self.revision
 
     async def close(self) -> None:
-        """End it, and let the connection go."""
+        """Close the watch and its connection."""
         self._closed.set()
         self._drop()
 
@@ -92,7 +93,7 @@ class Watch:
         await self.close()
 
     async def _or_closed(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do it, unless the watch is closed meanwhile."""
+        """Run `work`, cancelling it if the watch is closed."""
         doing = asyncio.ensure_future(work)
         closed = asyncio.ensure_future(self._closed.wait())
         try:
@@ -111,7 +112,7 @@ class Watch:
         self._response = self._stream = None
 
     async def _connect_until(self) -> None:
-        """Try until it is open."""
+        """Retry until the stream is open."""
         pause = BACKOFF_S
         while self._stream is None:
             try:
@@ -136,7 +137,7 @@ class Watch:
         if self.revision is None:
             self.revision = now
         elif now < self.revision:
-            text = f"the store is at revision {now}, before {self.revision}: it began anew; read the range, then watch after that revision"
+            text = f"the store is at revision {now}, before {self.revision}: it was reset; read the range, then watch after that revision"
             raise Compacted(text, now, now)
         self._stream = stream
 
@@ -147,7 +148,7 @@ class Watch:
             raise Compacted(text, int(fields["oldest"]), int(fields["revision"]))
 
     async def _read_revision(self) -> None:
-        """Until all events of a revision are there; or nothing, where the stream ended. One that was cut off comes again whole."""
+        """Queue all events of the next revision. If the stream ends first, queue none: the agent resends them after reconnecting."""
         await self._connect_until()
         assert self._stream is not None
         held: list[Event] = []

@@ -1,4 +1,4 @@
-"""Locks and elections: one holder at a time, with a fencing token that is greater than every one before."""
+"""Locks and leader elections: one holder at a time, with strictly increasing fencing tokens."""
 
 import asyncio
 import json
@@ -8,17 +8,19 @@ from typing import Any
 
 import aiohttp
 
-from agent.client.claims import Held, claim
-from agent.client.errors import AgentUnreachable, LeaseLost, NotFound, NotOwner, OutcomeUnknown, Unavailable
-from agent.client.leases import Lease
-from agent.client.transport import BACKOFF_S, BACKOFF_S_MAX, Api, duration, segment
-from agent.client.types import Holder, Octets, to_json
-from agent.client.watch import SILENCE_S, server_sent
+from pilotfish.ownership import Held, claim
+from pilotfish.errors import AgentUnreachable, LeaseLost, NotFound, NotOwner, OutcomeUnknown, Unavailable
+from pilotfish.leases import Lease
+from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api, duration, segment
+from pilotfish.types import Holder, Octets, to_json
+from pilotfish.watch import SILENCE_S, server_sent
 
 
 class Lock:
-    """`async with sidecar.lock("nightly") as held`. `wait_s`: None waits without an end; 0 raises Locked at once. First come, first
-    served; each `async with` or `acquire` is a claim of its own."""
+    """A first-come, first-served distributed lock: `async with sidecar.lock("nightly") as held`.
+
+    `wait_s=None` waits forever; 0 raises Locked immediately. The lock is not reentrant: each acquisition queues separately.
+    """
 
     def __init__(self, api: Api, name: str, ttl_s: float, wait_s: float | None, owner: str) -> None:
         self.name = name
@@ -30,7 +32,7 @@ class Lock:
         self._held: Held | None = None
 
     async def acquire(self) -> Held:
-        """Raises Locked where another holds it and the wait is over."""
+        """Acquire the lock. Raises Locked if another client still holds it after `wait_s`."""
 
         async def attempt(lease: Lease, wait_s: float) -> int:
             return await _claimed(self._api, self._path, {"lease": lease.id, "owner": self._owner}, wait_s)
@@ -39,7 +41,7 @@ class Lock:
         return Held(lease, self.name, token, "the lock")
 
     async def holder(self, *, timeout_s: float | None = None) -> Holder | None:
-        """Who holds it now; None for nobody."""
+        """Return the current holder, or None if the lock is free."""
         answer = await self._api.read(self._path, None, timeout_s)
         return Holder.of(answer.json().get("holder"))
 
@@ -56,7 +58,7 @@ class Lock:
 
 
 class Leadership(Held):
-    """This program leads, until it resigns (`release`) or it is lost."""
+    """A won election, held until it is released or lost."""
 
     def __init__(self, lease: Lease, name: str, token: int, path: str, owner: str) -> None:
         super().__init__(lease, name, token, "the leadership of")
@@ -64,7 +66,7 @@ class Leadership(Held):
         self._owner = owner
 
     async def proclaim(self, value: Octets, *, timeout_s: float | None = None) -> None:
-        """Change what the others see of the leader. Raises LockLost."""
+        """Update the leader's published value. Raises LockLost if this client no longer leads."""
         self.check()
         body = {"lease": self.lease.id, "owner": self._owner, **to_json("value", value)}
         try:
@@ -75,7 +77,7 @@ class Leadership(Held):
 
 
 class Election:
-    """`async with await sidecar.election("indexer").campaign("10.0.0.7:80") as leadership`."""
+    """A leader election: `async with await sidecar.election("indexer").campaign("10.0.0.7:80") as leadership`."""
 
     def __init__(self, api: Api, name: str, ttl_s: float, owner: str) -> None:
         self.name = name
@@ -85,23 +87,23 @@ class Election:
         self._path = f"/v1/elections/{segment(name)}"
 
     async def campaign(self, value: Octets = b"", *, wait_s: float | None = None) -> Leadership:
-        """Stand, and lead when all before have gone. Raises Locked when the wait is over."""
+        """Queue as a candidate and wait to become leader. Raises Locked after `wait_s`."""
 
         async def attempt(lease: Lease, left_s: float) -> int:
             body = {"lease": lease.id, "owner": self._owner, **to_json("value", value)}
-            # A candidate without a wait stays one: a moment's wait gives the candidacy up again.
+            # A request without a wait leaves the candidate queued; a minimal wait withdraws it on timeout.
             return await _claimed(self._api, self._path, body, max(left_s, 0.001))
 
         lease, token = await claim(self._api, self._ttl_s, wait_s, attempt)
         return Leadership(lease, self.name, token, self._path, self._owner)
 
     async def leader(self, *, timeout_s: float | None = None) -> Holder | None:
-        """None where nobody leads."""
+        """Return the current leader, or None."""
         answer = await self._api.read(self._path, None, timeout_s)
         return Holder.of(answer.json().get("leader"))
 
     async def observe(self) -> AsyncIterator[Holder | None]:
-        """Who leads, now and at each change; without an end. Changes that follow each other fast may be seen as one."""
+        """Yield the current leader, then each change, indefinitely. Rapid changes may be coalesced."""
         pause = BACKOFF_S
         seen: Any = self
         while True:
@@ -120,7 +122,7 @@ class Election:
             except (aiohttp.ClientError, TimeoutError, ConnectionError, OutcomeUnknown, AgentUnreachable):
                 pass
             except Unavailable as error:
-                if error.code == "not_ready":  # an agent without a copy of the state tells no changes, but who leads now
+                if error.code == "not_ready":  # an agent without a replica cannot stream changes, so poll it
                     with suppress(Unavailable, OutcomeUnknown, AgentUnreachable):
                         leader = await self.leader()
                         if leader != seen:
@@ -131,7 +133,7 @@ class Election:
 
 
 async def _claimed(api: Api, path: str, body: dict[str, Any], wait_s: float) -> int:
-    """The token, once it is ours."""
+    """Send the acquire request and return the fencing token."""
     if wait_s > 0:
         body["wait"] = duration(wait_s)
     answer = await api.plain("POST", path, body, again=False, waits_s=wait_s)

@@ -1,4 +1,4 @@
-"""Exactly once: each command goes out under a session and a number, and keeps them through every repetition."""
+"""Exactly-once commands: each carries a session ID and a sequence number that stay the same across retries."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -6,23 +6,23 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 WINDOW_SHARE: Final = 2
-"""Of the session's window half is used: what the group still remembers is always more than what may be asked again."""
+"""Use half of the deduplication window, so that the group always remembers every command that may be retried."""
 
 
 class SessionNumbers:
-    """The numbers of one session's commands. `window`: how far apart those under way may be."""
+    """One session's sequence numbers. `window` bounds the distance between commands in flight."""
 
     def __init__(self, session: int, window: int, ttl_s: float) -> None:
         self.session = session
         self.ttl_s = ttl_s
         self._span = max(window // WINDOW_SHARE, 1)
         self._next = 1
-        self._under_way: set[int] = set()
+        self._in_flight: set[int] = set()
 
     @property
     def acked(self) -> int:
-        """The outcomes of everything up to here are known."""
-        return min(self._under_way, default=self._next) - 1
+        """The sequence number up to which all commands have finished."""
+        return min(self._in_flight, default=self._next) - 1
 
     def can_begin(self) -> bool:
         return self._next - self.acked <= self._span
@@ -30,16 +30,18 @@ class SessionNumbers:
     def begin(self) -> int:
         number = self._next
         self._next += 1
-        self._under_way.add(number)
+        self._in_flight.add(number)
         return number
 
     def end(self, number: int) -> None:
-        self._under_way.discard(number)
+        self._in_flight.discard(number)
 
 
 class Sessions:
-    """Opens one when the first command needs it, and another when the group has forgotten it. `make`: asks for one; returns (session,
-    window, ttl_s). `keep`: keeps it; False where it is gone."""
+    """Opens a session for the first command and replaces it when it expires.
+
+    `make` creates one and returns (session, window, ttl_s). `keep` renews it and returns False if it has expired.
+    """
 
     def __init__(
         self,
@@ -57,7 +59,7 @@ class Sessions:
 
     @asynccontextmanager
     async def command(self) -> AsyncIterator[dict[str, str]]:
-        """The headers for one command, the same for all of its repetitions."""
+        """Yield the headers for one command and all its retries."""
         numbers = await self._current()
         while not numbers.can_begin():
             self._freed.clear()
@@ -84,7 +86,7 @@ class Sessions:
             return self._now
 
     def forget(self, session: str) -> None:
-        """The group does not know it any more: the next command opens another."""
+        """Drop an expired session, so that the next command opens a new one."""
         if self._now is not None and str(self._now.session) == session:
             self._now = None
 
@@ -95,7 +97,7 @@ class Sessions:
                 self.forget(str(numbers.session))
 
     async def close(self) -> None:
-        """End the session, as far as the agent can be reached."""
+        """End the session if the agent is reachable."""
         if self._keeper is not None:
             self._keeper.cancel()
             await asyncio.gather(self._keeper, return_exceptions=True)

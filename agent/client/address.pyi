@@ -1,0 +1,1 @@
+from pilotfish.address import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.aio import *  # noqa: F403

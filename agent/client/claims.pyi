@@ -1,0 +1,1 @@
+from pilotfish.ownership import *  # noqa: F403

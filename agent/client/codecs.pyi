@@ -1,0 +1,1 @@
+from pilotfish.codecs import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.counters import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.errors import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.kv import *  # noqa: F403

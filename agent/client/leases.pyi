@@ -1,0 +1,1 @@
+from pilotfish.leases import *  # noqa: F403

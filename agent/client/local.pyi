@@ -1,0 +1,1 @@
+from pilotfish.admin import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.objects import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.portal import *  # noqa: F403

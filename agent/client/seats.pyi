@@ -1,0 +1,1 @@
+from pilotfish.locks import *  # noqa: F403

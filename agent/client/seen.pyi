@@ -1,0 +1,1 @@
+from pilotfish.versions import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.session import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.sync import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.sync_kv import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.sync_objects import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.transport import *  # noqa: F403

@@ -1,0 +1,1 @@
+from pilotfish.types import *  # noqa: F403

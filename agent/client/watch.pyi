@@ -1,0 +1,1 @@
+from pilotfish.watch import *  # noqa: F403

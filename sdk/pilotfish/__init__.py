@@ -1,0 +1,65 @@
+"""The Pilotfish SDK: `Sidecar` (blocking) and `AsyncSidecar` (asyncio) are clients of the local agent.
+
+The package is typed and depends only on aiohttp. See docs/client.md for examples.
+"""
+
+from pilotfish.aio import AsyncSidecar
+from pilotfish.codecs import JSON, MSGPACK, OCTETS, TEXT, Codec
+from pilotfish.errors import (
+    AgentUnreachable,
+    Compacted,
+    CompareFailed,
+    Conflict,
+    Full,
+    InvalidRequest,
+    LeaseLost,
+    Locked,
+    LockLost,
+    NotConfigured,
+    NotFound,
+    NotOwner,
+    OutcomeUnknown,
+    SidecarError,
+    TooLarge,
+    Unavailable,
+    WaitOver,
+)
+from pilotfish.objects import Object, Put
+from pilotfish.sync import Sidecar
+from pilotfish.types import Consistency, Event, Holder, Item, LeaseInfo, Page, Written
+
+__all__ = [
+    "JSON",
+    "MSGPACK",
+    "OCTETS",
+    "TEXT",
+    "AgentUnreachable",
+    "AsyncSidecar",
+    "Codec",
+    "Compacted",
+    "CompareFailed",
+    "Conflict",
+    "Consistency",
+    "Event",
+    "Full",
+    "Holder",
+    "InvalidRequest",
+    "Item",
+    "LeaseInfo",
+    "LeaseLost",
+    "LockLost",
+    "Locked",
+    "NotConfigured",
+    "NotFound",
+    "NotOwner",
+    "Object",
+    "OutcomeUnknown",
+    "Page",
+    "Put",
+    "Sidecar",
+    "SidecarError",
+    "TooLarge",
+    "Unavailable",
+    "WaitOver",
+    "Written",
+]
