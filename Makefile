@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 # A checkout builds and runs with the tested dependency versions; `pip install .` takes the latest ones.
 LOCKED := --constraint constraints.txt --build-constraint constraints.txt
-SOURCES := pyproject.toml constraints.txt $(wildcard setup.py) $(shell find agent plugins -name '*.py' -o -name '*.json')
+SOURCES := pyproject.toml constraints.txt $(wildcard setup.py) $(shell find agent plugins sdk/pilotfish -name '*.py' -o -name '*.json')
 
 # More workers than cores, because many tests wait for the processes that they start.
 WORKERS ?= 4
@@ -31,6 +31,28 @@ test-compiled: install-compiled ## compile with mypyc and run a smoke test of th
 test-all: test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
 	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS)
+
+# The last release. tests/compat/released_interface.txt records its public interface.
+RELEASE := f26d23a
+RELEASE_DIR := .cache/release-$(RELEASE)
+compat: $(VENV)/.dev $(RELEASE_DIR)/.installed ## check public names, stored data, a rolling upgrade and the SDK against the last release
+	COMPAT_RELEASE=$(RELEASE_DIR) $(BIN)/python -m pytest tests/compat $(ARGS)
+
+$(RELEASE_DIR)/.installed:
+	rm -rf $(@D) && mkdir -p $(@D)
+	git archive $(RELEASE) | tar -x -C $(@D)
+	$(PYTHON) -m venv $(@D)/.venv
+	cd $(@D) && PILOTFISH_COMPILE=0 .venv/bin/pip install --disable-pip-version-check --quiet --constraint constraints.txt .
+	touch $@
+
+dist: COMPILE = 1
+dist: $(VENV)/.dev ## build the sdists, the compiled wheel, the SDK wheel and the Helm chart into dist/
+	rm -rf dist
+	PILOTFISH_COMPILE=0 $(BIN)/python -m build --sdist
+	PILOTFISH_COMPILE=$(COMPILE) $(PIP) wheel $(LOCKED) --no-deps --no-cache-dir --wheel-dir dist dist/pilotfish-*.tar.gz
+	$(BIN)/python -m build --outdir dist sdk
+	if command -v helm > /dev/null; then helm package charts/pilotfish --destination dist; \
+	else $(BIN)/python -c 'import helm_python; helm_python.package("charts/pilotfish", destination="dist")'; fi
 
 check: static ## run the static checks and the quick unit, property and architecture tests
 	$(PYTEST) -q -m "not slow" tests/unit tests/property tests/architecture
@@ -89,7 +111,7 @@ constraints: ## update constraints.txt to the latest dependency versions
 	rm -rf $(VENV)/.fresh
 
 clean: ## remove the virtual environment, test tools and build output
-	rm -rf $(VENV) .cache tests/node_modules build *.egg-info
+	rm -rf $(VENV) .cache tests/node_modules build dist *.egg-info sdk/build sdk/*.egg-info
 
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)

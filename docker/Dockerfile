@@ -11,6 +11,7 @@ WORKDIR /source
 COPY pyproject.toml setup.py constraints.txt README.md LICENSE ./
 COPY agent agent
 COPY plugins plugins
+COPY sdk sdk
 RUN python -m venv /opt/pilotfish \
  && /opt/pilotfish/bin/pip install --no-cache-dir "$(grep '^pip==' constraints.txt)" \
  && /opt/pilotfish/bin/pip install --no-cache-dir --constraint constraints.txt --build-constraint constraints.txt ".${EXTRAS}"

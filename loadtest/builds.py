@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-COPIED = ("agent", "plugins", "setup.py", "pyproject.toml")
+COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 
 
 def sources_hash() -> str:
@@ -48,7 +48,7 @@ def _fill(folder: Path, compiled: bool) -> None:
         for name in COPIED:
             source = ROOT / name
             if source.is_dir():
-                shutil.copytree(source, folder / name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
+                shutil.copytree(source, folder / source.name, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
             elif source.exists():
                 shutil.copy(source, folder / name)
         if compiled:

@@ -23,7 +23,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 def pytest_configure(config: pytest.Config) -> None:
     """Write bytecode once, before the workers start: the hundreds of processes that tests start do not write any."""
     if not hasattr(config, "workerinput"):
-        for package in ("agent", "pilotfish", "plugins", "loadtest"):
+        for package in ("agent", "sdk", "plugins", "loadtest"):
             compileall.compile_dir(ROOT / package, quiet=2)
 
 

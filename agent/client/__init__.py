@@ -9,8 +9,25 @@ import sys
 from pilotfish import *  # noqa: F403
 from pilotfish import __all__ as __all__
 
-_RENAMED = {'seats': 'locks', 'local': 'admin', 'seen': 'versions', 'claims': 'ownership'}
-_UNCHANGED = ('address', 'aio', 'codecs', 'counters', 'errors', 'kv', 'leases', 'objects', 'portal', 'session', 'sync', 'sync_kv', 'sync_objects', 'transport', 'types', 'watch')
+_RENAMED = {"seats": "locks", "local": "admin", "seen": "versions", "claims": "ownership"}
+_UNCHANGED = (
+    "address",
+    "aio",
+    "codecs",
+    "counters",
+    "errors",
+    "kv",
+    "leases",
+    "objects",
+    "portal",
+    "session",
+    "sync",
+    "sync_kv",
+    "sync_objects",
+    "transport",
+    "types",
+    "watch",
+)
 
 for _name in (*_RENAMED, *_UNCHANGED):
     globals()[_name] = sys.modules[f"{__name__}.{_name}"] = importlib.import_module(f"pilotfish.{_RENAMED.get(_name, _name)}")

@@ -7,5 +7,5 @@ def missing() -> str:
         import lightgbm  # noqa: F401
         import numpy  # noqa: F401
     except (ImportError, OSError) as error:  # the latter: its library needs another, such as libgomp.so.1
-        return f"{error}; needed: pip install 'pilotfish[ml]', and the OpenMP runtime (libgomp1 in Debian)"
+        return f"{error}; run pip install '.[ml]' in the Pilotfish checkout, and install the OpenMP runtime (libgomp1 in Debian)"
     return ""

@@ -11,13 +11,13 @@ import socket
 from typing import Any, Final
 
 from pilotfish.address import find_admin, find_api
+from pilotfish.admin import Admin, Cache, Cluster
 from pilotfish.counters import Barrier, Counter
 from pilotfish.errors import SidecarError
 from pilotfish.kv import Kv
 from pilotfish.leases import Leases
-from pilotfish.admin import Admin, Cache, Cluster
-from pilotfish.objects import Objects
 from pilotfish.locks import Election, Leadership, Lock
+from pilotfish.objects import Objects
 from pilotfish.transport import Api
 from pilotfish.types import Scope
 

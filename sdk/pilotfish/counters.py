@@ -1,7 +1,7 @@
 """Counters and barriers."""
 
-from pilotfish.ownership import claim
 from pilotfish.leases import Lease, let_go
+from pilotfish.ownership import claim
 from pilotfish.transport import Api, duration, segment
 from pilotfish.types import Consistency
 

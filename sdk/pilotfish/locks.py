@@ -8,9 +8,9 @@ from typing import Any
 
 import aiohttp
 
-from pilotfish.ownership import Held, claim
 from pilotfish.errors import AgentUnreachable, LeaseLost, NotFound, NotOwner, OutcomeUnknown, Unavailable
 from pilotfish.leases import Lease
+from pilotfish.ownership import Held, claim
 from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api, duration, segment
 from pilotfish.types import Holder, Octets, to_json
 from pilotfish.watch import SILENCE_S, server_sent

@@ -20,9 +20,9 @@ from pilotfish.errors import (
     Unavailable,
     error_of,
 )
-from pilotfish.versions import Seen
 from pilotfish.transport import Answer, Api, Call, duration, segment
 from pilotfish.types import Item, Octets, each_octets, from_json, octets, tag_names, to_json
+from pilotfish.versions import Seen
 
 T = TypeVar("T")
 U = TypeVar("U")

@@ -9,8 +9,7 @@ with Sidecar() as sidecar:
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from pilotfish import aio
-from pilotfish import ownership
+from pilotfish import aio, ownership
 from pilotfish import leases as async_leases
 from pilotfish.portal import Portal
 from pilotfish.sync_kv import Kv

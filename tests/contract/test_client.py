@@ -238,7 +238,7 @@ def test_a_watch_does_not_go_on_in_a_store_that_began_anew(state: StateThread) -
                     await sidecar.kv.put("a", str(number))
                     await asyncio.wait_for(anext(watch), BOUND_S)
                 lossy.lead_to(other.address)
-                with pytest.raises(Compacted, match="began anew") as gone:
+                with pytest.raises(Compacted, match="was reset") as gone:
                     await asyncio.wait_for(anext(watch), BOUND_S)
                 assert gone.value.revision == 0
 

@@ -258,7 +258,7 @@ def test_a_trainer_without_its_library_says_so_at_once(tmp_path: Path) -> None:
     (tmp_path / "lightgbm.py").write_text("raise OSError('libgomp.so.1: cannot open shared object file')", encoding="utf-8")
     environ = {**os.environ, "PYTHONPATH": str(tmp_path)}
     done = subprocess.run([sys.executable, "-m", "agent.ml.prefetch"], cwd=ROOT, env=environ, capture_output=True, text=True, check=False)
-    assert done.returncode == 2 and "libgomp.so.1" in done.stderr and "pilotfish[ml]" in done.stderr
+    assert done.returncode == 2 and "libgomp.so.1" in done.stderr and "pip install '.[ml]'" in done.stderr
 
 
 def test_rankers_are_trained_from_the_rows_of_running_agents(upstream: Upstream) -> None:

@@ -4,11 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
-from pilotfish import AgentUnreachable, AsyncSidecar, SidecarError, Unavailable
-from pilotfish import Compacted as HistoryGone
-from pilotfish import OutcomeUnknown as Unheard
-from pilotfish.leases import Lease
-from pilotfish.types import to_json
 from agent.coordinator.store.face import (
     TERM_TTL_S,
     Change,
@@ -20,6 +15,11 @@ from agent.coordinator.store.face import (
     TooLarge,
 )
 from agent.coordinator.store.remote import RemoteStore
+from pilotfish import AgentUnreachable, AsyncSidecar, SidecarError, Unavailable
+from pilotfish import Compacted as HistoryGone
+from pilotfish import OutcomeUnknown as Unheard
+from pilotfish.leases import Lease
+from pilotfish.types import to_json
 
 T = TypeVar("T")
 SILENCE_S: Final = 15.0

@@ -2,6 +2,8 @@
 
 import pytest
 
+from agent.core.machine.outcome import Outcome
+from agent.state.errors import _OUTCOMES, _REASONS, of_outcome, of_reason
 from pilotfish import (
     CompareFailed,
     Conflict,
@@ -19,8 +21,6 @@ from pilotfish import (
 )
 from pilotfish.errors import error_of
 from pilotfish.types import Holder, Item
-from agent.core.machine.outcome import Outcome
-from agent.state.errors import _OUTCOMES, _REASONS, of_outcome, of_reason
 
 KINDS: dict[str, type[SidecarError]] = {
     "bad_request": InvalidRequest,

@@ -2,9 +2,9 @@
 
 import pytest
 
-from pilotfish.versions import SEEN_MAX, Seen, rank
 from agent.core.objects import version as versions
 from agent.core.objects.version import Version
+from pilotfish.versions import SEEN_MAX, Seen, rank
 
 
 @pytest.mark.parametrize("origin", ["web-7", "a@b", "ä+=%"])

@@ -6,7 +6,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = """
-from pilotfish import AsyncSidecar, Sidecar
+from agent.client.aio import AsyncSidecar
+from agent.client import Sidecar
 
 def wait(sidecar: Sidecar) -> bytes:
     item = sidecar.kv.get("a")
@@ -26,7 +27,7 @@ def test_a_program_of_an_applications_is_checked(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     command = [sys.executable, "-m", "mypy", "--config-file=", f"--cache-dir={tmp_path}/cache", "--strict", "program.py"]
     checked = subprocess.run(
-        command, cwd=tmp_path, env={"PATH": "/usr/bin:/bin", "MYPYPATH": str(ROOT)}, capture_output=True, text=True, check=False
+        command, cwd=tmp_path, env={"PATH": "/usr/bin:/bin", "MYPYPATH": f"{ROOT}:{ROOT}/sdk"}, capture_output=True, text=True, check=False
     )
     said = checked.stdout
     for expected in (
@@ -37,4 +38,4 @@ def test_a_program_of_an_applications_is_checked(tmp_path: Path) -> None:
         'Argument 2 to "put" of "Kv" has incompatible type "int"; expected "bytes | str"',
     ):
         assert expected in said, said + checked.stderr
-    assert (ROOT / "agent" / "py.typed").is_file()
+    assert (ROOT / "sdk" / "pilotfish" / "py.typed").is_file()
