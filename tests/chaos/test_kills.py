@@ -91,6 +91,7 @@ class Load:
             thread.join(60)
 
 
+@pytest.mark.slow
 def test_upstreams_killed_under_load_fail_no_request() -> None:
     instances = [Instance() for _ in range(3)]
     try:
@@ -141,6 +142,7 @@ def test_an_agent_killed_under_load_comes_back_on_its_ports() -> None:
         instance.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["file", "signal"])
 def test_reloads_under_load_fail_no_request(how: str) -> None:
     instances = [Instance() for _ in range(2)]

@@ -13,6 +13,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs" / "framing.md"
 SAMPLE = [vector for vector in VECTORS if len(vector.raw) < 2000][::12]
 
 
+@pytest.mark.slow
 def test_the_vectors_through_what_is_installed() -> None:
     results = compare(SAMPLE)
     absent = [result.reason for result in results.values() if isinstance(result, Absent)]

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.fuzz.targets import TARGETS
+from tests.harness.budget import examples
 
 ROOT = Path(__file__).resolve().parents[2]
 CORPUS = Path(__file__).parent / "corpus"
-MUTATIONS = 400
+MUTATIONS = examples(400)
 SPLICES = [
     b"\r\n",
     b"\n",
@@ -71,6 +72,7 @@ def test_seeded_mutations_pass(name: str) -> None:
             raise AssertionError(f"{name} fails on {case!r}") from error
 
 
+@pytest.mark.slow
 def test_short_runs_of_atheris_find_nothing(tmp_path: Path) -> None:
     if importlib.util.find_spec("atheris") is None:
         pytest.skip("atheris is not installed")

@@ -109,6 +109,7 @@ def test_every_policy_honours_weights(policy: str) -> None:
         assert 1 <= seen["light"] <= 75  # 30 expected; where latency has a say, from 3 to 57
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["p2c_ewma", "least_request"])
 @pytest.mark.parametrize("status", [500, 429])
 def test_failing_fast_does_not_attract(policy: str, status: int) -> None:
@@ -165,6 +166,7 @@ def test_traffic_keeps_to_its_zone_and_spills_over() -> None:
             assert set(ask(agent, 20)) == {"b1"}
 
 
+@pytest.mark.slow
 def test_a_slow_zone_is_left() -> None:
     with Fleet("a1", "b1") as fleet:
         fleet.behaviour["a1"] = lambda _: [lambda: time.sleep(0.25), response("a1")]

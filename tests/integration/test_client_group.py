@@ -105,6 +105,7 @@ def test_additions_and_changes_are_made_once_through_the_kill_of_leaders(group: 
     run(test)
 
 
+@pytest.mark.slow
 def test_a_stopped_leader_costs_time_and_nothing_else(group: Group) -> None:
     leader = group.leader()
     rest = [name for name in "abc" if name != leader]
@@ -127,6 +128,7 @@ def test_a_stopped_leader_costs_time_and_nothing_else(group: Group) -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_a_lock_is_lost_with_its_agent_and_passes_on(group: Group) -> None:
     leader = group.leader()
     mine, other = (name for name in "abc" if name != leader)
@@ -146,6 +148,7 @@ def test_a_lock_is_lost_with_its_agent_and_passes_on(group: Group) -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_without_a_majority_reads_of_old_state_go_on_and_everything_else_says_why(group: Group) -> None:
     leader = group.leader()
     rest = [name for name in "abc" if name != leader]

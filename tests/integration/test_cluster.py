@@ -72,6 +72,7 @@ def test_agents_find_each_other_see_one_killed_and_welcome_it_back() -> None:
         wait_until(lambda: mesh.row("a", "c")["health"] is not None, "the new life's facts")
 
 
+@pytest.mark.slow
 def test_an_agent_that_came_up_elsewhere_before_its_end_was_noticed_is_taken_in_at_once() -> None:
     with Mesh("a", "b", "c", cluster={"preset": "lan"}) as mesh:
         mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
@@ -145,6 +146,7 @@ def test_keys_are_rotated_across_the_cluster_while_it_runs(tmp_path: Path) -> No
         wait_until(lambda: len(mesh.agents["c"].get("/cluster/keys")["keys"]) == 2, "c to read its file again")
 
 
+@pytest.mark.slow
 def test_a_step_of_a_rotation_waits_for_who_missed_the_one_before(tmp_path: Path) -> None:
     """Whoever does not have the key, or seals with the one that goes, would be cut off."""
     path = tmp_path / "c.json"
@@ -199,6 +201,7 @@ def test_members_answer_pings_and_one_that_left_by_order_serves_on() -> None:
         assert "has left the cluster" in trouble(mesh, "b")
 
 
+@pytest.mark.slow
 def test_a_storm_of_packets_neither_stops_the_data_path_nor_the_members() -> None:
     with Upstream(response("hello")) as upstream:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
@@ -228,6 +231,7 @@ def test_a_serf_agent_is_a_member() -> None:
             mesh.wait_for(["a"], **{"serf-1": "dead"})
 
 
+@pytest.mark.slow
 def test_an_agent_that_was_stopped_blames_nobody_and_is_back() -> None:
     with Mesh("a", "b", "c") as mesh:
         mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")

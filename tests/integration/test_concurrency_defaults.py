@@ -1,5 +1,7 @@
 """The adaptive limit with its defaults: requests queueing in a busy agent are no reason to refuse any."""
 
+import pytest
+
 from agent.core.routing.concurrency import AdaptiveLimit
 from agent.core.routing.config import Concurrency
 
@@ -14,6 +16,7 @@ def windows(limit: AdaptiveLimit, latency_s: float, in_flight: int, number: int,
     return now
 
 
+@pytest.mark.slow
 def test_a_fast_service_behind_a_busy_core_is_not_shed() -> None:
     limit = AdaptiveLimit(Concurrency())
     now = windows(limit, 0.0002, 10, 2, 0.0)
@@ -21,6 +24,7 @@ def test_a_fast_service_behind_a_busy_core_is_not_shed() -> None:
     assert limit.bound(5) > 256
 
 
+@pytest.mark.slow
 def test_a_service_that_queues_is_shed() -> None:
     limit = AdaptiveLimit(Concurrency())
     now = windows(limit, 0.005, 100, 2, 0.0)

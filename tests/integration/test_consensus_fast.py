@@ -50,6 +50,7 @@ def test_writes_at_a_voter_beside_the_leader_are_answered_before_they_are_commit
     assert Client(group, leader).get("same") == "19"
 
 
+@pytest.mark.slow
 def test_nothing_that_was_answered_early_is_lost_when_the_leader_is_killed(group: Group) -> None:
     for round_number in range(2):
         leader = group.leader()

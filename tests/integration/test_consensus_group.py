@@ -40,6 +40,7 @@ def test_all_of_them_come_back_from_their_logs() -> None:
         assert group.status(leader)["commit"] >= commit
 
 
+@pytest.mark.slow
 def test_an_agent_whose_disk_is_empty_comes_back_as_another_member_and_votes_again() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()
@@ -54,6 +55,7 @@ def test_an_agent_whose_disk_is_empty_comes_back_as_another_member_and_votes_aga
         assert before not in ids and len(ids) == 3
 
 
+@pytest.mark.slow
 def test_one_becomes_three_and_three_five() -> None:
     with Group("a", founders=("a",), consensus={"voters": 5}) as group:
         assert group.leader() == "a"
@@ -64,6 +66,7 @@ def test_one_becomes_three_and_three_five() -> None:
         assert {group.status(name)["group_id"] for name in "abcde"} == {group.status("a")["group_id"]}
 
 
+@pytest.mark.slow
 def test_a_voter_that_does_not_come_back_is_replaced_by_a_spare() -> None:
     with Group("a", "b", "c", "d", founders=("a", "b", "c"), consensus={"learners": 1}) as group:
         leader = group.leader()
@@ -73,6 +76,7 @@ def test_a_voter_that_does_not_come_back_is_replaced_by_a_spare() -> None:
         group.wait_for_voters(*({"a", "b", "c", "d"} - {gone}))
 
 
+@pytest.mark.slow
 def test_agents_in_memory_come_back_as_new_members() -> None:
     with Group("a", "b", "c", consensus={"data": None, "memory": True}) as group:
         leader = group.leader()

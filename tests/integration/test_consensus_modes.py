@@ -89,6 +89,7 @@ def snapshot_of_the_epoch(group: Group, name: str) -> str:
     return hashlib.sha256(found[0].read_bytes()).hexdigest() if found else ""
 
 
+@pytest.mark.slow
 def test_a_configured_byzantine_group_and_one_member_s_word_does_not_end_it() -> None:
     with Storied("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
         group.wait_for_mode("byzantine")
@@ -154,6 +155,7 @@ def test_what_cannot_be_is_refused_with_the_reason_and_what_is_pinned_stays() ->
         assert not group.agents[group.leader()].get("/consensus/mode")["pinned"]
 
 
+@pytest.mark.slow
 def test_who_comes_later_or_has_lost_everything_is_brought_to_the_epoch_that_is() -> None:
     own = {"d": {"role": "learner", "data": None, "memory": True}}
     with Group("a", "b", "c", "d", founders=("a", "b", "c"), own=own, consensus={"mode": "fast", "snapshots": {"entries": 50}}) as group:
@@ -217,11 +219,13 @@ PATIENT = {"timing": {**TIMING, "election": "2s"}}
 """A leader whose followers are dead leads for so long."""
 
 
+@pytest.mark.slow
 def test_an_end_that_was_never_committed_ends_nothing() -> None:
     with Storied("a", "b", "c", consensus=PATIENT) as group:
         assert not wrong_after_an_end_that_nobody_else_has(group)
 
 
+@pytest.mark.slow
 def test_a_build_that_ends_an_epoch_before_the_end_is_committed_is_caught() -> None:
     group = Storied("a", "b", "c", consensus=PATIENT)
     group.wrappers = dict.fromkeys(group.hosts, broken(ENDS_BEFORE_IT_IS_COMMITTED))
@@ -243,6 +247,7 @@ controller.Controller.__init__.__defaults__ = (rules,)
 """
 
 
+@pytest.mark.slow
 def test_rules_choose_by_what_is_measured_where_the_mode_is_left_to_them() -> None:
     group = Group("a", "b", "c", consensus={"mode": "auto"})
     group.wrappers = dict.fromkeys(group.hosts, broken(EAGER))
@@ -281,6 +286,7 @@ adviser.REST_WINDOWS = 3
 """
 
 
+@pytest.mark.slow
 def test_what_a_model_chooses_goes_through_the_log_and_holds_for_all(tmp_path: Path) -> None:
     # It says that a command takes e^-2 of the time where the timeout is above a second.
     (tmp_path / "model.json").write_text(json.dumps([5, [0], [4], [6.95], [-1], [-2], [0.0, -2.0]]))

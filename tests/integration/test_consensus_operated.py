@@ -157,6 +157,7 @@ def token_of(group: Group, name: str, lock: str) -> int:
     return found
 
 
+@pytest.mark.slow
 def test_from_a_survivor_of_a_lost_majority_a_new_group_begins_with_all_that_was_acknowledged() -> None:
     with Group("a", "b", "c") as group:
         group.leader()

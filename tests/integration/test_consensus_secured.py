@@ -41,6 +41,7 @@ def test_a_plain_cluster_has_a_group_as_well() -> None:
         assert Client(group, leader).get("ka") == "a"
 
 
+@pytest.mark.slow
 def test_keys_are_changed_without_a_pause() -> None:
     with Group("a", "b", "c") as group:
         leader = group.leader()

@@ -36,6 +36,7 @@ def test_what_one_agent_writes_every_other_reads_and_after_a_kill_of_all_of_them
     assert [Client(group, "b").get(f"from-{name}") for name in "abc"] == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 def test_nothing_that_was_acknowledged_is_lost_when_leaders_are_killed_and_nothing_is_counted_twice(group: Group) -> None:
     """Writers at every agent while the leader of the moment is killed three times; each counts up a counter of its own."""
     acknowledged: dict[str, int] = dict.fromkeys("abc", 0)
@@ -82,6 +83,7 @@ def test_nothing_that_was_acknowledged_is_lost_when_leaders_are_killed_and_nothi
         assert acknowledged[name] <= value <= acknowledged[name] + unknown[name], (name, acknowledged, unknown, value)
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_fails_no_write(group: Group) -> None:
     """Clients that do as they are told: one whose agent is restarted goes to another, the same request under the same idempotency key."""
     failed: list[tuple[int, bytes]] = []
@@ -138,6 +140,7 @@ def test_a_client_agent_writes_through_the_voters() -> None:
         assert group.agents["d"].metric("pilotfish_consensus_proposals_total", way="forwarded") >= 1
 
 
+@pytest.mark.slow
 def test_without_a_majority_nothing_is_acknowledged_requests_end_and_the_proxy_goes_on(group: Group) -> None:
     leader = group.leader()
     assert Client(group, leader).put("before", "1") == 200
@@ -155,6 +158,7 @@ def test_without_a_majority_nothing_is_acknowledged_requests_end_and_the_proxy_g
     assert status == 503 and b"too_stale" in body, "and says so, where the state may be older than was asked for"
 
 
+@pytest.mark.slow
 def test_snapshots_let_the_log_go_and_bring_a_late_member_up() -> None:
     """The log is far behind a snapshot when the third comes back without its disk."""
     with Group("a", "b", "c", consensus={"snapshots": {"entries": 200, "size": "64KiB"}}) as group:

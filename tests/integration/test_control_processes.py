@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
+import pytest
+
 from agent.admin.control import CONTROL_PREFIX, STREAM_PREFIX
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinators import CoordinatorProcess, Coordinators, ask
@@ -37,6 +39,7 @@ def connected(agent: AgentProcess) -> bool:
     return bool(agent.get("/status")["control"]["connected"])
 
 
+@pytest.mark.slow
 def test_an_agent_is_seen_stopped_seen_again_and_drained() -> None:
     with CoordinatorProcess(QUICK) as head, reporting("web-1", place_of(head)) as agent:
         wait_until(lambda: connected(agent) and ask(head, "GET", "/v1/agents/web-1")[1]["sections"], "its first report")
@@ -116,6 +119,7 @@ def test_what_is_no_coordinator_is_passed_over() -> None:
         assert agent.get("/status")["control"]["coordinator"] == "test-1"
 
 
+@pytest.mark.slow
 def test_a_leader_that_is_stopped_hands_over_and_nobody_complains() -> None:
     names = ("a", "b", "c")
     with Coordinators(*names) as replicas, ExitStack() as stack:

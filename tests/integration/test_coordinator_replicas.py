@@ -65,6 +65,7 @@ def test_another_leads_when_the_leader_is_killed_and_one_that_was_stopped_leads_
     assert sorted(terms)[:2] == [0, 0]
 
 
+@pytest.mark.slow
 def test_a_replica_is_ready_for_kubernetes_when_it_is_back_in_its_group(fleet: Coordinators) -> None:
     """Else a rolling update takes the next one while this one does not count yet, and the majority is gone."""
     stateful = next(one for one in rendered({"coordinator": {"enabled": True}}) if one["kind"] == "StatefulSet")

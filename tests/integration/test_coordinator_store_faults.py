@@ -97,6 +97,7 @@ def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_brea
         asyncio.run(asyncio.wait_for(test(wire), 60))
 
 
+@pytest.mark.slow
 def test_when_one_agent_is_gone_another_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group, "SILENCE_S", 0.3)
 
@@ -146,6 +147,7 @@ def test_an_etcd_that_asks_who_we_are_is_told(tmp_path: Path) -> None:
         asyncio.run(asyncio.wait_for(test(etcd), 60))
 
 
+@pytest.mark.slow
 def test_one_member_of_three_may_stop_at_any_time() -> None:
     async def test(etcd: Etcd) -> None:
         store = EtcdStore(CoordinatorStore(kind="etcd", endpoints=tuple(etcd.urls), timeout=6.0))
@@ -174,6 +176,7 @@ def test_one_member_of_three_may_stop_at_any_time() -> None:
         asyncio.run(asyncio.wait_for(test(etcd), 90))
 
 
+@pytest.mark.slow
 def test_one_leads_whatever_is_stopped_or_killed_and_an_old_leader_writes_nothing(backend: Backend) -> None:
     processes = {
         name: subprocess.Popen([sys.executable, "-m", "tests.harness.candidate", name, *backend.words(2.0)], stderr=subprocess.DEVNULL)

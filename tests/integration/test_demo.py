@@ -65,6 +65,7 @@ def test_an_address_that_is_held_goes_to_nobody_else_but_the_agent() -> None:
             agent.accept()[0].close()
 
 
+@pytest.mark.slow
 def test_killing_an_instance_as_the_demo_suggests_shows_and_nothing_fails(terminal: Terminal) -> None:
     url = terminal.until(r"curl -i (http://\S+/chat/hello)", "a URL").group(1)
     pid = int(terminal.until(r"kill -9 (\d+)", "how to kill an instance").group(1))
@@ -104,6 +105,7 @@ def test_an_agent_that_ends_is_told_and_ends_the_demo(terminal: Terminal) -> Non
     assert "Traceback" not in terminal.text
 
 
+@pytest.mark.slow
 def test_the_picture_is_of_the_real_view_and_fetches_nothing(tmp_path: Path) -> None:
     picture = tmp_path / "demo.svg"
     done = subprocess.run([*DEMO, "--for", "3s", "--svg", str(picture)], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)

@@ -123,6 +123,7 @@ class Connects(Load):
     place = ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("load_of", [Load, Connects])
 def test_several_rolling_restarts_under_load_fail_no_request(load_of: type[Load]) -> None:
     instance = Instance()
@@ -163,6 +164,7 @@ def test_a_younger_agent_that_leaves_hands_its_connections_to_the_older_one() ->
         instance.kill()
 
 
+@pytest.mark.slow
 def test_a_unix_socket_is_taken_over_under_load(tmp_path: Path) -> None:
     instance = Instance()
     try:

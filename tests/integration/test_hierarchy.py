@@ -186,6 +186,7 @@ def judged(load: Load, tmp_path: Path) -> None:
     assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
 
 
+@pytest.mark.slow
 def test_agents_that_act_are_killed_and_whole_regions_with_them(tmp_path: Path) -> None:
     """A region of three whose leader is killed goes on as the same member; the leading region gone, another leads; and what clients at all
     agents of all regions were told is linearizable, counted once, and lost nothing."""
@@ -215,6 +216,7 @@ def test_agents_that_act_are_killed_and_whole_regions_with_them(tmp_path: Path) 
         judged(load, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(bool(MISSING), reason=MISSING or "-")
 def test_a_region_that_is_cut_off_goes_on_with_its_own_and_catches_up(tmp_path: Path) -> None:
     with Chambers(THREE) as realm:

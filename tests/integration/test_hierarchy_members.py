@@ -70,6 +70,7 @@ def test_an_agent_without_a_copy_asks_its_regions_leader(realm: Realm) -> None:
     assert realm.globally("f")["state"] == "client" and realm.globally("f")["leader_region"] == realm.leading("a", "b")
 
 
+@pytest.mark.slow
 def test_a_region_that_lost_its_disks_is_another_member_and_is_let_in_in_its_place(realm: Realm) -> None:
     if "ap" not in _voters(realm):
         let_in(realm)
@@ -87,6 +88,7 @@ def test_a_region_that_lost_its_disks_is_another_member_and_is_let_in_in_its_pla
     assert [row["member"] for row in rows] == [realm.globally("c")["member"]]
 
 
+@pytest.mark.slow
 def test_a_region_that_was_begun_anew_from_a_survivor_keeps_its_own_and_is_another_member(realm: Realm) -> None:
     if "ap" not in _voters(realm):
         let_in(realm)
@@ -102,6 +104,7 @@ def test_a_region_that_was_begun_anew_from_a_survivor_keeps_its_own_and_is_anoth
     assert GlobalClient(realm, "c").get("k") == "wide"
 
 
+@pytest.mark.slow
 def test_when_a_majority_of_the_regions_is_lost_for_good_one_begins_anew_and_others_join_it() -> None:
     with Realm({"ap": ("a",), "eu": ("b",), "us": ("c",)}) as realm:
         realm.leading()

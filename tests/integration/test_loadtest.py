@@ -155,11 +155,13 @@ def made_up() -> Results:
     return results
 
 
+@pytest.mark.slow
 def test_gets_of_objects_are_told_beside_redis_py() -> None:
     table = {name: Gets(10_000.0, cpu, 5.0, 0.1, 0.5, 0.02, 0) for name, cpu in (("L1, through the agent", 10.0), ("redis-py", 40.0))}
     assert "| L1, through the agent | 10,000 | 10.0 | 0.25 | 5.0 | 0.10 | 0.50 | 0.02 |" in objects.markdown(table)
 
 
+@pytest.mark.slow
 def test_a_paced_client_asks_as_often_as_it_is_told_and_counts_what_is_no_answer(tmp_path: Path) -> None:
     upstream = Upstream(tmp_path)
     try:

@@ -84,6 +84,7 @@ def test_an_agent_that_stands_still_for_five_seconds_costs_nothing_and_is_back()
         assert not traffic.failures
 
 
+@pytest.mark.slow
 def test_the_same_name_comes_back_after_it_was_killed() -> None:
     with Fleet("a", "b", "c") as fleet:
         fleet.wait_for_endpoints("a", "b", "c")

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.skipif(shutil.which("prometheus") is None, reason="ther
 FASTER = 60.0
 
 
+@pytest.mark.slow
 def test_a_fault_fires_its_alert_and_no_other(tmp_path: Path) -> None:
     with ExitStack() as stack:
         upstream = stack.enter_context(Upstream(response("hi")))

@@ -180,6 +180,7 @@ def test_writes_behind_reach_the_tiers_when_the_agent_is_told_to_end(server: Red
     assert [agents[1].read(f"behind/drained-{number}")[1] for number in (0, 25, 49)] == [b"v"] * 3
 
 
+@pytest.mark.slow
 def test_a_kill_loses_what_was_written_within_the_window_and_no_more(server: RedisServer, agents: list[ObjectAgent]) -> None:
     with ObjectAgent(settings(server, "killed", behind_delay="20ms")) as agent:
         kept = 0
@@ -223,6 +224,7 @@ def test_an_agent_without_redis_loads_nothing_of_it() -> None:
         assert agent.read("through/k") == ("l1", b"v")
 
 
+@pytest.mark.slow
 def test_writes_behind_to_one_node_do_not_wait_for_another_that_is_down() -> None:
     with RedisCluster(replicas=0, cluster_require_full_coverage="no") as cluster:
         config = settings(None, "a")
@@ -239,6 +241,7 @@ def test_writes_behind_to_one_node_do_not_wait_for_another_that_is_down() -> Non
             )
 
 
+@pytest.mark.slow
 def test_purges_are_heard_of_while_one_node_of_a_cluster_is_down() -> None:
     """By an agent that nobody tells, and that holds objects of a namespace whose purges stand on that node."""
     with RedisCluster(replicas=0, cluster_require_full_coverage="no") as cluster:

@@ -69,6 +69,7 @@ def fleet(server: Any, count: int = 3, environ: dict[str, str] | None = None) ->
         yield agents, links
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_links_that_break_and_a_server_that_dies_leave_every_mode_within_its_bound(seed: int) -> None:
     random = Random(seed)
@@ -105,6 +106,7 @@ guards.Guards.trusts = lambda self, seal, now: True
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "cuts", "caught"),
     [(SLOW, True, False), (SLOW + KEEPS_WHAT_CHANGED, False, True), (OUTLIVES_ITS_CONNECTION, True, True)],

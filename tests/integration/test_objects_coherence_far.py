@@ -26,6 +26,7 @@ pytestmark = pytest.mark.xdist_group("objects coherence")
 REGION_HORIZON_S = 2.0
 
 
+@pytest.mark.slow
 def test_a_failover_leaves_every_mode_within_its_bound() -> None:
     """Writes are held while the primary dies: what it acknowledges and has not passed on, it loses (docs/coherence.md)."""
     with RedisSentinel() as sentinel, ExitStack() as stack:
@@ -81,6 +82,7 @@ def regions() -> Iterator[tuple[list[AgentProcess], list[SlowLink]]]:
         yield agents, links
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_two_regions_stay_within_the_bounds_of_regions_whatever_is_cut(seed: int) -> None:
     def bound(read: Operation) -> float:
@@ -113,6 +115,7 @@ def register(history: list[Operation]) -> list[Operation]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_linearizable_reads_are_of_the_newest_acknowledged_write_or_misses_whatever_is_cut(seed: int) -> None:
     random = Random(seed)

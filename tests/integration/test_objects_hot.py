@@ -103,6 +103,7 @@ def test_people_see_what_is_hot_and_the_planner_of_slots_gets_what_redis_is_aske
     assert b"pilotfish_object_hot 1.0" in (text if isinstance(text, bytes) else text.encode())
 
 
+@pytest.mark.slow
 def test_without_redis_all_hold_it_too_though_its_home_came_later_than_it() -> None:
     keys = [f"k{number}" for number in range(8)]
     objects = {"namespaces": SPACES, "hot": {"rate": 20, "renew": "500ms"}}

@@ -120,6 +120,7 @@ def test_what_another_region_wrote_goes_and_the_new_value_is_found(clean: list[R
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_a_region_that_cannot_hear_the_others_does_not_trust_what_it_has_and_catches_up(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
@@ -148,6 +149,7 @@ def test_a_region_that_cannot_hear_the_others_does_not_trust_what_it_has_and_cat
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_what_was_trimmed_unread_empties_the_region_of_what_is_shared_and_of_nothing_else(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
@@ -171,6 +173,7 @@ def test_what_was_trimmed_unread_empties_the_region_of_what_is_shared_and_of_not
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_when_the_reader_goes_another_agent_of_its_region_takes_over_where_it_stood(clean: list[RedisServer]) -> None:
     async def story() -> None:
         eu_l2, us_l2, l3 = clean

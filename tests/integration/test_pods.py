@@ -115,6 +115,7 @@ def visit_until_ended(pod: Pod) -> list[Any]:
     return failed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.27", "1.33"])
 def test_a_job_is_served_from_the_start_and_ends(version: str) -> None:
     # It is told of the agent by HTTP_PROXY, and its pod asks for no privileges.

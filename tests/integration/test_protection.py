@@ -160,6 +160,7 @@ def test_no_more_than_the_cap_is_ejected() -> None:
         upstream.close()
 
 
+@pytest.mark.slow
 def test_success_rate_and_latency_eject() -> None:
     turns: Counter[int] = Counter()
 
@@ -352,6 +353,7 @@ def test_a_client_without_time_has_nobody_put_aside(held: Held) -> None:
         assert (row(agent, held.upstream)["failures"], events(agent, "service breaker open")) == (0, [])
 
 
+@pytest.mark.slow
 def test_a_standstill_of_the_agent_is_nobody_elses(held: Held) -> None:
     """Frozen with its machine, or without a share of the CPU, for longer than an answer may take that came meanwhile."""
     with AgentProcess(service(held.upstream, timeouts={"first_byte": "500ms"}, retries={"attempts": 0})) as agent:

@@ -205,6 +205,7 @@ def left_by(cluster: RedisCluster) -> int:
     return sum(last - first + 1 for first, last, owner, *_ in cluster.nodes[1].cli("CLUSTER", "SLOTS") if owner[0] == cluster.nodes[0].host)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_a_rebalance_that_is_ended_under_load_loses_nothing(
     cluster: RedisCluster, password: str, capsys: pytest.CaptureFixture[str], number: signal.Signals

@@ -74,6 +74,7 @@ class Killed(BaseException):
     """What a kill -9 is to a manager: nothing more is done."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("last", [True, False])
 def test_a_manager_that_is_killed_at_any_step_is_finished_or_undone(
     cluster: RedisCluster, last: bool, monkeypatch: pytest.MonkeyPatch
@@ -148,6 +149,7 @@ def test_two_managers_do_not_work_at_once_and_one_that_is_gone_is_no_obstacle(cl
     run(work)
 
 
+@pytest.mark.slow
 def test_keys_a_second_are_kept_to(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster, Pace(keys_per_s=200, batch_max=10))
@@ -184,6 +186,7 @@ def test_a_key_that_is_too_big_stays_with_its_slot_and_is_named(cluster: RedisCl
     run(work)
 
 
+@pytest.mark.slow
 def test_a_target_that_stalls_gets_nothing_twice_and_nothing_old(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)
@@ -287,6 +290,7 @@ def own_id(cluster: RedisCluster, node: RedisServer) -> str:
     return next(line.split()[0] for line in lines if line.split()[0] not in cluster.ids)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("victim", "manager_dies"), [("source", False), ("target", False), ("source", True)])
 def test_a_failover_in_the_middle_loses_no_slot_and_no_key(cluster: RedisCluster, victim: str, manager_dies: bool) -> None:
     info = cluster.nodes[0].info("server")

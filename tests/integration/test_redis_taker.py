@@ -68,6 +68,7 @@ def test_many_go_at_once_under_load_and_come_back(cluster: RedisCluster) -> None
     run(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("victim", "manager_dies"), [("source", False), ("target", False), ("source", True), ("target", True)])
 def test_a_failover_in_the_middle_moves_all_or_none_and_loses_no_key(cluster: RedisCluster, victim: str, manager_dies: bool) -> None:
     async def work() -> None:
@@ -123,6 +124,7 @@ def test_a_target_without_room_is_left_as_it_is(cluster: RedisCluster) -> None:
     run(work)
 
 
+@pytest.mark.slow
 def test_one_that_an_operator_cancels_is_begun_again(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster)
@@ -145,6 +147,7 @@ def test_one_that_an_operator_cancels_is_begun_again(cluster: RedisCluster) -> N
     run(work)
 
 
+@pytest.mark.slow
 def test_what_goes_at_once_is_kept_to_the_pace(cluster: RedisCluster) -> None:
     async def work() -> None:
         fleet, mover = manager(cluster, Pace(keys_per_s=20))
@@ -159,6 +162,7 @@ def test_what_goes_at_once_is_kept_to_the_pace(cluster: RedisCluster) -> None:
     run(work)
 
 
+@pytest.mark.slow
 def test_slots_that_go_to_and_fro_are_not_dropped_late(cluster: RedisCluster) -> None:
     """A node is still rid of its old copies when it gets the slot again."""
 

@@ -96,6 +96,7 @@ def test_a_region_uses_its_own_endpoints_and_others_when_it_has_none() -> None:
         wait_for_origins(us, ("b1", "b2"), "member b1", "member b2")
 
 
+@pytest.mark.slow
 def test_one_gateway_of_two_that_is_killed_changes_nothing_and_both_take_the_region_out() -> None:
     with Regions(("a1",), ("b1", "b2", "b3"), ("a1", "b1", "b2"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us
@@ -196,6 +197,7 @@ def test_a_purge_waits_for_the_members_of_all_regions_and_names_those_that_canno
         wait_until(here_alone, f"us to be named; answers were {answers}")
 
 
+@pytest.mark.slow
 def test_a_region_without_a_gateway_for_a_while_makes_up_for_purges_both_ways() -> None:
     with Regions(("a1", "a2"), ("b1", "b2"), ("a1", "b1"), service=CACHED) as regions:
         eu, us = regions.eu, regions.us

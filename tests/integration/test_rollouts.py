@@ -123,6 +123,7 @@ def test_a_good_version_gets_more_step_by_step_and_then_everything() -> None:
             assert client.get("/").body == b"old"
 
 
+@pytest.mark.slow
 def test_a_version_that_has_all_requests_keeps_them_until_somebody_takes_it_back() -> None:
     with rolled(lambda _: response("new")) as (head, agent, _, _):
         wait_until(lambda: stands(head)["phase"] == "done", "the rollout to be done")
@@ -191,6 +192,7 @@ def test_a_person_takes_it_in_hand_and_a_reload_keeps_the_share() -> None:
         assert ("rollout.back", "anonymous") in told and ("rollout.step", "coordinator") in told
 
 
+@pytest.mark.slow
 def test_a_step_that_was_paused_for_want_of_requests_begins_anew_when_it_is_resumed() -> None:
     plan = {**QUICK, "requests_min": 1_000_000, "step_max": "3s"}
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a") as (head, _):
@@ -203,6 +205,7 @@ def test_a_step_that_was_paused_for_want_of_requests_begins_anew_when_it_is_resu
         assert resumed["what"] == "resumed" and paused["at"] - resumed["at"] >= 3.0
 
 
+@pytest.mark.slow
 def test_a_version_that_begins_to_fail_while_the_rollout_is_paused_is_taken_back() -> None:
     failing = threading.Event()
     with rolled(lambda _: response("no", 500) if failing.is_set() else response("new")) as (head, _, _, _):
@@ -213,6 +216,7 @@ def test_a_version_that_begins_to_fail_while_the_rollout_is_paused_is_taken_back
         assert "fails more often" in found["now"]
 
 
+@pytest.mark.slow
 def test_an_agent_that_did_not_hear_that_a_version_was_taken_back_is_named() -> None:
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a", "b") as (head, _, two):
         begin(head, {**QUICK, "step_for": "1h"})

@@ -205,6 +205,7 @@ def test_replicas_that_cannot_be_read_are_left_alone_and_said(stage: Stage) -> N
     assert stage.command("remove", "lost").returncode == 0
 
 
+@pytest.mark.slow
 def test_a_service_that_nobody_asks_for_has_no_replica_until_somebody_does(stage: Stage) -> None:
     control = {"coordinators": [stage.head.addresses["agents"][0]], "interval": "1s", "security": {"plaintext": True}}
     batch = {"hosts": ["batch"], "endpoints": ["127.0.0.1:1"]}  # nobody is there, as none runs
@@ -346,6 +347,7 @@ def test_a_webhook_is_told_once_signed_and_tried_again(stage: Stage) -> None:
     assert (told["service"], told["before"], told["replicas"]) == ("web", 2, 9)
 
 
+@pytest.mark.slow
 def test_a_webhook_hears_what_was_a_dry_run_and_that_a_load_went_before_its_replicas_came(stage: Stage) -> None:
     def say(gpu: float) -> None:
         for agent in stage.agents:
@@ -367,6 +369,7 @@ def test_a_webhook_hears_what_was_a_dry_run_and_that_a_load_went_before_its_repl
         assert hook.replicas() == [6, 2]
 
 
+@pytest.mark.slow
 def test_a_service_keeps_its_replicas_while_a_new_version_has_its_requests(stage: Stage) -> None:
     """Who takes the new version back would otherwise give all of them to the few that were left."""
     for agent in stage.agents:

@@ -126,6 +126,7 @@ def test_what_no_owner_has_got_waits_where_most_of_them_end_at_once() -> None:
         assert [reply.body for reply in replies if reply.status != 200] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent_owners", ["replace", "keep"])
 def test_without_any_coordinator_exclusive_shards_go_as_far_as_the_policy_lets_them(silent_owners: str) -> None:
     with CoordinatorProcess({}) as head, ShardFleet([head], "exclusive", hold="500ms", silent_owners=silent_owners) as fleet:

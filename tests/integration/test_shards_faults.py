@@ -11,6 +11,7 @@ from tests.harness.wait import wait_until
 pytestmark = pytest.mark.xdist_group("shards_faults")
 
 
+@pytest.mark.slow
 def test_no_key_has_two_owners_when_one_hangs_and_the_leader_is_killed() -> None:
     names = ("web-1", "web-2", "web-3")
     with Coordinators("a", "b", "c") as heads:

@@ -211,6 +211,7 @@ def test_a_loader_that_is_killed_hands_on(fleet: Sharing, origin: Origin) -> Non
     assert len(origin.asked(target)) == 2
 
 
+@pytest.mark.slow
 def test_an_agent_that_is_frozen_holds_nobody_up(fleet: Sharing, origin: Origin) -> None:
     target = owned_by(fleet, "b")
     fleet.agents["b"].signal(signal.SIGSTOP)

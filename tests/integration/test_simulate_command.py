@@ -60,6 +60,7 @@ def test_wrong_use_is_told_in_words(words: tuple[str, ...]) -> None:
     assert done.stderr and "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_a_fleet_loses_a_zone_its_leader_and_all_coordinators() -> None:
     words = ("fleet", "--agents", "60", "--users", "600", "--think", "2", "--seconds", "120")
     found = json.loads(simulate(*words, "--json").stdout)["found"]

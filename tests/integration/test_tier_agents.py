@@ -106,6 +106,7 @@ def settled(writer: ObjectAgent, reader: ObjectAgent, last: dict[str, int]) -> N
     assert {key: reader.read(key)[1] for key in last} == {key: b"%d" % at for key, at in last.items()}
 
 
+@pytest.mark.slow
 def test_slots_move_and_a_node_fills_up_under_applications_that_notice_nothing(cluster: RedisCluster, agents: list[ObjectAgent]) -> None:
     writer, reader = agents
     with Applications(writer, "moving") as applications:

@@ -44,6 +44,7 @@ def troubles(server: RedisServer, link: SlowLink, random: Random) -> list[Callab
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_whatever_happens_no_answer_is_wrong_and_it_comes_back(seed: int) -> None:
     random = Random(seed)

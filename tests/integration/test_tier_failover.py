@@ -26,6 +26,7 @@ def cluster() -> Iterator[RedisCluster]:
         yield one
 
 
+@pytest.mark.slow
 def test_slots_that_move_under_load_lose_nothing_and_fail_no_call(cluster: RedisCluster) -> None:
     """Slots go from each primary to the next, key by key: MOVED and ASK, and no TRYAGAIN, as a record and its lease have one key."""
 
@@ -111,6 +112,7 @@ def test_a_planned_failover_loses_nothing_and_fails_no_call() -> None:
         uvloop.run(scenario(cluster))
 
 
+@pytest.mark.slow
 def test_one_node_that_is_slow_or_full_is_no_trouble_for_the_others(cluster: RedisCluster) -> None:
     async def scenario() -> None:
         tier = await started(settings(cluster, timeout=3 * TIMEOUT_S))
@@ -170,6 +172,7 @@ def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisC
     uvloop.run(scenario())
 
 
+@pytest.mark.slow
 def test_a_cluster_that_is_down_says_so_and_comes_back(cluster: RedisCluster) -> None:
     """A primary stalls; without full coverage nobody answers until its replica has taken over."""
 

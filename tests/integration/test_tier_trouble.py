@@ -52,6 +52,7 @@ async def soon(condition: Callable[[], object]) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 def test_a_slow_redis_is_not_asked_and_asked_again_when_it_is_quick(link: SlowLink) -> None:
     async def scenario() -> None:
         tier = await through(link)

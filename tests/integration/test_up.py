@@ -106,6 +106,7 @@ def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(
     assert list(run.folder.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_program_that_does_not_start_is_left_out_and_not_shown_as_there(runs: list[Run], tmp_path: Path) -> None:
     for name in ("redis-server", "postgres", "psql", "prometheus"):
         (tmp_path / name).write_text("#!/bin/sh\necho no room\nexit 1\n")

@@ -14,6 +14,7 @@ from tests.harness.wait import wait_until
 pytestmark = pytest.mark.xdist_group("consensus")
 
 
+@pytest.mark.slow
 def test_a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_space() -> None:
     group = Group(
         "a", "b", "c", consensus={"timing": {"heartbeat": "50ms", "election": "500ms", "settle": "300ms", "replace_after": "10m"}}

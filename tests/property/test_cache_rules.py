@@ -13,6 +13,7 @@ from agent.core.cache.rules import HIT, HIT_STALE, REVALIDATE, evaluate
 from agent.core.cache.store import CacheStore
 from agent.core.cache.validation import merge_304, revalidation_fields
 from agent.core.cache.vary import variant_of
+from tests.harness.budget import examples
 from tests.property.cache_strategies import POLICY, request, response, stored
 
 T0 = 1_700_000_000
@@ -47,7 +48,7 @@ def current_age(age_value: int, date_value: int, request_time: float, response_t
     return corrected_initial_age + resident_time
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(maybe, maybe, maybe, st.integers(-100, 100), maybe, maybe, st.integers(0, 8), st.integers(0, 400))
 def test_fresh_is_what_the_text_says(
     max_age: int | None,
@@ -84,7 +85,7 @@ def test_fresh_is_what_the_text_says(
 WISHES = ["no-cache", "max-age", "min-fresh", "max-stale", "max-stale="]
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(
     seconds,
     seconds,
@@ -216,5 +217,5 @@ class CacheMachine(RuleBasedStateMachine):
             assert version == self.version[kind], "who is asked answers with what is current"
 
 
-CacheMachine.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+CacheMachine.TestCase.settings = settings(max_examples=examples(150), stateful_step_count=40, deadline=None)
 TestCache = CacheMachine.TestCase

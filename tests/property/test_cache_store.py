@@ -12,6 +12,7 @@ from agent.core.cache.eviction import NAMES, Lru, Node, make_policy
 from agent.core.cache.eviction.base import NodeList
 from agent.core.cache.parts import part_key
 from agent.core.cache.store import CacheStore
+from tests.harness.budget import examples
 from tests.property.cache_strategies import request
 
 KEYS = range(12)
@@ -82,7 +83,7 @@ def walk(nodes: NodeList) -> list[Node]:
 def test_policies_hold_what_they_should(name: str) -> None:
     machine = type(f"{name.title()}Machine", (PolicyMachine,), {"name": name})
     case = machine.TestCase
-    case.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
+    case.settings = settings(max_examples=examples(60), stateful_step_count=60, deadline=None)
     case().runTest()
 
 
@@ -107,7 +108,7 @@ class LruMachine(RuleBasedStateMachine):
         assert [node.ident for node in self.policy.insert(self.nodes[ident])] == expected
 
 
-LruMachine.TestCase.settings = settings(max_examples=40, deadline=None)
+LruMachine.TestCase.settings = settings(max_examples=examples(40), deadline=None)
 TestLru = LruMachine.TestCase
 
 HOSTS = [b"a.test", b"b.test"]
@@ -263,5 +264,5 @@ class StoreMachine(RuleBasedStateMachine):
 def test_the_store_under_each_policy(name: str) -> None:
     machine = type(f"Store{name.title()}", (StoreMachine,), {"policy": name})
     case = machine.TestCase
-    case.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
+    case.settings = settings(max_examples=examples(40), stateful_step_count=40, deadline=None)
     case().runTest()

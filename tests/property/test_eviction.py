@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from agent.core.cache.eviction import NAMES, Adaptive, Node, make_policy
 from agent.core.cache.eviction.adaptive import SHIFT_LAST, SHIFT_MIN
+from tests.harness.budget import examples
 
 CAPACITIES = st.integers(1, 60)
 # Half of the keys are in the smallest sample, so that shadows are asked and judged within a few hundred operations.
@@ -24,7 +25,7 @@ OPERATIONS = st.lists(
 
 
 @pytest.mark.parametrize("name", NAMES)
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(capacity=CAPACITIES, operations=OPERATIONS)
 def test_a_policy_holds_what_the_model_holds(name: str, capacity: int, operations: list[tuple[str, int, int, float]]) -> None:
     policy = make_policy(name, capacity)

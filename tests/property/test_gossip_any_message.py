@@ -10,6 +10,7 @@ from agent.core.gossip.core import GossipConfig, GossipCore
 from agent.core.gossip.invalidation import InvalidationConfig
 from agent.core.gossip.io import Broadcast, Input, Invalidate, MemberGone, MemberUp, Publish, PushPullIn, Received, SendPacket, Wake, Want
 from agent.core.gossip.nodes import Limits
+from tests.harness.budget import examples
 
 NAMES = st.sampled_from(("me", "a", "b", "c", "d", "eu\x1fa", "n" * 255))
 NUMBERS = st.one_of(st.integers(0, 6), st.sampled_from((1_500, m.NUMBER_MAX - 1, m.NUMBER_MAX)))
@@ -62,7 +63,7 @@ INPUTS: st.SearchStrategy[Input] = st.one_of(
 )
 
 
-@settings(max_examples=100)
+@settings(max_examples=examples(100))
 @given(st.lists(st.tuples(INPUTS, st.floats(0.0, 20.0)), min_size=1, max_size=40), st.integers(0, 99))
 @example([(MemberUp("a"), 0.0), (MemberUp("b"), 0.0), (Received(m.encode(LARGE)), 0.0), (Wake(), 1.0)], 1)
 def test_nothing_that_is_said_breaks_it(story: list[tuple[Input, float]], seed: int) -> None:

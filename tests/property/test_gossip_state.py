@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from agent.core.gossip.messages import Item, NodeDelta
 from agent.core.gossip.state import NodeState
+from tests.harness.budget import examples
 
 KEYS = ("a", "b", "c", "d")
 Step = tuple[str, int, int, int]
@@ -116,7 +117,7 @@ class Run:
                         taker.apply(delta, self.now)
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @example(1449100)  # a refill from one who lags in another way names what was deleted before our floor
 @given(st.integers(0, 2**32))
 def test_holders_never_go_back_and_always_converge(seed: int) -> None:

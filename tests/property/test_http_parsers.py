@@ -10,6 +10,7 @@ from agent.core.http.body import LAST_CHUNK, ChunkedDecoder, RequestBody, encode
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import parse_request_head
 from tests.fuzz import targets
+from tests.harness.budget import examples
 
 TOKEN = st.text("abcXYZ019-_.~!#$%&'*+^`|", min_size=1, max_size=8).map(str.encode)
 TEXT = st.text('abc XYZ019\t,;="()/:é', max_size=12).map(lambda text: text.strip().encode("latin-1"))
@@ -63,7 +64,7 @@ def request_heads(draw: st.DrawFn) -> bytes:
 
 @given(request_heads())
 @example(b"GET / HTTP/1.1\r\nHost:a\r\nTransfer-Encoding:chunked\t\r\n\r\n")
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 def test_a_request_head_that_is_taken_means_the_same_to_llhttp_and_survives_being_forwarded(raw: bytes) -> None:
     targets.request_head(raw)
 
@@ -73,7 +74,7 @@ def test_a_request_head_that_is_taken_means_the_same_to_llhttp_and_survives_bein
     line=st.sampled_from([b"HTTP/1.1 200 OK", b"HTTP/1.0 404 No", b"HTTP/1.1 204 ", b"HTTP/1.1 304 X", b"HTTP/1.1 103", b"HTTP/1.1 600 A"]),
     fields=st.lists(st.tuples(NAMES, SPACE, VALUES, SPACE), max_size=6),
 )
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 def test_a_response_head_that_is_taken_means_the_same_to_llhttp_and_survives_being_forwarded(
     choice: bytes, line: bytes, fields: list[tuple[bytes, bytes, bytes, bytes]]
 ) -> None:
@@ -115,7 +116,7 @@ def test_encoded_chunks_decode(chunks: list[bytes]) -> None:
     st.binary(max_size=12),
     st.lists(st.sampled_from([b"0", b"5", b"f", b";a", b"\r", b"\n", b"\r\n", b"hello", b":", b" ", b"\x00"]), max_size=14),
 )
-@settings(max_examples=500)
+@settings(max_examples=examples(500))
 @example(b"\x01\x00", [b"5", b"\r\n", b"hello", b"\r\n", b"0", b"\r\n", b"\r\n"])
 def test_any_chunked_octets_come_to_the_same_however_they_are_cut(by: bytes, parts: list[bytes]) -> None:
     targets.chunked(bytes([len(by) & 7]) + by[: len(by) & 7] + b"".join(parts))
@@ -136,7 +137,7 @@ def test_a_body_of_a_length_ends_there_however_it_is_cut(length: int, data: byte
 
 
 @given(st.lists(request_heads(), min_size=1, max_size=3), CUTS)
-@settings(max_examples=60)
+@settings(max_examples=examples(60))
 def test_pipelined_requests_reach_upstreams_the_same_however_they_are_cut(heads: list[bytes], by: bytes) -> None:
     targets.client(bytes([min(len(by), 7)]) + by[:7] + b"".join(heads))
 

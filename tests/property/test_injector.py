@@ -12,6 +12,7 @@ from agent.injector.patch import patch
 from agent.injector.pod import inject
 from agent.injector.review import answer
 from agent.injector.wishes import FIELDS, BadPod
+from tests.harness.budget import examples
 from tests.harness.kubernetes import VERSIONS, problems
 
 anything = st.recursive(
@@ -104,7 +105,7 @@ def lost(before: Any, after: Any, path: str = "") -> list[str]:
 
 
 @given(pods, configs)
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 def test_a_pod_gets_an_agent_and_loses_nothing(pod: dict[str, Any], config: InjectorConfig) -> None:
     if problems(pod, config.kubernetes):
         return

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from agent.sim.history.linearizable import check
 from agent.sim.history.models import REFUSED, Counter, Lock, Model, Register, Text, Transactions
 from agent.sim.history.operation import Operation, dump, load
+from tests.harness.budget import examples
 
 MODELS: tuple[Model, ...] = (Register(), Text(), Counter(), Lock(), Transactions())
 Asked = Callable[[], tuple[str, Any, Any]]
@@ -88,7 +89,7 @@ def histories(draw: st.DrawFn) -> tuple[list[Operation], Model]:
 
 
 @given(histories())
-@settings(max_examples=500, deadline=None)
+@settings(max_examples=examples(500), deadline=None)
 def test_the_verdict_is_that_of_brute_force_and_the_order_holds(drawn: tuple[list[Operation], Model]) -> None:
     operations, model = drawn
     (verdict,) = check(operations, model)
@@ -104,7 +105,7 @@ def test_the_verdict_is_that_of_brute_force_and_the_order_holds(drawn: tuple[lis
 
 
 @given(histories())
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 def test_a_history_is_read_back_as_it_was_written(drawn: tuple[list[Operation], Model]) -> None:
     operations, model = drawn
     again = load(dump(operations))

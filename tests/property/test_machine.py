@@ -16,6 +16,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.core.machine.registry import SnapshotError, UnknownCommand
 from agent.core.replica.log import COMMAND, MEMBERS, NOOP, Entry
+from tests.harness.budget import examples
 from tests.property.machine_commands import STEPS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -65,7 +66,7 @@ def check_books(machine: Machine) -> None:
     assert machine.sessions.windows == sum(session.window for session in machine.sessions.table.values())
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(st.lists(STEPS, max_size=60), st.integers(0, 60))
 def test_a_replica_from_a_snapshot_goes_on_like_one_that_saw_everything(steps: list[Any], cut: int) -> None:
     entries = entries_of(steps)
@@ -82,7 +83,7 @@ def test_a_replica_from_a_snapshot_goes_on_like_one_that_saw_everything(steps: l
     assert len(before) + len(after) == len(entries)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.lists(STEPS, max_size=40))
 def test_tokens_of_a_lock_rise_and_a_holder_stays_until_it_lets_go(steps: list[Any]) -> None:
     machine = Machine()
@@ -100,7 +101,7 @@ def test_tokens_of_a_lock_rise_and_a_holder_stays_until_it_lets_go(steps: list[A
     check_books(machine)
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.binary(max_size=60), st.lists(STEPS, min_size=1, max_size=1), st.data())
 def test_octets_that_are_no_command_are_malformed_and_change_nothing(noise: bytes, steps: list[Any], data: st.DataObject) -> None:
     machine = Machine()
@@ -119,7 +120,7 @@ def test_octets_that_are_no_command_are_malformed_and_change_nothing(noise: byte
             assert machine.digest() == before
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.lists(STEPS, max_size=12), st.data())
 def test_a_damaged_snapshot_is_refused_or_read_and_never_half_taken(steps: list[Any], data: st.DataObject) -> None:
     machine = Machine()

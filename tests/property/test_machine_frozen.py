@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from agent.core.machine import frozen
 from agent.core.machine.commands import Delete, DeleteRange, Put
+from tests.harness.budget import examples
 from tests.unit.machine.rig import Rig
 
 KEYS = st.binary(min_size=1, max_size=2).map(lambda key: bytes(octet % 8 for octet in key))
@@ -25,7 +26,7 @@ def small_batches() -> Any:
         yield
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=examples(300), deadline=None)
 @given(st.lists(CHANGES, max_size=30), st.lists(st.tuples(st.integers(0, 4), CHANGES), max_size=60), st.integers(0, 20))
 def test_rows_are_of_the_moment_they_were_frozen(before: list[Any], during: list[Any], second_at: int) -> None:
     rig = Rig()

@@ -19,6 +19,7 @@ from agent.core.machine.commands import (
 )
 from agent.core.machine.ordered import end_of_prefix
 from agent.core.machine.outcome import Outcome
+from tests.harness.budget import examples
 from tests.unit.machine.rig import Rig
 
 KEYS = st.binary(min_size=1, max_size=2)
@@ -159,4 +160,4 @@ class Store(RuleBasedStateMachine):
 
 
 TestStore = Store.TestCase
-TestStore.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestStore.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)

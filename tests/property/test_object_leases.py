@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from agent.core.objects.leases import Leases
+from tests.harness.budget import examples
 
 NAMES = st.sampled_from([b"a", b"b", b"c"])
 TOKENS = st.integers(1, 4)
@@ -72,7 +73,7 @@ class LeaseMachine(RuleBasedStateMachine):
                 assert self.leases.holds(name, token, self.now) == (held is not None and held[0] == token)
 
 
-LeaseMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+LeaseMachine.TestCase.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 TestLeases = LeaseMachine.TestCase
 
 

@@ -8,6 +8,7 @@ from agent.core.objects.config import NamespaceConfig
 from agent.objects.faces import Refused
 from agent.objects.service import ObjectService
 from agent.runtime.redis.face import ABSENT
+from tests.harness.budget import examples
 from tests.harness.memory_tier import MemoryTier
 from tests.harness.objects_rig import ObjectsRig
 
@@ -158,5 +159,5 @@ class FleetMachine(RuleBasedStateMachine):
             self.rig.close()
 
 
-FleetMachine.TestCase.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
+FleetMachine.TestCase.settings = settings(max_examples=examples(40), stateful_step_count=30, deadline=None)
 TestFleet = FleetMachine.TestCase

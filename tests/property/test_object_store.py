@@ -10,6 +10,7 @@ from agent.core.objects.policy import resolve
 from agent.core.objects.record import Record
 from agent.core.objects.store import FRESH, GONE, STALE, ObjectStore, Part
 from agent.core.objects.version import first
+from tests.harness.budget import examples
 
 SPACES = {"a": 0, "b": 0, "own": 20_000}
 KEYS = st.sampled_from([b"k%d" % number for number in range(8)])
@@ -138,7 +139,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert shared <= max(self.store.size_bytes - SPACES["own"], min(1024 * 1024, self.store.size_bytes))
 
 
-StoreMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+StoreMachine.TestCase.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 TestStore = StoreMachine.TestCase
 
 

@@ -16,6 +16,7 @@ from agent.core.placement.rates import Rates, base_rate, gathered
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slicer import plan_slices
 from agent.core.placement.slots import SLOTS
+from tests.harness.budget import examples
 
 Planner = Callable[..., Plan]
 PLANNERS: dict[str, Planner] = {"slices": plan_slices, "affinity": plan_ring}
@@ -42,7 +43,7 @@ members = st.dictionaries(st.integers(0, 40), st.tuples(st.sampled_from("abc"), 
 loads = st.dictionaries(st.integers(0, SLOTS - 1), st.floats(0.0, 1000.0), max_size=60).map(Loads)
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15), deadline=None)
 @given(st.sampled_from(sorted(PLANNERS)), st.lists(st.tuples(members, loads), min_size=1, max_size=4), st.booleans())
 def test_every_slot_has_an_owner_who_is_there_and_moves_keep_to_the_budget(
     kind: str, times: list[tuple[list[Member], Loads]], spread: bool
@@ -66,7 +67,7 @@ def test_every_slot_has_an_owner_who_is_there_and_moves_keep_to_the_budget(
         assert told == sum(1 for was, now in zip(before, after, strict=True) if was != now)
 
 
-@settings(max_examples=8, deadline=None)
+@settings(max_examples=examples(8), deadline=None)
 @given(st.sampled_from(sorted(PLANNERS)), members, members, loads)
 def test_a_steady_load_comes_to_rest_and_stays_there(kind: str, first: list[Member], then: list[Member], load: Loads) -> None:
     planner = PLANNERS[kind]
@@ -81,7 +82,7 @@ def test_a_steady_load_comes_to_rest_and_stays_there(kind: str, first: list[Memb
     assert carried_out(planner(slices, then, load, Rules())) == slices
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15), deadline=None)
 @given(members, loads, st.integers(2, 3))
 def test_owners_of_a_slice_are_in_different_zones_where_there_are_enough(there: list[Member], load: Loads, replicas: int) -> None:
     plan = plan_slices((), there, load, Rules(replicas=replicas))

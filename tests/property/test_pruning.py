@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from agent.core.clocks import dotted
 from agent.core.clocks.dotted import DottedSet
 from agent.core.clocks.prune import Pruner
+from tests.harness.budget import examples
 
 REPLICAS = ("a", "b", "c", "d")
 OBJECT = "x"
@@ -62,7 +63,7 @@ class World:
             assert self.pruned[replica].dots() == self.full[replica].dots(), replica
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(st.lists(st.tuples(st.integers(0, 9), st.sampled_from("bcd"), st.integers(0, 50)), min_size=3, max_size=60))
 def test_pruning_neither_resurrects_nor_loses_once_all_have_reported(steps: list[tuple[int, str, int]]) -> None:
     """The same, from where pruning is near: reports and prunings are frequent, old messages are about."""
@@ -90,7 +91,7 @@ STEP = st.tuples(
 )
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @given(st.lists(STEP, min_size=5, max_size=60))
 def test_pruning_neither_resurrects_nor_loses(steps: list[tuple[str, str, int]]) -> None:
     world = World()

@@ -12,6 +12,7 @@ from agent.app.validate import endpoint_specs
 from agent.app.yaml_walk import hints_of
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.table import RouteTable
+from tests.harness.budget import examples
 
 
 def keys_of(kind: Any, found: set[str]) -> set[str]:
@@ -76,7 +77,7 @@ def test_any_document_is_settings_or_a_config_error(document: Any) -> None:
 
 
 @given(NODES)
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @example("&a [*a]")
 @example("{plugins: [{name: x, config: &a {a: *a}}]}")
 @example("{http: {head_bytes_max: " + "9" * 5000 + "}}")
@@ -113,7 +114,7 @@ TEXTS = st.sampled_from(["", "/", "/a", "(", "x", "é", "€", "a b", "~(", "~a"
     hash_on=st.sampled_from(["", "path", "header:", "header:é", "cookie:a", "client"]),
     policy=st.sampled_from(["p2c_ewma", "maglev"]),
 )
-@settings(max_examples=400)
+@settings(max_examples=examples(400))
 def test_what_is_accepted_can_be_put_to_work(
     hosts: list[str], match: Any, headers: Any, edits: Any, rewrite: Any, hash_on: str, policy: str
 ) -> None:

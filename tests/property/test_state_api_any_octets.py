@@ -11,6 +11,7 @@ from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
+from tests.harness.budget import examples
 from tests.harness.state import AloneService
 
 PARTS = st.sampled_from(
@@ -155,7 +156,7 @@ def check(written: bytes) -> None:
         written = rest[size:] if not rest.startswith(b"HTTP/1.1 ") else rest
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=examples(200), deadline=None)
 @given(STREAM, st.lists(st.integers(0, 2_000), max_size=6))
 def test_any_octets_in_any_pieces(data: bytes, cuts: list[int]) -> None:
     check(asyncio.run(talk(data, cuts)))

@@ -7,6 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from agent.runtime.redis.breaker import CLOSED, HALF_OPEN, OPEN, SPAN_S, Breaker
 from agent.runtime.redis.config import TierBreaker
+from tests.harness.budget import examples
 
 CONFIG = TierBreaker()
 
@@ -83,7 +84,7 @@ class AnyHistory(RuleBasedStateMachine):
 
 
 TestAnyHistory = AnyHistory.TestCase
-TestAnyHistory.settings = settings(max_examples=50)
+TestAnyHistory.settings = settings(max_examples=examples(50))
 
 
 def closed() -> Breaker:

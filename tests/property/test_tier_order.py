@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from agent.core.objects.version import Version, encode
 from agent.runtime.redis import layout
 from agent.runtime.redis.scripts import ORDER
+from tests.harness.budget import examples
 from tests.harness.memory_tier import MemoryTier
 from tests.harness.redis import RedisServer
 from tests.harness.tiers import new_key, record
@@ -35,7 +36,7 @@ def server() -> Iterator[redis.Redis]:
         yield client
 
 
-@settings(max_examples=40)
+@settings(max_examples=examples(40))
 @given(st.lists(VERSIONS, min_size=2, max_size=30))
 def test_lua_and_python_put_versions_into_one_order(server: redis.Redis, versions: list[Version]) -> None:
     versions = versions + [Version(one.stamps, other.origin) for one, other in pairwise(versions)]

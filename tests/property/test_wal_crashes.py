@@ -11,12 +11,13 @@ from agent.core.wal.disk import Remove, Rename, Sync, SyncFolder, Truncate, Writ
 from agent.core.wal.errors import WalCorrupt
 from agent.core.wal.opening import Opened
 from agent.sim.folder import PowerLoss, SimFolder
+from tests.harness.budget import examples
 from tests.property.wal_model import Life
 
 Op = Write | Truncate | Sync | SyncFolder | Rename | Remove
 
 
-@settings(max_examples=400)
+@settings(max_examples=examples(400))
 @example(seed=95_689_806_988, crashes=[67, 69, 69, 24])  # power fails while segments before a log that began anew are deleted
 @given(seed=st.integers(0, 2**48), crashes=st.lists(st.integers(0, 90), min_size=1, max_size=4))
 def test_what_was_stored_is_recovered_after_every_crash(seed: int, crashes: list[int]) -> None:

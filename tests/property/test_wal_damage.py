@@ -12,6 +12,7 @@ from agent.core.wal.disk import segment_sequence
 from agent.core.wal.errors import REASONS, WalCorrupt
 from agent.core.wal.recover import recover
 from agent.core.wal.segment import SegmentReader
+from tests.harness.budget import examples
 from tests.property.wal_model import GROUP, Life
 
 
@@ -41,7 +42,7 @@ def lived(seed: int, moves: int = 40) -> tuple[dict[str, bytes], Recovered]:
     return {name: life.disk.read(name) for name in life.disk.names()}, life.surely.expected()
 
 
-@settings(max_examples=300)
+@settings(max_examples=examples(300))
 @example(seed=101, where=0.96875, change=1)
 @example(seed=87, where=0.990984410896031, change=1)
 @given(seed=st.integers(0, 400), where=st.floats(0, 1, exclude_max=True), change=st.integers(1, 255))
@@ -92,7 +93,7 @@ def test_every_octet_of_the_last_segment_is_guarded(seed: int) -> None:
     assert refused > 100
 
 
-@settings(max_examples=200)
+@settings(max_examples=examples(200))
 @given(seed=st.integers(0, 400), cut=st.integers(0, 4000))
 def test_a_segment_that_ends_early_is_a_torn_tail_or_refused_and_what_is_read_was_written(seed: int, cut: int) -> None:
     """Without the zeros ahead, a file that was cut cannot be told from one whose last write was: but only the last file."""

@@ -15,6 +15,7 @@ from agent.core.pbft.core import Pbft
 from agent.sim.byzantine.liars import LIARS
 from agent.sim.byzantine.oracle import Violation
 from agent.sim.byzantine.run import Plan, Swarm, simulate
+from tests.harness.budget import sampled
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "2"))
 """Of each kind of liar; more for a night."""
@@ -43,11 +44,12 @@ def check(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("kind", ["nobody", *LIARS])
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_one_liar_of_four_changes_nothing(kind: str, seed: int) -> None:
     check(simulate(Plan(seed, liars=() if kind == "nobody" else (kind,))))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "kind", "crashes", "partitions", "blackouts"),
     [
@@ -64,11 +66,13 @@ def test_slow_disks_and_many_restarts_make_no_correct_member_a_liar(
     check(simulate(replace(faults, bad_s=8.0, good_s=30.0, proposals=200, fsync_s=0.05)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kinds", PAIRS, ids="+".join)
 def test_two_liars_of_seven_change_nothing(kinds: tuple[str, ...]) -> None:
     check(simulate(Plan(1, voters=7, liars=kinds, proposals=30, good_s=25.0)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["equivocator", "colluder", "wrong_digests", "forger", "flooder"])
 def test_liars_are_found_out(kind: str) -> None:
     """By those who did not crash since: what speaks against a member is not kept on disk."""
@@ -159,6 +163,7 @@ def nothing_waits_for_the_disk(core: Pbft) -> None:
     desk.hold = hold  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "liar", "seeds"),
     [

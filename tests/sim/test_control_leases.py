@@ -3,10 +3,11 @@
 import pytest
 
 from agent.core.control import lease
+from tests.harness.budget import sampled
 from tests.sim.control_world import World
 
 
-@pytest.mark.parametrize("first", range(0, 60, 20))
+@pytest.mark.parametrize("first", sampled(range(0, 60, 20)))
 def test_no_lease_outlives_its_agents_death(first: int) -> None:
     deaths = 0
     for seed in range(first, first + 20):
@@ -17,6 +18,7 @@ def test_no_lease_outlives_its_agents_death(first: int) -> None:
     assert deaths > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("broken", ["lease", "pause"])
 def test_the_simulation_finds_what_it_is_to_find(monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
     if broken == "lease":

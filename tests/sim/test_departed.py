@@ -7,6 +7,7 @@ from agent.core.gossip.departed import GONE_S, PRUNED_MAX
 from agent.core.gossip.invalidation import InvalidationConfig
 from agent.core.gossip.io import Invalidate, MemberGone, MemberUp
 from agent.core.gossip.messages import Stream
+from tests.harness.budget import sampled
 from tests.sim.gossip_net import Host, Net
 
 SLOW = GossipConfig(invalidation=InvalidationConfig(give_up=10_000.0, asks_max=100_000))
@@ -113,7 +114,7 @@ def test_a_late_word_or_an_old_context_brings_nothing_back_and_more_than_all_had
     assert net.run(20.0, lambda: all(("web-1", 1, 4) in each.applied for each in net.live() if each is not back))
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3)))
 def test_pruning_changes_nothing_that_anybody_applies_or_marks(seed: int) -> None:
     """The same history in two worlds, one of which never prunes: in both, every member applies what was issued while it lived."""
 

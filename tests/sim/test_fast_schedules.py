@@ -21,6 +21,7 @@ from agent.sim.consensus.swarm import ConsensusSwarm
 from agent.sim.disk import DiskConfig
 from agent.sim.engine import Engine
 from agent.sim.network import NetworkConfig
+from tests.harness.budget import sampled
 from tests.sim.fast_mutants import MUTANTS
 
 CHUNK = 50
@@ -36,17 +37,19 @@ def played(plan: Plan, swarm: type[FastSwarm], kind: type[Raft] = Raft) -> int:
     return service.fast
 
 
-@pytest.mark.parametrize("chunk", range(2))
+@pytest.mark.parametrize("chunk", sampled(range(2)))
 def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int) -> None:
     plans = [Plan(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
     assert sum(played(plan, FastSwarm) for plan in plans) > 4 * CHUNK
 
 
+@pytest.mark.slow
 def test_every_promise_holds_when_the_power_goes_at_the_moment_of_a_decision() -> None:
     """The leader's, whose log alone may have the command; or everybody's, and the leader stays away."""
     assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), Ambush) for seed in range(40)) > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MUTANTS, ids=lambda kind: kind.__name__)
 def test_a_broken_one_is_caught(kind: type[Raft]) -> None:
     for seed in range(200):

@@ -7,10 +7,12 @@ from agent.core.gossip.invalidation import InvalidationConfig
 from agent.core.gossip.io import Invalidate, MemberGone, MemberUp, Publish, Received
 from agent.core.gossip.messages import Delta, Item, NodeDelta, encode
 from agent.core.gossip.nodes import Limits
+from tests.harness.budget import sampled
 from tests.sim.gossip import invalidations
 from tests.sim.gossip_net import Net
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("loss", "seed"), [(0.0, 1), (0.05, 2)])
 def test_invalidations_reach_a_large_lan_in_time(loss: float, seed: int) -> None:
     """Simulated time, so no matter of this machine's speed. 1,000 nodes: `python -m tests.sim.gossip`."""
@@ -20,7 +22,7 @@ def test_invalidations_reach_a_large_lan_in_time(loss: float, seed: int) -> None
     assert figures["marked stale"] == 0
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", sampled(range(3)))
 def test_every_miss_is_repaired_through_heavy_loss(seed: int) -> None:
     net = Net(40, seed, loss=0.4)
     for number in range(30):
@@ -29,7 +31,7 @@ def test_every_miss_is_repaired_through_heavy_loss(seed: int) -> None:
     assert net.run(30.0, lambda: all(net.everyone_has(f"web-{number}", 1, range(1, 11)) for number in range(3)))
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4)))
 def test_each_missed_invalidation_is_applied_or_covered_by_stale_marks(seed: int) -> None:
     """The promise behind it all. Rings of 8, partitions that come and go, an origin that dies: in the end every agent has applied each
     invalidation, or has marked stale whatever it had asked for before it could have known."""

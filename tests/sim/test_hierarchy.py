@@ -20,6 +20,7 @@ from agent.sim.consensus.machine import Command, Query, put
 from agent.sim.consensus.regions import Region, part_of
 from agent.sim.consensus.service import STALE
 from agent.sim.engine import Engine
+from tests.harness.budget import sampled
 
 SEEDS_MAX = 40
 
@@ -32,7 +33,7 @@ def no_cycles() -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.parametrize("chunk", range(4))
+@pytest.mark.parametrize("chunk", sampled(range(4)))
 def test_every_promise_holds_in_regions_and_between_them(chunk: int) -> None:
     """Beside each region's own: one global order everywhere, one leader a term, one vote a region and term, linearizable histories of
     global and of local clients, and all well in the end."""
@@ -77,7 +78,7 @@ def globally(world: World, region: Region, key: str, value: str) -> Asked:
     return asked
 
 
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", sampled(range(1, 7)))
 def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> None:
     world = world_of(seed)
     engine, lonely = world.engine, world.regions[2]
@@ -116,7 +117,7 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
     assert {part_of(host).machine.digest() for host in world.hosts if part_of(host).applied == world.oracle.last_committed}
 
 
-@pytest.mark.parametrize("seed", range(1, 5))
+@pytest.mark.parametrize("seed", sampled(range(1, 5)))
 def test_a_new_leader_of_a_region_goes_on_as_the_same_member(seed: int) -> None:
     """Even of the region that leads: with its term, its vote and its log."""
     world = world_of(seed)
@@ -190,6 +191,7 @@ class DisorderlyWorld(World):
             part._apply(part.last)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("world", [EarlyWorld, ForgetfulWorld, HastyWorld, UnendingWorld, DisorderlyWorld])
 def test_a_broken_hierarchy_is_caught(world: type[World]) -> None:
     features = ("leader_crash", "transfer", "partial_across") if world is HastyWorld else ("leader_crash", "isolate", "transfer", "cut_off")

@@ -74,6 +74,7 @@ class KeepsAcrossAFlush(Guards):
         return Seal(guard, guard.epoch) if seal is None and guard is not None and guard.up and not mark.dirty else seal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "world"),
     [

@@ -5,6 +5,7 @@ Random schedules hardly meet these few milliseconds, so the misfortunes here are
 
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 
 from agent.core.replica.io import Changed
@@ -95,6 +96,7 @@ def test_voters_that_heard_the_leader_do_not_help_to_replace_it() -> None:
     assert caught(deaf_follower, raft()) == []
 
 
+@pytest.mark.slow
 def test_voters_that_break_this_promise_are_caught() -> None:
     found = caught(deaf_follower, mutants.core(mutants.BreaksPromises))
     assert any(text.startswith("no read staler than promised") for text in found), found
@@ -104,6 +106,7 @@ def test_leases_that_allow_for_drift_are_sound_with_clocks_that_drift() -> None:
     assert caught(apart_clocks, raft(replace(RAFT_FAST, clock_drift=0.4))) == []
 
 
+@pytest.mark.slow
 def test_leases_that_do_not_are_caught() -> None:
     found = caught(apart_clocks, raft(replace(RAFT_FAST, clock_drift=0.0)))
     assert any(text.startswith("no read staler than promised") for text in found), found

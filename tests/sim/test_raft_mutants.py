@@ -76,6 +76,7 @@ def caught(core: Core, features: tuple[str, ...], **options: int) -> str:
     return ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HOSTS)
 def test_a_broken_host_is_caught(name: str) -> None:
     core, features, promise = HOSTS[name]
@@ -83,6 +84,7 @@ def test_a_broken_host_is_caught(name: str) -> None:
     assert re.search(promise, found) and found, f"{name}: found {found!r}, expected {promise!r}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CORES)
 def test_a_broken_core_is_caught(name: str) -> None:
     core, features, promise = CORES[name]

@@ -15,6 +15,7 @@ from agent.sim.consensus.cores import raft
 from agent.sim.consensus.failover import measure
 from agent.sim.consensus.nemesis import FEATURES
 from agent.sim.consensus.run import Plan, Report, simulate
+from tests.harness.budget import sampled
 
 ROOT = Path(__file__).resolve().parents[2]
 CHUNK = 150
@@ -38,7 +39,7 @@ def run(plan: Plan) -> Report:
         raise
 
 
-@pytest.mark.parametrize("chunk", range(CHUNKS))
+@pytest.mark.parametrize("chunk", sampled(range(CHUNKS)))
 def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int, no_cycles: None) -> None:
     """Each run checks its promises at every step, the histories of its clients, and that the group is well again in the end."""
     reports = [run(Plan(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]

@@ -26,11 +26,13 @@ def test_an_exclusive_shard_has_one_owner_at_a_time() -> None:
     assert moved > SEEDS * 3
 
 
+@pytest.mark.slow
 def test_owners_that_are_kept_serve_on_while_nobody_hears_them() -> None:
     kept = sum(play(seed, keep=True).served for seed in range(5))
     assert kept > 1.1 * sum(play(seed).served for seed in range(5))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "seed"),
     [
@@ -47,6 +49,7 @@ def test_without_one_of_its_rules_it_has_two(broken: str, seed: int) -> None:
         play_all((seed, *range(SEEDS_MAX)), broken=broken)
 
 
+@pytest.mark.slow
 def test_clocks_that_differ_by_more_than_a_lease_allows_make_two() -> None:
     with pytest.raises(TwoOwners):
         play_all(range(107, SEEDS_MAX), drift=0.2)

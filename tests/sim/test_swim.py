@@ -23,7 +23,7 @@ def run(plan: Plan) -> Report:
     return report
 
 
-@pytest.mark.parametrize(("nodes", "minutes"), [(10, 4.0), (100, 1.0)])
+@pytest.mark.parametrize(("nodes", "minutes"), [(10, 4.0), pytest.param(100, 1.0, marks=pytest.mark.slow)])
 def test_every_crash_is_noticed_by_everybody_and_soon(nodes: int, minutes: float) -> None:
     report = run(Plan(nodes, minutes, 3, "crash"))
     assert report.crashes >= 4
@@ -91,6 +91,7 @@ def test_what_goes_wrong_names_its_seed() -> None:
     assert "seed 77, at 1.500000 s" in caught.value.__notes__[0]
 
 
+@pytest.mark.slow
 def test_slow_members_do_not_make_healthy_ones_dead_as_they_do_in_plain_swim() -> None:
     ours, plain = (run(Plan(50, 0.8, 1, "slow", setting=setting)) for setting in ("ours", "plain"))
     assert plain.false_positives >= 50
@@ -99,6 +100,7 @@ def test_slow_members_do_not_make_healthy_ones_dead_as_they_do_in_plain_swim() -
     assert 50 * ours.false_positives_at_healthy <= plain.false_positives_at_healthy
 
 
+@pytest.mark.slow
 def test_members_that_stop_for_seconds_do_not_make_healthy_ones_dead_as_they_do_in_plain_swim() -> None:
     ours, plain = (run(Plan(60, 1.0, 2, "pause", setting=setting)) for setting in ("ours", "plain"))
     assert plain.false_positives >= 50
@@ -108,6 +110,7 @@ def test_members_that_stop_for_seconds_do_not_make_healthy_ones_dead_as_they_do_
     assert ours.unwell_declared_dead > 0  # who is stopped is found all the same
 
 
+@pytest.mark.slow
 def test_traffic_grows_with_log_n_only() -> None:
     small, large = (run(Plan(nodes, 0.5, 1, "steady")) for nodes in (10, 100))
     assert small.packets_s == pytest.approx(4 / LAN.probe_interval_s / 2, rel=0.1)
@@ -117,6 +120,7 @@ def test_traffic_grows_with_log_n_only() -> None:
     assert most.stream_bytes_s < 1.6 * middle.stream_bytes_s
 
 
+@pytest.mark.slow
 def test_phi_accrual_notices_sooner_where_round_trips_are_steady() -> None:
     ours, phi = (run(Plan(30, 1.5, 4, "crash", setting=setting)) for setting in ("ours", "phi"))
     assert phi.detected == phi.crashes

@@ -18,6 +18,7 @@ from agent.sim.byzantine.node import Node
 from agent.sim.byzantine.oracle import Violation
 from agent.sim.network import NetworkConfig
 from agent.sim.switching import RAFT, Group, Plan, simulate
+from tests.harness.budget import sampled
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "4"))
 WAYS = (
@@ -45,7 +46,7 @@ def check(group: Group) -> None:
 
 
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_modes_follow_each_other(liar: str, modes: tuple[int, ...], seed: int) -> None:
     check(simulate(Plan(seed, modes, liar=liar)))
 
@@ -79,7 +80,7 @@ class Reading(Group):
         self.places.setdefault(entry.data, entry.index)
 
 
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_a_read_sees_what_was_answered_before_it_was_asked_in_whatever_mode(seed: int) -> None:
     plan = Plan(seed, (FAST, ORDERED, BYZANTINE, FAST, BYZANTINE), every_s=1.0, commands=200, good_s=15.0, partitions=8)
     group = simulate(plan, Reading)
@@ -90,6 +91,7 @@ def test_a_read_sees_what_was_answered_before_it_was_asked_in_whatever_mode(seed
         assert all(place <= index for at, place in done if at < asked_at), f"a read asked at {asked_at:.4f} s is from {index}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [21, 25])
 def test_the_end_of_a_byzantine_epoch_reaches_those_who_lack_its_proof(seed: int) -> None:
     check(simulate(Plan(seed, (BYZANTINE, ORDERED, BYZANTINE, ORDERED))))
@@ -124,7 +126,7 @@ def test_who_slept_through_several_epochs_is_brought_to_the_last() -> None:
     check(group)
 
 
-@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_whatever_a_model_proposes_costs_time_and_nothing_else(seed: int) -> None:
     """Nonsense, and the least and the most that there is, between voters so far apart that the least is less than a round trip."""
     random = Random(seed)
@@ -206,6 +208,7 @@ def ends_before_it_is_committed(epochs: Epochs) -> None:
     epochs._carry = carried  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "seeds"),
     [(tags_are_ignored, (7,)), (ends_before_it_is_committed, (1, 2, 5))],

@@ -34,6 +34,7 @@ def test_no_two_epochs_decide_at_once(tmp_path: Path) -> None:
     assert "No error has been found" in tlc(tmp_path, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "promise"),
     [("early", "OneDecides"), ("uncut", "NothingAfterTheEnd"), ("untagged", "OneDecides")],

@@ -8,6 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from agent.core.routing.breaker import CLOSED, HALF_OPEN, OPEN, SLOTS, CircuitBreaker
 from agent.core.routing.config import Breaker
+from tests.harness.budget import examples
 
 CONFIG = Breaker(window=10.0, requests_min=4, error_rate=0.5, slow_call=1.0, slow_rate=0.75, open_for=5.0, probes=2)
 
@@ -100,5 +101,5 @@ class BreakerMachine(RuleBasedStateMachine):
             assert self.breaker.rates(self.now)[0] == sum(1 for call in self.model.calls if call[0] > slot - SLOTS)
 
 
-BreakerMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=60, deadline=None)
+BreakerMachine.TestCase.settings = settings(max_examples=examples(80), stateful_step_count=60, deadline=None)
 TestBreaker = BreakerMachine.TestCase

@@ -11,13 +11,14 @@ from hypothesis import strategies as st
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.balance import Random, RoundRobin
 from agent.core.routing.config import Balance, Breaker, Outlier
+from tests.harness.budget import examples
 from tests.unit.routing.support import cluster_of, shares, specs
 
 OPEN_TO_ALL = {"breaker": Breaker(enabled=False), "outlier": Outlier(enabled=False)}
 POLICIES = ["p2c_ewma", "least_request", "random", "round_robin"]
 
 
-@settings(max_examples=12, deadline=None)
+@settings(max_examples=examples(12), deadline=None)
 @given(st.sampled_from(POLICIES), st.lists(st.integers(1, 9), min_size=2, max_size=6), st.integers(0, 1000))
 def test_weights_are_honoured(policy: str, weights: list[int], seed: int) -> None:
     cluster = cluster_of(specs(len(weights), tuple(weights)), seed=seed, balance=Balance(policy=policy))  # type: ignore[arg-type]
@@ -90,7 +91,7 @@ def test_failing_fast_does_not_attract(policy: str, failure: int) -> None:
     assert seen[2] < 6000 * 0.02  # a fair share would be 20 %
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15), deadline=None)
 @given(st.integers(1, 10), st.integers(0, 10), st.integers(1, 20))
 def test_a_zone_spills_over_by_what_it_lacks(local: int, down: int, remote: int) -> None:
     down = min(down, local - 1)

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from agent.core.routing.balance import Maglev, Random, RingHash, make_chooser
 from agent.core.routing.config import Balance
 from agent.core.routing.endpoint import Endpoint, hash_of
+from tests.harness.budget import examples
 from tests.unit.routing.support import cluster_of, specs
 
 KEYS = [hash_of(b"key-%d" % number) for number in range(2000)]
@@ -17,7 +18,7 @@ def endpoints_of(count: int, weights: tuple[int, ...] = ()) -> list[Endpoint]:
     return cluster_of(specs(count, weights)).endpoints
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15), deadline=None)
 @given(st.integers(2, 24), st.data())
 def test_a_ring_moves_only_the_keys_of_who_left(count: int, data: st.DataObject) -> None:
     endpoints = endpoints_of(count)
@@ -30,7 +31,7 @@ def test_a_ring_moves_only_the_keys_of_who_left(count: int, data: st.DataObject)
         assert after.choose(0.0, key) is not gone
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15), deadline=None)
 @given(st.integers(1, 30))
 def test_maglev_slots_are_even_to_one(count: int) -> None:
     chooser = Maglev(endpoints_of(count), Random(1))
@@ -47,7 +48,7 @@ def test_maglev_moves_few_keys_of_who_stayed() -> None:
     assert moved < 0.15 * len(stayed)
 
 
-@settings(max_examples=10, deadline=None)
+@settings(max_examples=examples(10), deadline=None)
 @given(st.sampled_from(["ring_hash", "maglev"]), st.lists(st.integers(1, 5), min_size=2, max_size=8))
 def test_weights_are_shares_of_the_key_space(policy: str, weights: list[int]) -> None:
     endpoints = endpoints_of(len(weights), tuple(weights))
@@ -58,7 +59,7 @@ def test_weights_are_shares_of_the_key_space(policy: str, weights: list[int]) ->
         assert abs(shares[endpoint.address] / len(KEYS) - expected) < 0.3 * expected + 0.02  # 160 points: about 8 % either way
 
 
-@settings(max_examples=12, deadline=None)
+@settings(max_examples=examples(12), deadline=None)
 @given(st.sampled_from(["ring_hash", "maglev"]), st.integers(3, 12), st.data())
 def test_an_unhealthy_endpoint_hands_over_its_keys_and_no_others_move(policy: str, count: int, data: st.DataObject) -> None:
     cluster = cluster_of(count, balance=Balance(policy=policy, hash_on="path"))  # type: ignore[arg-type]

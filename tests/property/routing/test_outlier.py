@@ -5,13 +5,14 @@ from hypothesis import strategies as st
 
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.config import Breaker, Outlier
+from tests.harness.budget import examples
 from tests.unit.routing.support import cluster_of
 
 NO_BREAKER = Breaker(enabled=False)
 OUTCOMES = [outcome.OK, outcome.SERVER_ERROR, outcome.GATEWAY_ERROR, outcome.CONNECT_FAILURE, outcome.RESET, outcome.TIMEOUT]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(
     st.integers(1, 40),
     st.sampled_from([0.0, 0.1, 0.3, 1.0]),

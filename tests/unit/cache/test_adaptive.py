@@ -31,6 +31,7 @@ def mixed(key: int) -> int:
     return key * 0x1F35_9BD1_7A5C_E6F1 % ((1 << 61) - 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "limit", "size"),
     [

@@ -22,6 +22,7 @@ TRACES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "limit", "size", "published"), TRACES)
 def test_s3fifo_on_public_traces(name: str, limit: int, size: int, published: float | None) -> None:
     """docs/eviction.md has the whole table. Where a beginning of a trace is all that is run, LRU is what to beat."""

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from agent.cluster.consensus.founding import PROMISE_S, Founding
 from agent.core.gossip.facts import VOTER, Seat
+from tests.harness.budget import sampled
 
 SETTLE_S = 1.0
 
@@ -113,7 +114,7 @@ def test_a_promise_whose_others_never_come_is_withdrawn_under_a_new_id() -> None
     assert agents.ids["a"] != before
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", sampled(range(200), quick=20))
 def test_whoever_sees_whom_no_two_groups_get_the_same_agent_and_names_give_only_one(seed: int) -> None:
     """Views change at random, agents lose their ids; whatever is founded shares no voter with anything else that is."""
     chance = random.Random(seed)

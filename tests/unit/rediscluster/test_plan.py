@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from agent.core.rediscluster.load import Measures, SlotLoad, carried, weights
 from agent.core.rediscluster.plan import Plan, Rules, Target, plan
 from agent.core.rediscluster.slots import SLOTS
+from tests.harness.budget import examples
 
 
 def even(*ids: str) -> list[str]:
@@ -137,7 +138,7 @@ def clusters(draw: st.DrawFn) -> tuple[list[str], dict[int, SlotLoad], list[Targ
     return owners, loads, nodes, rules, frozenset(random.sample(range(SLOTS), draw(st.sampled_from([0, 100, 4_000]))))
 
 
-@settings(max_examples=15, deadline=None)
+@settings(max_examples=examples(15), deadline=None)
 @given(clusters())
 def test_never_worse_within_budget_and_done_when_it_is_done(
     case: tuple[list[str], dict[int, SlotLoad], list[Target], Rules, frozenset[int]],

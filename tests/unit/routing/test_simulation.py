@@ -4,6 +4,7 @@ import pytest
 
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.config import Balance, Breaker, Concurrency, Outlier, Retries
+from tests.harness.budget import sampled
 from tests.unit.routing.simulation import World
 
 ALONE = {"breaker": Breaker(enabled=False), "outlier": Outlier(enabled=False), "concurrency": Concurrency(enabled=False)}
@@ -19,7 +20,7 @@ def slowed(policy: str, seed: int) -> tuple[float, float]:
     return world.p99(5.0, 15.0), world.p99(20.0, 40.0)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3]))
 def test_one_slow_endpoint_of_ten_leaves_p99_near_normal(seed: int) -> None:
     before, after = slowed("p2c_ewma", seed)
     assert after < 1.5 * before

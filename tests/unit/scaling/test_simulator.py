@@ -31,6 +31,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert judged(ours(0.7, 60), spikes(1, 4)) == judged(ours(0.7, 60), spikes(1, 4))
 
 
+@pytest.mark.slow
 def test_a_recorded_trace_is_foreseen_better_than_by_its_last_value() -> None:
     if not RECORDED.exists():
         pytest.skip(f"{RECORDED.name} is not in {RECORDED.parent.name}/ (TRAFFIC_TRACES names the folder)")
