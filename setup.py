@@ -32,7 +32,7 @@ REQUESTS = (
         for name in (
             *("aside", "attempt", "callers", "client", "counters", "crowd", "datapath", "effects", "exchange", "fill", "flags", "flight"),
             *("forward", "gate", "hit", "keeper", "limits", "lookup", "owned", "passes", "phases", "pipeline", "placed", "pool", "release"),
-            *("reply", "rescue", "serve", "shardset", "sink", "spans", "story", "tracer", "upstream", "wire"),
+            *("pinned_pool", "reply", "rescue", "serve", "shardset", "sink", "spans", "story", "tracer", "upstream", "wire"),
         )
     ),
 )

@@ -24,8 +24,8 @@ from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.zones import latency_class
 from agent.proxy.announcer import Announcer
 from agent.proxy.config import Announcement
-from agent.proxy.health import is_name
 from agent.proxy.purging import KINDS, purge
+from agent.proxy.resolver import is_name
 
 LAG_DEGRADED_S: Final = 0.25
 """An agent whose event loop is so late says that it is degraded."""

@@ -8,8 +8,9 @@ from agent.core.routing import endpoint as outcome
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.reply import Reply
 from agent.proxy.sink import ResponseSink
-from agent.proxy.upstream import Try, UpstreamConnection
+from agent.proxy.upstream import PinnedConnections, Try, UpstreamConnection
 
 
 class Contest:
@@ -109,6 +110,14 @@ class Attempt(Try):
 
     def wants_tunnel(self) -> bool:
         return self.forward.is_tunnel
+
+    def pinned_connections(self) -> PinnedConnections | None:
+        sink = self.forward.sink
+        return sink.connection.pinned_connections() if isinstance(sink, Reply) else None
+
+    def is_repeatable(self) -> bool:
+        sink = self.forward.sink
+        return isinstance(sink, Reply) and not sink.head.has_body and sink.head.method in (b"GET", b"HEAD")
 
     def on_connected(self, connection: UpstreamConnection) -> None:
         if self.over:

@@ -64,6 +64,8 @@ class ClientConnection(Downstream):
         self.path.crowd.gone(self)
         self.state = CLOSED
         self.path.wheel.drop(self.timer)
+        if self.pinned is not None:
+            self.pinned.close()
         exchange = self.exchange
         self.exchange = None
         if exchange is not None:

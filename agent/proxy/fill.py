@@ -1,7 +1,7 @@
 """One flight for one key: a response on its way into the cache, and the requests that wait for it (`agent.proxy.flight`).
 
-When the response turns out not to be for the cache, it goes to the first, and the others are let go a few at a time, so that
-what was one request does not become a thousand at once.
+When the response turns out not to be for the cache, it goes to the first, and the others send their own requests
+(`agent.proxy.release`).
 """
 
 from typing import Final

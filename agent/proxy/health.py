@@ -1,12 +1,12 @@
 """Active health checks and DNS: what happens beside the requests, for every cluster."""
 
 import asyncio
-import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import HealthCheck
 from agent.core.routing.endpoint import Endpoint, EndpointSpec
+from agent.proxy.resolver import Lookup, is_name, system_lookup
 from agent.runtime.sockets import SHORTAGES
 
 JITTER = 0.1
@@ -86,26 +86,6 @@ async def check_health(cluster: Cluster, share: Callable[[], float]) -> None:
         await asyncio.sleep(check.interval * (1.0 + JITTER * (2.0 * share() - 1.0)))
 
 
-def is_name(host: str) -> bool:
-    """Whether a host has to be resolved."""
-    for family in (socket.AF_INET, socket.AF_INET6):
-        try:
-            socket.inet_pton(family, host)
-        except OSError:
-            continue
-        return False
-    return not host.startswith("/")
-
-
-async def system_lookup(host: str, port: int) -> list[str]:
-    """Addresses of a name as this machine resolves it (hosts file, DNS). Raises OSError."""
-    answers = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return [str(answer[4][0]) for answer in answers]
-
-
-Lookup = Callable[[str, int], Awaitable[list[str]]]
-
-
 class Names:
     """The endpoints of a service with each name replaced by its addresses. A name that stops resolving keeps its last ones,
     whatever becomes of the others."""
@@ -150,6 +130,9 @@ async def keep_resolved(
     loop = asyncio.get_running_loop()
     names = Names(specs, lookup)
     failing: set[str] = set()
+    provisional = not cluster.endpoints
+    if provisional:
+        take(specs)  # until the first result, requests dial the names and so wait for DNS instead of failing
     while True:
         found = await names.resolve()
         now = loop.time()
@@ -158,6 +141,7 @@ async def keep_resolved(
         for host in sorted(failing - set(names.failing)):
             cluster.note(now, "name resolves again", host=host)
         failing = set(names.failing)
-        if found:
+        if found or provisional:
+            provisional = False
             take(found)
-        await asyncio.sleep(cluster.service.dns.refresh if cluster.endpoints else RETRY_S)
+        await asyncio.sleep(cluster.service.dns.refresh if found else min(RETRY_S, cluster.service.dns.refresh))

@@ -9,6 +9,7 @@ from typing import Any
 from agent.proxy.client import ClientConnection
 from agent.proxy.gate import Gate
 from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
+from agent.runtime.sockets import enable_keepalive
 
 HANDSHAKE_S = 0.1
 """A TCP handshake inside a pod or a rack takes less."""
@@ -45,6 +46,7 @@ class Listener:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if self._reuse_port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            enable_keepalive(sock)
             sock.bind((self.host, self.port))
             sock.setblocking(False)
             self._twin = sock.dup()

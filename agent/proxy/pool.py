@@ -2,12 +2,14 @@
 
 import asyncio
 from collections import deque
+from random import random
 from time import perf_counter
 from typing import Any, Final
 
 from agent.core.routing import endpoint as outcome
+from agent.proxy.resolver import CachedName, is_name
 from agent.proxy.upstream import CLOSED, ConnectionHome, Try, UpstreamConnection
-from agent.runtime.sockets import SHORTAGES
+from agent.runtime.sockets import SHORTAGES, enable_keepalive
 from agent.runtime.wheel import TimerWheel
 
 DIALS_MAX: Final = 512
@@ -16,13 +18,18 @@ DIALS_MAX: Final = 512
 PRUDENCE: Final = 0.9
 """Of the time that an endpoint keeps an idle connection: from then on it may be closing it while a request is on its way."""
 
+AGE_JITTER: Final = 0.25
+"""A connection retires up to this share before its maximum age, so that those opened together do not reconnect together."""
+
 
 class PoolLimits:
     """The bounds of one service's pools, with the head limits that its connections enforce."""
 
     __slots__ = (
+        "age_max_s",
         "connect_timeout_s",
         "connections_max",
+        "dns_ttl_s",
         "head_bytes_max",
         "header_count_max",
         "idle_max",
@@ -36,6 +43,8 @@ class PoolLimits:
         self.idle_timeout_s = idle_timeout_s
         self.pending_max = pending_max
         self.connect_timeout_s = 1.0
+        self.age_max_s = 0.0
+        self.dns_ttl_s = 5.0
         self.head_bytes_max = 32_768
         self.header_count_max = 128
 
@@ -50,6 +59,7 @@ class Pool(ConnectionHome):
         self.port = port
         self.address = f"unix:{host}" if port == 0 else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.limits = limits
+        self.name: CachedName | None = CachedName(host, port) if port and is_name(host) else None
         self.idle: list[UpstreamConnection] = []
         self.open: set[UpstreamConnection] = set()
         self.dialling = 0
@@ -108,16 +118,21 @@ class Pool(ConnectionHome):
     # -- ConnectionHome
 
     def on_free(self, connection: UpstreamConnection) -> None:
-        while self.waiting:
-            user = self.waiting.popleft()
-            user.on_connected(connection)
+        now = perf_counter()
+        if now >= connection.retire_at:
+            connection.close()
+            return
+        if self.waiting:
+            if self.waiting[0].wants_tunnel():
+                connection.close()  # a tunnel needs a connection that has carried no HTTP
+            else:
+                self.waiting.popleft().on_connected(connection)
             return
         if self.closed or len(self.idle) >= self.limits.idle_max:
             connection.close()
             return
-        now = perf_counter()
         connection.idle_since = now
-        self.wheel.arm(connection, now + self.limits.idle_timeout_s)
+        self.wheel.arm(connection, min(now + self.limits.idle_timeout_s, connection.retire_at))
         self.idle.append(connection)
 
     def on_gone(self, connection: UpstreamConnection) -> None:
@@ -125,8 +140,16 @@ class Pool(ConnectionHome):
         self.wheel.drop(connection)
         if connection in self.idle:
             self.idle.remove(connection)
-            self.kept_s = perf_counter() - connection.idle_since if connection.dropped else 0.0
+            self._learn_idle_limit(connection)
         self._dial_next()
+
+    def _learn_idle_limit(self, connection: UpstreamConnection) -> None:
+        """Update `kept_s` from a connection that closed while idle."""
+        idle_s = perf_counter() - connection.idle_since
+        if connection.dropped:
+            self.kept_s = idle_s
+        elif idle_s >= self.kept_s:
+            self.kept_s = 0.0
 
     # -- dialling
 
@@ -143,15 +166,21 @@ class Pool(ConnectionHome):
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _connect(self, user: Try) -> None:
+    def _new_connection(self, user: Try) -> UpstreamConnection:
         limits = self.limits
         connection = UpstreamConnection(self, limits.head_bytes_max, limits.header_count_max)
         connection.held = user.wants_tunnel()
-        timeout_s = limits.connect_timeout_s or None
+        if limits.age_max_s > 0.0:
+            connection.retire_at = perf_counter() + limits.age_max_s * (1.0 - AGE_JITTER * random())
+        return connection
+
+    async def _connect(self, user: Try) -> None:
+        limits = self.limits
+        connection: UpstreamConnection | None = None
         code = outcome.CONNECT_FAILURE
         detail = ""
         try:
-            await asyncio.wait_for(self._open(connection), timeout_s)
+            connection = await self._open_any(user)
         except TimeoutError:
             detail = f"no connection to {self.address} within {limits.connect_timeout_s:g} s"
         except OSError as error:
@@ -160,11 +189,13 @@ class Pool(ConnectionHome):
             detail = f"cannot connect to {self.address}: {error.strerror or error}"
         finally:
             self.dialling -= 1
-        if not detail and connection.state == CLOSED:
+        if connection is not None and connection.state == CLOSED:
             # It was closed, or sent octets that nobody asked for, before there was anything to ask.
             code = outcome.RESET
             detail = f"{self.address} closed the connection at once"
-        if detail:
+        if connection is None or detail:
+            if self.name is not None:
+                self.name.expire()  # the name may have moved
             self.connect_failures += 1
             user.on_unreachable(code, detail)
             self._dial_next()
@@ -174,9 +205,26 @@ class Pool(ConnectionHome):
         user.on_connected(connection)
         self._dial_next()
 
-    async def _open(self, connection: UpstreamConnection) -> None:
+    async def _open_any(self, user: Try) -> UpstreamConnection:
+        """Try each address in turn. The connect timeout applies to each, and not to the DNS lookup."""
+        hosts = [self.host]
+        if self.name is not None:
+            hosts = await self.name.addresses(self.limits.dns_ttl_s)
+        for host in hosts[:-1]:
+            try:
+                return await self._open(user, host)
+            except OSError:
+                continue
+        return await self._open(user, hosts[-1])
+
+    async def _open(self, user: Try, host: str) -> UpstreamConnection:
+        connection = self._new_connection(user)
         factory: Any = connection.itself
+        timeout_s = self.limits.connect_timeout_s or None
         if self.port == 0:
-            await self.loop.create_unix_connection(factory, self.host)
+            await asyncio.wait_for(self.loop.create_unix_connection(factory, host), timeout_s)
         else:
-            await self.loop.create_connection(factory, self.host, self.port)
+            await asyncio.wait_for(self.loop.create_connection(factory, host, self.port), timeout_s)
+            if connection.state != CLOSED:
+                enable_keepalive(connection.transport.get_extra_info("socket"))
+        return connection

@@ -1,12 +1,8 @@
-"""Letting many waiting requests go without making a spike of them."""
+"""Releasing coalesced requests that cannot share the response they waited for."""
 
 from collections import deque
-from typing import Final
 
 from agent.proxy.exchange import Exchange, Source
-
-RELEASED_AT_ONCE: Final = 16
-"""Waiters of a response that cannot be shared go to the upstream this many at a time."""
 
 
 class Leaver:
@@ -22,24 +18,31 @@ class Leaver:
 
 
 class ReleaseGate:
-    """Lets waiters go a few at a time: the next when one before it is answered."""
+    """Releases all waiters, or `cache.release_max` at a time: the next when an earlier one has its response head."""
 
     def __init__(self, leaver: Leaver, waiters: list[Exchange]) -> None:
         self._leaver = leaver
         self._waiting = deque(waiters)
+        self._limit = 0
         self.at_head = True
         """Not at the end: a stream may go on for hours."""
 
     def open(self) -> None:
-        for _ in range(min(RELEASED_AT_ONCE, len(self._waiting))):
+        policy = self._waiting[0].policy if self._waiting else None
+        self._limit = policy.cache.release_max if policy is not None else 0
+        for _ in range(min(self._limit or 1, len(self._waiting))):
             self.released()
 
     def released(self) -> None:
-        """One is answered, or there is room: the next may go."""
+        """Release waiters until one occupies the free slot; without a limit none does."""
         while self._waiting:
             exchange = self._waiting.popleft()
-            if not exchange.over:
-                exchange.source = None
+            if exchange.over:
+                continue
+            exchange.source = None
+            occupies = self._limit > 0 and exchange.next_waiter is None  # never replace a shard's ticket
+            if occupies:
                 exchange.next_waiter = self
-                self._leaver.go_alone(exchange)
+            self._leaver.go_alone(exchange)
+            if occupies:
                 return

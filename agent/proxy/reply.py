@@ -14,6 +14,7 @@ from agent.proxy.datapath import RoutePolicy
 from agent.proxy.gate import KIND_NAMES, Gate, Plan
 from agent.proxy.plugins import RequiredPluginFault
 from agent.proxy.sink import COPY_MAX, Failure, ResponseSink
+from agent.proxy.upstream import PinnedConnections
 
 _CRLF: Final = b"\r\n"
 _NO_DATE: Final = b""
@@ -37,6 +38,14 @@ class Downstream:
         self.asked = False
         """Whether there is still somebody (`agent.proxy.presence`)."""
         self.original_destination: tuple[str, int] | None = None
+        self.pinned: PinnedConnections | None = None
+
+    def pinned_connections(self) -> PinnedConnections:
+        """This client's passthrough connections, created on first use."""
+        if self.pinned is None:
+            self.pinned = PinnedConnections()
+            self.pinned.closed = self.transport.is_closing()
+        return self.pinned
 
     def pause_reading(self) -> None:
         if not self.reading_paused and not self.transport.is_closing():

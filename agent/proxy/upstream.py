@@ -1,5 +1,6 @@
 """A connection to an upstream: one response at a time, strict framing, nothing left over for the next request."""
 
+from math import inf
 from typing import Any, Final
 
 from agent.core.http.body import ChunkedDecoder
@@ -8,6 +9,7 @@ from agent.core.http.fields import Field
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, ResponseHead, response_head
 from agent.core.routing import endpoint as outcome
 from agent.proxy.sink import COPY_MAX
+from agent.runtime.sockets import read_remaining
 from agent.runtime.wheel import Timed
 
 INFORMATIONAL_MAX: Final = 16
@@ -25,11 +27,33 @@ CLOSED: Final = 4
 _NO_TRAILERS: Final[list[Field]] = []
 
 
+class PinnedConnections:
+    """The idle passthrough connections of one client connection (`agent.proxy.pinned_pool`)."""
+
+    def __init__(self) -> None:
+        self.idle: set[UpstreamConnection] = set()
+        self.closed = False
+
+    def close(self) -> None:
+        """The client has disconnected."""
+        self.closed = True
+        for connection in self.idle:
+            connection.close()
+
+
 class Try:
     """One attempt at a request; what an `UpstreamConnection` tells about it."""
 
     def wants_tunnel(self) -> bool:
         """Whether the upstream may speak first."""
+        return False
+
+    def pinned_connections(self) -> PinnedConnections | None:
+        """Those of the requesting client; None if the request belongs to no single client."""
+        return None
+
+    def is_repeatable(self) -> bool:
+        """Whether the request may be resent if a reused connection turns out to be closed."""
         return False
 
     def on_connected(self, connection: "UpstreamConnection") -> None:
@@ -101,6 +125,9 @@ class UpstreamConnection(Timed):
         self.informational = 0
         self.requests = 0
         self.idle_since = 0.0
+        self.retire_at = inf
+        """When it becomes too old for reuse."""
+        self.owner: PinnedConnections | None = None
         self.dropped = False
         """The upstream closed it while it was idle."""
         self.reading_paused = False
@@ -159,6 +186,10 @@ class UpstreamConnection(Timed):
         return self.held
 
     def connection_lost(self, error: BaseException | None) -> None:
+        if isinstance(error, ConnectionError) and (self.state == AWAIT_HEAD or self.state == IN_BODY):
+            self._read_early_response()
+        # EPIPE means that the upstream closed in order before our write; a reset would be ECONNRESET.
+        orderly = error is None or isinstance(error, BrokenPipeError)
         state = self.state
         self.dropped = state == IDLE
         self.state = CLOSED
@@ -168,7 +199,7 @@ class UpstreamConnection(Timed):
         self.home.on_gone(self)
         if user is None:
             return
-        if state == IN_BODY and self.chunked is None and self.left < 0 and error is None:
+        if state == IN_BODY and self.chunked is None and self.left < 0 and orderly:
             user.on_end(_NO_TRAILERS)
         elif state == TUNNEL:
             user.on_tunnel_eof()
@@ -235,6 +266,13 @@ class UpstreamConnection(Timed):
             self.transport.resume_reading()
 
     # -- reading
+
+    def _read_early_response(self) -> None:
+        """An upstream that rejects an upload responds and closes, so our write can fail before the event loop has read the response."""
+        self.request_sent = False
+        data = read_remaining(self.transport)
+        if data:
+            self.data_received(data)
 
     def _read_head(self, data: bytes) -> None:
         if self.buffer:

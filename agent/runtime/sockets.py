@@ -1,7 +1,9 @@
 """What asyncio has no words for, said to the socket itself."""
 
+import asyncio
 import contextlib
 import errno
+import os
 import resource
 import socket
 import struct
@@ -12,6 +14,27 @@ _NO_LINGER: Final = struct.pack("ii", 1, 0)
 _TCP_CLOSE: Final = b"\x07"
 SHORTAGES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """Why a connection cannot be made that say nothing of its other end: this process or machine has no more descriptors or memory."""
+_KEEPALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPALIVE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
+"""Probe after 30 s of silence, then every 10 s; a dead peer is detected after 90 s. TCP_KEEPALIVE is macOS's TCP_KEEPIDLE."""
+
+
+def enable_keepalive(sock: socket.socket) -> None:
+    """Turn on TCP keepalives. Accepted connections inherit them from a listening socket."""
+    with contextlib.suppress(OSError):  # already reset, or not TCP
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _KEEPALIVE.items():
+            if hasattr(socket, name):
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def read_remaining(transport: asyncio.BaseTransport) -> bytes:
+    """Bytes that the kernel received before the connection failed. Only valid during `connection_lost`."""
+    sock = transport.get_extra_info("socket")
+    pieces = []
+    with contextlib.suppress(OSError):
+        while sock is not None and (piece := os.read(sock.fileno(), 262_144)):
+            pieces.append(piece)
+    return b"".join(pieces)
 
 
 def reset(transport: Any) -> None:

@@ -95,5 +95,7 @@ class CachePolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Requests that may wait on one fill; one more goes to the upstream on its own."""
     wait_timeout: Duration = 30.0
     """How long a request waits on another's fill before it goes to the upstream on its own."""
+    release_max: Count = 0
+    """When waiting requests cannot share a fill's response, how many of them go to the upstream at a time. 0 releases all at once."""
     tag_headers: tuple[str, ...] = ("Surrogate-Key", "Cache-Tag")
     """Response fields whose words tag an entry for purging; ``Cache-Tag`` splits at commas, the rest at spaces."""

@@ -6,7 +6,8 @@ from typing import Any
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Dns, Service
 from agent.core.routing.endpoint import EndpointSpec
-from agent.proxy.health import Names, is_name, keep_resolved
+from agent.proxy.health import Names, keep_resolved
+from agent.proxy.resolver import is_name
 from agent.proxy.sources import Sources
 
 SPECS = [EndpointSpec("api.test", 80, 2, "a"), EndpointSpec("10.9.9.9", 81), EndpointSpec("db.test", 82)]
@@ -101,3 +102,14 @@ def test_a_cluster_follows_its_names_and_says_when_one_fails() -> None:
 
 def test_what_has_to_be_resolved() -> None:
     assert [is_name(host) for host in ("localhost", "api.test", "127.0.0.1", "::1", "/run/x.sock")] == [True, True, False, False, False]
+
+
+def test_names_are_dialled_until_the_first_lookup_ends() -> None:
+    async def run() -> None:
+        taken: asyncio.Queue[list[EndpointSpec]] = asyncio.Queue()
+        task = asyncio.create_task(keep_resolved(Cluster("web", Service(), "", 1), SPECS[:1], taken.put_nowait, Resolver()))
+        assert addresses(await taken.get()) == {"api.test:80"}
+        assert addresses(await taken.get()) == {"10.0.0.1:80", "10.0.0.2:80"}
+        task.cancel()
+
+    asyncio.run(run())

@@ -1,0 +1,21 @@
+"""Whether a CONNECT to a claimed host is meant for the service or for another port of that host."""
+
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.table import RouteTable, RouteTarget
+
+
+def is_other_port(authority: str, target: RouteTarget, table: RouteTable, clusters: dict[str, Cluster]) -> bool:
+    """True if neither the configuration nor an endpoint relates the port of `authority` to the route."""
+    port = int(authority.rpartition(":")[2])
+    if port == 80 or target.direct is not None or target.redirect is not None:
+        return False
+    routes = table.services[target.service]
+    if authority in (host.lower() for host in routes.service.hosts):
+        return False
+    for route, (matcher, candidate) in zip(routes.service.routes, routes.routes, strict=True):
+        if candidate is target and (route.match.methods or authority in matcher.hosts):
+            return False
+    ports = {endpoint.port for name in target.destinations for endpoint in clusters[name].endpoints}
+    if port == 443 and any(known % 1000 == 443 for known in ports):
+        return False  # the default HTTPS port in front of 8443 or similar
+    return bool(ports) and port not in ports
