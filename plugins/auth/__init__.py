@@ -126,17 +126,20 @@ class Auth(Plugin):
         return Answer(status, headers, body, why)
 
     def on_tick(self, now: float) -> None:
-        """Read the files of keys again when one has changed; a bad one leaves the keys as they were."""
+        """Reload the key files when one has changed. A bad file keeps its previous keys and does not delay the others."""
         mark = self._look()
         if mark == self._mark:
             return
         self._mark = mark
-        try:
-            for part in (self.ring, self.checker):
+        errors = []
+        for part in (self.ring, self.checker):
+            try:
                 if part is not None:
                     part.load()
-        except ValueError as error:
-            self._say("keys not read again", error=str(error))
+            except ValueError as error:
+                errors.append(str(error))
+        if errors:
+            self._say("keys not read again", error="; ".join(errors))
         else:
             self._say("keys read again")
 

@@ -19,6 +19,8 @@ class KeyRing:
         self._names: dict[bytes, str] = {}
         self._absent = os.urandom(32)
         self.load()
+        if not self._names:
+            raise ValueError("api_keys: found no keys, expected some in keys or file")
 
     def load(self) -> None:
         """Read the file again; on an error all stays as it was."""
@@ -34,8 +36,6 @@ class KeyRing:
                 if line.strip() and not line.lstrip().startswith("#"):
                     name, _, key = line.strip().partition(":")
                     self._add(names, name.strip(), key.strip(), f"api_keys.file: line {number}")
-        if not names:
-            raise ValueError("api_keys: found no keys, expected some in keys or file")
         self._names = names
 
     def _add(self, names: dict[bytes, str], name: str, key: str, at: str) -> None:

@@ -4,6 +4,7 @@ import hashlib
 import json
 import time
 from collections import OrderedDict
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,27 +45,35 @@ class TokenChecker:
         self.now = time.time
         self._keys: list[Key] = []
         self._remembered: OrderedDict[bytes, dict[str, Any]] = OrderedDict()
-        self.load()
-
-    def load(self) -> None:
-        """Read the files again; on an error all stays as it was."""
-        config = self.config
-        keys: list[Key] = []
+        self._sources: dict[str, list[Key]] = {}
         if config.secret:
-            keys.append(_secret(config.secret.encode("utf-8"), "jwt.secret"))
-        if config.secret_file:
-            keys.append(_secret(_read(config.secret_file, "jwt.secret_file").strip(), "jwt.secret_file"))
-        if config.public_key_file:
-            keys.append(_public_key(_read(config.public_key_file, "jwt.public_key_file")))
-        if config.jwks_file:
-            keys.extend(_key_set(_read(config.jwks_file, "jwt.jwks_file")))
-        for algorithm in config.algorithms:
-            if not any(algorithm in key.algorithms for key in keys):
-                raise ValueError(f"jwt.algorithms: found {algorithm}, but no key for it")
+            self._sources["secret"] = [_secret(config.secret.encode("utf-8"), "jwt.secret")]
+        self.load()
         if not config.algorithms:
             raise ValueError("jwt.algorithms: found none, expected at least one")
-        self._keys = keys
+        # Rotation may leave an algorithm without a key, and the agent must still be able to restart then.
+        missing = [name for name in config.algorithms if not any(name in key.algorithms for key in self._keys)]
+        if len(missing) == len(config.algorithms):
+            raise ValueError(f"jwt.algorithms: found {missing[0]}, but no key for it")
+
+    def load(self) -> None:
+        """Reload each key file. An unusable file keeps its previous keys, and raises ValueError after the others have taken effect."""
+        config = self.config
+        files: list[tuple[str, str, Callable[[bytes], list[Key]]]] = [
+            ("jwt.secret_file", config.secret_file, lambda data: [_secret(data.strip(), "jwt.secret_file")]),
+            ("jwt.public_key_file", config.public_key_file, lambda data: [_public_key(data)]),
+            ("jwt.jwks_file", config.jwks_file, _key_set),
+        ]
+        errors = []
+        for setting, path, parse in files:
+            try:
+                self._sources[setting] = parse(_read(path, setting)) if path else []
+            except ValueError as error:
+                errors.append(error)
+        self._keys = [key for keys in self._sources.values() for key in keys]
         self._remembered.clear()
+        if errors:
+            raise errors[0]
 
     def claims(self, token: str) -> dict[str, Any]:
         """The claims of a token that holds now. Raises TokenError."""
@@ -168,7 +177,8 @@ def _public_key(pem: bytes) -> Key:
 
 def _key_set(text: bytes) -> list[Key]:
     try:
-        found = jwt.PyJWKSet.from_dict(json.loads(text)).keys
+        document = json.loads(text)
+        found = [] if document["keys"] == [] else jwt.PyJWKSet.from_dict(document).keys
     except Exception as error:
         raise ValueError(f"jwt.jwks_file: found no usable JSON Web Key Set: {error}") from error
     keys = []

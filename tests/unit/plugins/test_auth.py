@@ -10,7 +10,7 @@ from typing import Any
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from agent.hooks import Answer, RequestChanges
@@ -299,3 +299,37 @@ def test_a_wrong_configuration_is_named_by_its_path(config: dict[str, Any], path
     with pytest.raises(PluginError) as caught:
         auth(config)
     assert caught.value.path == path and message in caught.value.message
+
+
+@pytest.mark.parametrize("break_other_files", [False, True])
+def test_replacing_the_key_set_revokes_removed_keys(rsa_keys, tmp_path, break_other_files):
+    jwks, keys, secret = (tmp_path / name for name in ("jwks", "keys", "secret"))
+    curve = ec.generate_private_key(ec.SECP256R1())
+    jwks.write_text(json.dumps({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(rsa_keys[0].public_key(), as_dict=True)]}))
+    keys.write_text("shop:shop-key-0123456789")
+    secret.write_text(SECRET)
+    config = {"algorithms": ["RS256", "ES256"], "jwks_file": str(jwks), "secret_file": str(secret)}
+    plugin = auth({"jwt": config, "api_keys": {"file": str(keys)}})
+    old, new = (view("/", bearer(token(key=key, algorithm=name))) for key, name in ((rsa_keys[0], "RS256"), (curve, "ES256")))
+    assert admitted(plugin.on_request(old))
+    if break_other_files:
+        keys.unlink()
+        secret.unlink()
+    jwks.write_text(json.dumps({"keys": [jwt.algorithms.ECAlgorithm.to_jwk(curve.public_key(), as_dict=True)]}))
+    plugin.on_tick(1.0)
+    assert refused(plugin.on_request(old))[0] == 401
+    assert admitted(plugin.on_request(new))
+    jwks.write_text('{"keys": []}')
+    plugin.on_tick(2.0)
+    assert refused(plugin.on_request(new))[0] == 401
+
+
+def test_the_last_api_key_can_be_revoked(tmp_path):
+    keys = tmp_path / "keys"
+    keys.write_text("shop:shop-key-0123456789")
+    plugin = auth({"api_keys": {"file": str(keys)}})
+    request = view("/", "X-API-Key: shop-key-0123456789")
+    assert admitted(plugin.on_request(request))
+    keys.write_text("# revoked")
+    plugin.on_tick(1.0)
+    assert refused(plugin.on_request(request))[0] == 401
