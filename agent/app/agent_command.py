@@ -17,6 +17,7 @@ from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn, redacted
 from agent.app.validate import listen_addresses
 from agent.app.wiring import Agent
+from agent.core.probes import ProbeConfig, probe_config
 from agent.core.security import on_loopback
 from agent.core.units import quantity
 from agent.proxy.listener import ListenError
@@ -32,6 +33,7 @@ FIRST_LOOK_S: Final = 0.05
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_config(parser)
+    parser.add_argument("--probes", metavar="JSON", type=probe_config, help="the application's Kubernetes probes; set by the injector")
     parser.add_argument(
         "--until-alone",
         metavar="TIME",
@@ -52,15 +54,15 @@ def run(args: argparse.Namespace) -> int:
     if alone_s is None:
         print(f"pilotfish agent: --until-alone: found {args.until_alone!r}, expected a length of time such as 3s", file=sys.stderr)
         return 2
-    return serve(Path(args.config), settings, alone_s)
+    return serve(Path(args.config), settings, alone_s, args.probes)
 
 
-def serve(path: Path, settings: Settings, alone_s: float = 0.0) -> int:
+def serve(path: Path, settings: Settings, alone_s: float = 0.0, probes: ProbeConfig | None = None) -> int:
     """Until a signal ends it, or it has been alone for so long; the exit code."""
     log = Logger(settings.log.level, settings.log.format)
 
     async def whole() -> int:
-        code = await _serve(path, settings, log, alone_s)
+        code = await _serve(path, settings, log, alone_s, probes)
         if settings.plugins:
             end_within(LEFT_S, code, log)
         return code
@@ -82,8 +84,9 @@ def end_within(seconds: float, code: int, log: Logger) -> None:
     timer.start()
 
 
-async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float) -> int:
+async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, probes: ProbeConfig | None) -> int:
     from agent.admin.server import AdminServer
+    from agent.runtime.probes import ProbeServer
 
     agent = Agent(settings, log)
     files = open_files()
@@ -92,7 +95,10 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float) ->
         log.warning("few open files", files_max=files, clients_max=agent.path.crowd.clients_max, wanted=settings.http.connections_max)
     reloader = Reloader(path, agent, log)
     admin = AdminServer(agent, reloader.reload, redacted)
+    probe_server = ProbeServer(probes) if probes is not None else None
     try:
+        if probe_server is not None:
+            await probe_server.start()
         await agent.start()
         await admin.start(settings.listen.admin, listen_addresses(settings.listen.health))
         places = [admin.address, *agent.addresses.get("api", ()), *agent.addresses.get("coordinator", ())]
@@ -128,6 +134,8 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float) ->
         await agent.control.stop("drained")
     await agent.stop()
     await admin.stop()
+    if probe_server is not None:
+        await probe_server.stop()
     return 0
 
 

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterable
 from typing import Any, Final
+from urllib.parse import quote
 
+from agent.core.probes import GRPC_PATH, HTTPS_PATH, TCP_PATH, Probe
 from agent.injector import places
 from agent.injector.config import SidecarConfig
 
@@ -55,13 +57,39 @@ def stop_later(container: dict[str, Any], wanted: SidecarConfig, grace_s: int, h
     container["lifecycle"] = {**lifecycle, "preStop": action}
 
 
-def probe_past_agent(container: dict[str, Any], port: int) -> None:
-    """Let probes of the port that is redirected to the agent ask the application itself: what the agent caches, limits or refuses would
-    be taken for the application's health."""
+def rewrite_probes(container: dict[str, Any], port: int) -> None:
+    """Point probes of the redirected port at the agent's probe listener. On the ingress listener, a cached, rate-limited or rejected
+    response would be mistaken for the application's health."""
     names = {one.get("name") for one in container.get("ports") or () if one.get("containerPort") == port} - {None}
     for kind in PROBES:
-        probe = container.get(kind)
-        for way in ("httpGet", "tcpSocket", "grpc"):
-            target = (probe or {}).get(way)
-            if target and not target.get("host") and (target["port"] in names or str(target["port"]) == str(port)):
-                container[kind] = {**container[kind], way: {**target, "port": places.PROBE_PORT}}
+        probe = container.get(kind) or {}
+        for handler in ("httpGet", "tcpSocket", "grpc"):
+            target = probe.get(handler)
+            if target and not target.get("host") and (target["port"] in {*names, places.PROBE_PORT} or str(target["port"]) == str(port)):
+                rest = {name: value for name, value in probe.items() if name != handler}
+                container[kind] = {**rest, "httpGet": {**_as_http(handler, target), "port": places.PROBE_PORT}}
+
+
+def _as_http(handler: str, target: dict[str, Any]) -> dict[str, Any]:
+    if handler == "tcpSocket":
+        return {"path": TCP_PATH}
+    if handler == "grpc":
+        return {"path": GRPC_PATH + quote(target.get("service") or "", safe="")}
+    if target.get("scheme") == "HTTPS":
+        return {**target, "scheme": "HTTP", "path": HTTPS_PATH + _path(target)}
+    return target
+
+
+def _path(target: dict[str, Any]) -> str:
+    return "/" + str(target.get("path") or "").partition("#")[0].removeprefix("/")
+
+
+def declared_probes(containers: Iterable[dict[str, Any]]) -> tuple[Probe, ...]:
+    """The rewritten probes. Identical requests share the longest timeout; the kubelet still enforces each probe's own."""
+    timeouts: dict[tuple[str, tuple[tuple[str, str], ...]], int] = {}
+    for probe in (container.get(kind) or {} for container in containers for kind in PROBES):
+        target = probe.get("httpGet")
+        if target and not target.get("host") and target["port"] == places.PROBE_PORT:
+            request = _path(target), tuple((one["name"], one["value"].strip()) for one in target.get("httpHeaders") or ())
+            timeouts[request] = max(timeouts.get(request, 1), probe.get("timeoutSeconds") or 1)
+    return tuple(Probe(path, headers, timeout_s) for (path, headers), timeout_s in timeouts.items())

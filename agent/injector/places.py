@@ -30,6 +30,6 @@ INGRESS_PORT: Final = 15006
 ADMIN_PORT: Final = 15020
 HEALTH_PORT: Final = 15021
 PROBE_PORT: Final = 15022
-"""Nobody listens there: connections to it are redirected to the application's port, past the agent."""
+"""The agent runs the pod's declared probes for callers of this port, and refuses everything else."""
 API_PORT: Final = 15030
 OWN_PORTS: Final = frozenset({EGRESS_PORT, TRANSPARENT_PORT, INGRESS_PORT, ADMIN_PORT, HEALTH_PORT, PROBE_PORT, API_PORT})

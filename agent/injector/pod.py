@@ -10,8 +10,9 @@ import msgspec
 import yaml
 
 from agent import __version__
+from agent.core.probes import ProbeConfig
 from agent.injector import containers, places
-from agent.injector.application import GRACE_S, probe_past_agent, stop_later, tell_of_proxy
+from agent.injector.application import GRACE_S, declared_probes, rewrite_probes, stop_later, tell_of_proxy
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.quantities import amount, is_guaranteed, written
 from agent.injector.shape import shape_problem
@@ -151,7 +152,7 @@ def _application(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarCo
             if taken:
                 warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests do not pass the agent")
         if wanted.mode == "transparent" and wanted.inbound_port:
-            probe_past_agent(container, wanted.inbound_port)
+            rewrite_probes(container, wanted.inbound_port)
         context = {**(spec.get("securityContext") or {}), **(container.get("securityContext") or {})}
         if wanted.mode == "transparent" and context.get("runAsUser") == config.user:
             warnings.append(f"pilotfish: container {container['name']} runs as user {config.user}, whose connections are not redirected")
@@ -171,6 +172,9 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     warnings = []
     agent = containers.agent_container(config, wanted, native, pod_name)
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
+    if redirect and wanted.inbound_port and (probes := declared_probes(_all(spec))):
+        hosts = tuple("::" if family == "ipv6" else "0.0.0.0" for family in config.ip_families)
+        agent["command"] += ["--probes", ProbeConfig(hosts, places.PROBE_PORT, wanted.inbound_port, probes).argument()]
     if is_guaranteed(_all(spec)):
         for one in (agent, *redirect):  # else the whole pod would lose its class
             one["resources"]["requests"] = dict(one["resources"]["limits"])

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from agent.injector.places import INGRESS_PORT, PROBE_PORT, TRANSPARENT_PORT
+from agent.injector.places import INGRESS_PORT, TRANSPARENT_PORT
 
 TABLE = "pilotfish"
 
@@ -46,7 +46,6 @@ def nft_rules(wanted: Redirection) -> str:
             "  chain inbound {",
             "    type nat hook prerouting priority -100; policy accept;",
             '    iifname "lo" return',
-            f"    tcp dport {PROBE_PORT} redirect to :{wanted.inbound_port}",
             f"    tcp dport {wanted.inbound_port} redirect to :{INGRESS_PORT}",
             "  }",
         ]
@@ -77,7 +76,6 @@ def iptables_rules(wanted: Redirection, family: str) -> str:
     if wanted.inbound_port:
         rules += [
             "-A PILOTFISH_IN -i lo -j RETURN",
-            f"-A PILOTFISH_IN -p tcp --dport {PROBE_PORT} -j REDIRECT --to-ports {wanted.inbound_port}",
             f"-A PILOTFISH_IN -p tcp --dport {wanted.inbound_port} -j REDIRECT --to-ports {INGRESS_PORT}",
         ]
     hooks = ["-A OUTPUT -p tcp -j PILOTFISH_OUT", "-A PREROUTING -p tcp -j PILOTFISH_IN"]

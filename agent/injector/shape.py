@@ -17,16 +17,25 @@ class _Port(Struct):
     name: str | None = None
 
 
+class _Header(Struct):
+    name: str
+    value: str
+
+
 class _Target(Struct):
     port: int | str
     host: str | None = None
+    path: str | None = None
+    httpHeaders: list[_Header] | None = None
 
 
 class _Grpc(Struct):
     port: int
+    service: str | None = None
 
 
 class _Probe(Struct):
+    timeoutSeconds: int | None = None
     httpGet: _Target | None = None
     tcpSocket: _Target | None = None
     grpc: _Grpc | None = None

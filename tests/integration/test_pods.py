@@ -83,6 +83,8 @@ def test_a_transparent_pod_from_its_first_request_to_its_last(version: str, addr
         assert pod.containers["pilotfish"].start(["pilotfish", "status"]).wait(60) == 0
         assert asked(8080) == "via 1.1 pilotfish"  # a peer's request passes the agent
         assert asked(15022) == "via None"  # a probe does not
+        with pytest.raises(OSError, match="403"):
+            urllib.request.urlopen(f"http://{POD}:15022/orders", data=b"{}", timeout=60)
         failed = visit_until_ended(pod)
         assert failed == []
         assert "last words: service\n" in web.lines  # the agent was there to the last
