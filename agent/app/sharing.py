@@ -78,7 +78,8 @@ class Sharing:
             spaces: dict[str, Space] = dict(shelves)
             objects = self._agent.objects
             if objects is not None:
-                from agent.objects.peers import SPACE, ObjectShelf, PeerTier
+                from agent.objects.peer_store import ObjectShelf
+                from agent.objects.peers import SPACE, PeerTier
 
                 shelf = spaces[SPACE] = ObjectShelf(objects)
                 objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), shelf.came)

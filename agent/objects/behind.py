@@ -30,7 +30,8 @@ class Waiting:
         self.ttl_ms = ttl_ms
         self.tombstone = tombstone
         self.since = since
-        self.until = since + ttl_ms / 1000
+        self.until = math.inf if tombstone else since + ttl_ms / 1000
+        """A queued deletion never expires: the record that it deletes may outlive the tombstone."""
 
 
 class Behind:
@@ -191,7 +192,7 @@ class Behind:
         return due
 
     def _left_ms(self, each: Waiting) -> int:
-        return max(round((each.until - self._loop.time()) * 1000), 1)
+        return each.ttl_ms if each.tombstone else max(round((each.until - self._loop.time()) * 1000), 1)
 
     def _refuse(self, entries: list[Waiting]) -> None:
         """They are tried again later, unless a newer one of the key has come."""

@@ -199,7 +199,7 @@ class Coherence:
     def _doubt(self, parts: Iterable[Part], older_than: float) -> None:
         """What gossip alone keeps in step is to be validated; where a tier tells of changes, nothing was missed."""
         for part in parts:
-            if part.policy.coherence != "ttl" and not part.guarded:
+            if part.policy.coherence not in ("ttl", "linearizable") and not part.guarded:
                 for item in part.items.values():
                     if item.asked_at <= older_than:
                         item.fresh_until = 0.0

@@ -118,8 +118,8 @@ class Filler:
                     await self.reader.tiers(part)[0].release(Key(part.name, key), token)
             self._free(part, key, token)
             return answer, 0.0
-        if answer.record is None and behind is not None:
-            answer = behind
+        if answer.record is None:
+            answer = self._stale(part, key) or answer  # not `behind`: the lookup may have discovered a deletion
         own = self.leases.get(name_of(part.name, key), token, self.loop.time())
         if own is not None:
             own.behind, own.shared = lease.behind, lease.held

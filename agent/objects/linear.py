@@ -8,16 +8,15 @@ floor is a miss. So is everything while the group cannot be asked.
 """
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.objects.store import FRESH, Part
+from agent.core.objects.store import FRESH, ObjectStore, Part
+from agent.core.objects.version import Version
 from agent.objects.faces import L1, MISS, Answer, Oracle, Outcome, Refused
 from agent.objects.wishes import Wish
-from agent.objects.writing import check
-
-if TYPE_CHECKING:
-    from agent.objects.service import ObjectService
+from agent.objects.writing import Writer, check
 
 TRIES_MAX: Final = 12
 """To compare and set; each further one needs another writer's success meanwhile."""
@@ -26,49 +25,61 @@ ON_ITS_WAY_MS: Final = 1000
 PAUSE_S: Final = 0.05
 
 
-async def read(service: "ObjectService", part: Part, key: bytes, oracle: Oracle) -> Answer:
-    """The value of the newest acknowledged write, or a miss."""
-    try:
-        answer = await _read(service, part, key, oracle)
-    except Refused as refused:
-        answer = Answer(MISS, None, None, f"consensus {refused.code}")
-    service.count(part, key, answer.layer, answer.record)
-    return answer
+class LinearizableAccess:
+    """`flight(part, key, version)` reads the tiers until one has that version or a newer one."""
 
+    def __init__(
+        self,
+        store: ObjectStore,
+        writer: Writer,
+        flight: Callable[[Part, bytes, Version | None], Awaitable[Answer]],
+        wall_s: Callable[[], float],
+    ) -> None:
+        self._store = store
+        self._writer = writer
+        self._flight = flight
+        self._wall_s = wall_s
 
-async def _read(service: "ObjectService", part: Part, key: bytes, oracle: Oracle) -> Answer:
-    floor = await oracle.floor(part.name, key)
-    item = part.items.get(key)
-    if item is not None and floor is not None and item.record.version.rank == floor.rank and not item.record.tombstone:
-        if service.store.state(item, service.wall_s()) == FRESH:
-            service.store.on_hit(item)
-            return Answer(L1, item.record, item)
-    answer = await service.flight(part, key, floor)
-    record = answer.record
-    if record is None:
+    async def read(self, part: Part, key: bytes, oracle: Oracle) -> Answer:
+        """The value of the newest acknowledged write, or a miss."""
+        try:
+            answer = await self._read(part, key, oracle)
+        except Refused as refused:
+            answer = Answer(MISS, None, None, f"consensus {refused.code}")
         return answer
-    if floor is not None and record.version.rank < floor.rank:
-        return Answer(MISS, None, None, answer.degraded)
-    if floor is None or record.version.rank > floor.rank:
-        await oracle.raise_to(part.name, key, record.version)
-    return answer
 
-
-async def compare_and_set(service: "ObjectService", part: Part, key: bytes, wish: Wish, oracle: Oracle) -> Outcome:
-    """Put where readers get what is expected, and the key's floor is still the one from before. Raises Refused."""
-    writer = service.writer
-    for _ in range(TRIES_MAX):
+    async def _read(self, part: Part, key: bytes, oracle: Oracle) -> Answer:
         floor = await oracle.floor(part.name, key)
-        there = (await _read(service, part, key, oracle)).record
-        if there is None and floor is not None and service.wall_s() * 1000 - physical_ms(floor.newest) < ON_ITS_WAY_MS:
-            await asyncio.sleep(PAUSE_S)
-            continue
-        check(wish.expect, there)
-        seen = writer.seen(part, key)
-        above = floor if seen is None or (floor is not None and floor.rank > seen.rank) else seen
-        record = writer.record(part, wish, writer.version(part, wish.tags, above))
-        if await oracle.replace(part.name, key, floor, record.version):
-            outcome = writer.settled(part, key, record, [], [])
-            await writer.tell(part, key, record.version, record.affinity)
-            return outcome
-    raise Refused("compare_failed", "others write it at this moment: read it again")
+        item = part.items.get(key)
+        if item is not None and floor is not None and item.record.version.rank == floor.rank and not item.record.tombstone:
+            if self._store.state(item, self._wall_s()) == FRESH:
+                self._store.on_hit(item)
+                return Answer(L1, item.record, item)
+        answer = await self._flight(part, key, floor)
+        record = answer.record
+        if record is None:
+            return answer
+        if floor is not None and record.version.rank < floor.rank:
+            return Answer(MISS, None, None, answer.degraded)
+        if floor is None or record.version.rank > floor.rank:
+            await oracle.raise_to(part.name, key, record.version)
+        return answer
+
+    async def compare_and_set(self, part: Part, key: bytes, wish: Wish, oracle: Oracle) -> Outcome:
+        """Put where readers get what is expected, and the key's floor is still the one from before. Raises Refused."""
+        writer = self._writer
+        for _ in range(TRIES_MAX):
+            floor = await oracle.floor(part.name, key)
+            there = (await self._read(part, key, oracle)).record
+            if there is None and floor is not None and self._wall_s() * 1000 - physical_ms(floor.newest) < ON_ITS_WAY_MS:
+                await asyncio.sleep(PAUSE_S)
+                continue
+            check(wish.expect, there)
+            seen = writer.seen(part, key)
+            above = floor if seen is None or (floor is not None and floor.rank > seen.rank) else seen
+            record = writer.record(part, wish, writer.version(part, wish.tags, above))
+            if await oracle.replace(part.name, key, floor, record.version):
+                outcome = writer.settled(part, key, record, [], [])
+                await writer.tell(part, key, record.version, record.affinity)
+                return outcome
+        raise Refused("compare_failed", "others write it at this moment: read it again")

@@ -100,6 +100,9 @@ class Reader:
         found, layer = best
         own = part.items.get(key)
         if own is not None and (found is None or own.record.version.rank > found.version.rank):
+            if found is None and not degraded and self._orphaned(own, asked[1]):
+                self.store.remove(own)
+                return Answer(MISS)
             return self.own(own, found is not None, degraded)
         if found is None or found.tombstone:
             if own is not None and found is not None:
@@ -113,7 +116,15 @@ class Reader:
         if item is None or self.store.voided(part, key, epoch) or not self.store.put(item):
             item = None
         fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.doubted(part))
+        if not fresh and not found.allows_stale:
+            return Answer(MISS, None, None, degraded)
         return Answer(layer if fresh else STALE, found, item, degraded)
+
+    def _orphaned(self, own: Item, read_at: float) -> bool:
+        """Whether the tiers should have had this L1 copy. If they do not, it may have been deleted and its tombstone lost."""
+        if not own.part.guarded or own.record.tombstone or own.asked_at > read_at:
+            return False
+        return self.waiting(Key(own.part.name, own.key)) is None
 
     def own(self, own: Item, newer: bool, degraded: str) -> Answer:
         """What is here is newer than what the tiers have, or they have nothing. A write of this agent that waits for them was the newest
@@ -122,7 +133,9 @@ class Reader:
         state = self.store.state(own, self._wall_s())
         if state == GONE or own.record.tombstone:
             return Answer(MISS, None, None, degraded)
-        fresh = state == FRESH and (newer or not own.part.guarded or self._just_written(own))
+        fresh = state == FRESH and ((newer and not degraded) or not own.part.guarded or self._just_written(own))
+        if not fresh and not own.record.allows_stale:
+            return Answer(MISS, None, None, degraded)
         return Answer(L1 if fresh else STALE, own.record, own, degraded)
 
     def _just_written(self, own: Item) -> bool:
@@ -133,6 +146,8 @@ class Reader:
 
     def usable(self, item: Item) -> bool:
         """Whether it may be answered with while somebody loads it anew."""
+        if item.part.guarded and not item.record.allows_stale:
+            return False
         return not item.record.tombstone and self.store.state(item, self._wall_s()) != GONE
 
     async def newest(self, part: Part, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from time import time
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from agent.core.objects import record as records
 from agent.core.objects.config import ObjectsConfig
@@ -12,12 +12,12 @@ from agent.core.objects.leases import Leases
 from agent.core.objects.policy import resolve
 from agent.core.objects.store import FRESH, ObjectStore, Part
 from agent.core.objects.version import Version, covers
-from agent.objects import linear
 from agent.objects.behind import Behind
 from agent.objects.codec import Zstd
-from agent.objects.faces import L1, MISS, STALE, Answer, HotListing, Observer, Oracle, Outcome, Purged, Refused, Warrants, Written
+from agent.objects.faces import L1, MISS, Answer, HotListing, Observer, Oracle, Outcome, Purged, Refused, Warrants, Written
 from agent.objects.figures import ObjectFigures
 from agent.objects.filling import Filler
+from agent.objects.linear import LinearizableAccess
 from agent.objects.peers import PeerTier
 from agent.objects.reading import Reader, as_new
 from agent.objects.ways import Ways
@@ -25,9 +25,11 @@ from agent.objects.wishes import Wish
 from agent.objects.writing import Writer
 from agent.runtime.redis.face import Key, Tier
 
+if TYPE_CHECKING:
+    from agent.objects.ahead import Ahead
+
 OTHER: Final = "other"
 """The label of namespaces that nobody configured."""
-SAMPLE: Final = 64
 SWEEP_BUDGET: Final = 100
 
 
@@ -70,12 +72,13 @@ class ObjectService:
             self.store, self.figures, codec, self.stores, self.queues, self.leases, region, origin, wall_s, config.tombstone_ttl
         )
         self.writer.wake, self.writer.give_up = self.filler.wake, self.filler.release
+        self._linearizable = LinearizableAccess(self.store, self.writer, self.flight, wall_s)
         self.writer.newest = self.reader.newest
         self.reader.waiting = self._waiting
         self.store.on_evicted = self.reader.demoted
         self.on_purged: Purged | None = None
         self.observers: list[Observer] = []
-        self.ahead: Any = None  # an `ahead.Ahead`, where it is configured
+        self.ahead: Ahead | None = None
         self.hot: HotListing | None = None
         self.endings: list[Callable[[], Awaitable[None]]] = []
         """Called when the service stops, by whoever works for it."""
@@ -175,7 +178,9 @@ class ObjectService:
     async def get(self, part: Part, key: bytes, seen: Version | None = None) -> Answer:
         """The object, wherever it is. seen: an answer that is older is none. Raises Refused."""
         if self.version_oracle is not None and part.policy.coherence == "linearizable":
-            return await linear.read(self, part, key, self.version_oracle)
+            answer = await self._linearizable.read(part, key, self.version_oracle)
+            self.count(part, key, answer.layer, answer.record)
+            return answer
         item = self.peek(part, key, seen)
         if item is not None:
             return Answer(L1, item.record, item)
@@ -241,6 +246,9 @@ class ObjectService:
         lease_s = self.config.fill_lease if lease_s is None else lease_s
         wait_s = self.config.fill_wait if wait_s is None else wait_s
         answer = await self.filler.get_or_lease(part, key, lease_s, wait_s, refresh=refresh)
+        if answer.record is not None and self.version_oracle is not None and part.policy.coherence == "linearizable":
+            current = await self._linearizable.read(part, key, self.version_oracle)
+            answer.layer, answer.record, answer.item, answer.degraded = current.layer, current.record, current.item, current.degraded
         if answer.layer != L1:
             self.count(part, key, answer.layer, answer.record)
         return answer
@@ -266,7 +274,7 @@ class ObjectService:
         """Raises Refused."""
         oracle = self.version_oracle if part.policy.coherence == "linearizable" and not self.stores(part) else None
         if oracle is not None and wish.expect is not None:
-            outcome = await linear.compare_and_set(self, part, key, wish, oracle)
+            outcome = await self._linearizable.compare_and_set(part, key, wish, oracle)
         else:
             outcome = await self.writer.put(part, key, wish)
         self._wrote(part, wish)
@@ -394,6 +402,3 @@ class ObjectService:
             for tier in self.all_tiers
         ]
         return {**self.store.stats(), "tiers": tiers, "leases": len(self.leases), "waiting": self.filler.waiting}
-
-
-__all__ = ["STALE", "ObjectService"]

@@ -393,6 +393,3 @@ def _nobody(part: Part, key: bytes) -> None:
 
 async def _nothing(part: Part, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
     return None, ""
-
-
-__all__ = ["ABSENT", "Wish", "Writer"]

@@ -117,6 +117,10 @@ class MemoryTier:
         self._check(writes=True)
         self._tags[(namespace, tag)] = max(stamp, self._tags.get((namespace, tag), 0))
 
+    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
+        self._check(writes=create)
+        return 1
+
     def forget_purges(self) -> None:
         """As a server that is short of memory."""
         self._tags.clear()

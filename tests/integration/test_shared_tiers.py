@@ -7,7 +7,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from redis import Redis
 
+from agent.core.objects.version import first
+from agent.proxy.beyond.remote import make_record, open_record
 from tests.harness.agent import AgentProcess
 from tests.harness.redis import RedisServer
 from tests.harness.sharing import HOST, Sharing, burst, get, with_tiers
@@ -227,3 +230,31 @@ def test_a_purge_reaches_the_third_tier_while_the_second_is_gone(redis: RedisSer
         wait_until(lambda: far.cli("KEYS", "t3:t:*"), "the third tier to know")
         with AgentProcess(configured("i", origin, redis, far)) as b:
             assert get(with_tiers(b), target).body == b"2 "
+
+
+@pytest.mark.parametrize("evicted", ["t2:t:*", "t2:p:*", "t2:[tp]:*"])
+def test_a_purge_survives_eviction_of_its_bookkeeping(pair, redis, evicted):
+    a, b = pair
+    target, other = fresh(), fresh()
+    loaded(a, target)
+    loaded(a, other)
+    a.post("/cache/purge", {"url": f"http://{HOST}{target}"})
+    wait_until(lambda: redis.cli("KEYS", f"t2:t:*{target}}}"), "the purge stamp")
+    redis.cli("DEL", *redis.cli("KEYS", evicted))
+    later = fresh()
+    loaded(a, later)  # recreates a lost ledger
+    assert get(b, target).body == b"2 "
+    assert get(b, later).body == b"1 "
+    assert get(b, other).body == (b"1 " if evicted == "t2:t:*" else b"2 ")
+
+
+def test_a_response_in_the_released_format_is_served_without_a_ledger(pair, redis):
+    a, b = pair
+    target = fresh()
+    loaded(a, target)
+    (key,) = keys(redis, target)
+    with Redis(redis.host, redis.port) as client:
+        version, payload = open_record(client.get(key))
+        client.set(key, make_record(first("local", version.newest, version.origin), payload, compress=False))
+        client.delete(*client.keys("t2:p:*"))
+    assert get(b, target).body == b"1 "

@@ -104,6 +104,11 @@ class Record:
     def absent(self) -> bool:
         return self.flags & (TOMBSTONE | NEGATIVE) != 0
 
+    @property
+    def allows_stale(self) -> bool:
+        """Whether it was written with a `stale` period. Without one it is served fresh or not at all."""
+        return self.stale_until_ms > self.fresh_until_ms
+
     def with_payload(self, payload: bytes, flags: int) -> "Record":
         return Record(
             self.version,

@@ -132,7 +132,7 @@ class ObjectStore:
             item.fresh_until = 0.0
         if now < item.fresh_until:
             return FRESH
-        return STALE if now < item.stale_until else GONE
+        return STALE if now < item.stale_until and (item.record.allows_stale or item.record.tombstone) else GONE
 
     # -- changes
 

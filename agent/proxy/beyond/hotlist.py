@@ -11,9 +11,9 @@ from msgspec import Meta
 from agent.core.cache.hot import hottest
 from agent.core.clocks.hybrid import make
 from agent.core.fleet.response import Copy, purge_names
-from agent.core.objects.version import first
+from agent.core.objects.version import Version, first
 from agent.proxy.beyond.copies import Copies
-from agent.proxy.beyond.remote import make_record, open_record
+from agent.proxy.beyond.remote import make_record, maybe_purged, open_record
 from agent.runtime.redis.face import Key, Tier, TierError
 
 PLACE: Final = b"\0hot"
@@ -80,8 +80,9 @@ class HotList:
             copies = [opened for opened in [self._opened(record, service) for record in records] if opened is not None]
             tags = [[(f"http.{service}", name.decode("latin-1")) for name in purge_names(one.entry)] for one, _, _ in copies]
             clocks = iter(await self._tier.tag_clocks([tag for each in tags for tag in each]) if copies else [])
-            for (copy, stamp, size), each in zip(copies, tags, strict=True):
-                if max([next(clocks) for _ in each]) >= stamp:
+            generation = await self._tier.purge_generation(f"http.{service}")
+            for (copy, version, size), each in zip(copies, tags, strict=True):
+                if maybe_purged(version, [next(clocks) for _ in each], generation):
                     continue
                 if size > bytes_left:
                     return False
@@ -110,8 +111,8 @@ class HotList:
             self._copies.figures.unreadable += 1
             return []
 
-    def _opened(self, record: bytes, service: str) -> tuple[Copy, int, int] | None:
-        """A response, its version's stamp, and its octets."""
+    def _opened(self, record: bytes, service: str) -> tuple[Copy, Version, int] | None:
+        """A response, its version and its size."""
         try:
             version, octets = open_record(record)
         except ValueError:
@@ -119,7 +120,7 @@ class HotList:
         found = self._copies.read(octets, 0.0)
         if not isinstance(found, Copy) or not self._copies.usable(found, found.entry.key, service, None):
             return None
-        return found, version.newest, len(octets)
+        return found, version, len(octets)
 
 
 def _batches(keys: list[bytes]) -> list[list[bytes]]:

@@ -11,7 +11,7 @@ import random
 import time
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -38,6 +38,9 @@ WRITES_MAX: Final = 1_024
 PURGES_MAX: Final = 4_096
 """Purges that wait for a tier to come back; of more, the services are purged whole."""
 RETRY_S: Final = 0.5
+GENERATION: Final = "\0purges"
+"""Entry of a response's version vector that holds the tier's purge generation. It is below every real stamp, so it does not affect the
+rank, and 0.1 agents ignore it."""
 
 
 class TierLease(Struct, frozen=True, gc=False):
@@ -135,6 +138,7 @@ class Remote:
 
     async def _promote(self, place: Key, record: bytes, answer: Answer, token: int) -> None:
         left_s = answer.copy.entry.fresh_until - time.time() if answer.copy is not None else TTL_S_MAX
+        record = await _with_generation(self._tiers[0], place.namespace, record)
         await self._tiers[0].put(place, record, max(int(min(left_s, TTL_S_MAX) * 1000), 1), token=token)
 
     async def _judge(
@@ -154,7 +158,7 @@ class Remote:
         if not self._copies.usable(found, primary, service, older):
             return None, version
         tags = [(place.namespace, name.decode("latin-1")) for name in purge_names(found.entry)]
-        if any(stamp >= version.newest for stamp in await tier.tag_clocks(tags)):
+        if maybe_purged(version, await tier.tag_clocks(tags), await tier.purge_generation(place.namespace)):
             self._copies.figures.void += 1
             return None, version
         return Answer(copy=found, octets=octets, layer=tier.name), version
@@ -185,9 +189,12 @@ class Remote:
             for key, record, ttl_ms in items:
                 held = lease is not None and number == 0 and key.key == lease.key
                 try:
-                    done = await tier.put(key, record, ttl_ms, token=lease.token if held and lease is not None else 0)
+                    marked = await _with_generation(tier, key.namespace, record)
+                    done = await tier.put(key, marked, ttl_ms, token=lease.token if held and lease is not None else 0)
                 except TierError as error:
                     self._copies.figures.wrote(tier.name, error.reason)
+                    if held and lease is not None:
+                        self._later(self._release(key, lease.token))
                 else:
                     self._copies.figures.wrote(tier.name, type(done).__name__.lower())
         if lease is not None and all(key.key != lease.key for key, _, _ in items):
@@ -200,14 +207,14 @@ class Remote:
     async def _release(self, key: Key, token: int) -> None:
         await self._tiers[0].release(key, token)
 
-    def _later(self, what: "asyncio.Future[None] | object") -> None:
+    def _later(self, what: Awaitable[None]) -> None:
         task = asyncio.ensure_future(self._quietly(what))
         self._writes.add(task)
         task.add_done_callback(self._writes.discard)
 
-    async def _quietly(self, what: object) -> None:
+    async def _quietly(self, what: Awaitable[None]) -> None:
         try:
-            await what  # type: ignore[misc]
+            await what
         except TierError as error:
             self._copies.figures.wrote(self._tiers[0].name, error.reason)
 
@@ -270,6 +277,19 @@ class Remote:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def maybe_purged(version: Version, stamps: Sequence[int], generation: int) -> bool:
+    """Whether a purge covers the response, or the tier has lost the history that would show it. Read `generation` after `stamps`.
+    Responses stored by 0.1 have no generation."""
+    return any(stamp >= version.newest for stamp in stamps) or version.stamp(GENERATION) not in (0, generation)
+
+
+async def _with_generation(tier: Tier, namespace: str, record: bytes) -> bytes:
+    """The record, valid only while the tier keeps its current purge history. Raises TierError."""
+    version, end = decode(record, 4)
+    stamps = {**dict(version.stamps), GENERATION: await tier.purge_generation(namespace, create=True)}
+    return record[:4] + encode(Version(stamps.items(), version.origin)) + record[end:]
 
 
 def make_record(version: Version, octets: bytes, *, compress: bool) -> bytes:

@@ -157,3 +157,7 @@ class Tier(Protocol):
     async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
         """Records of the tag with older stamps are void. The stamp of a tag only rises."""
         ...
+
+    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
+        """A number that changes when the tier loses the namespace's purge history. 0: there is none, and `create` was not set."""
+        ...

@@ -104,6 +104,9 @@ class Names:
     def tag(self, namespace: str, tag: str) -> bytes:
         return b"%s:t:{%s:%s}" % (self._prefix, escaped(namespace.encode()), escaped(tag.encode()))
 
+    def purge_ledger(self, namespace: str) -> bytes:
+        return b"%s:p:{%s}" % (self._prefix, escaped(namespace.encode()))
+
     @property
     def stream(self) -> bytes:
         """Where regions tell each other of their writes."""

@@ -1,14 +1,17 @@
 """A tier on Redis: one server, one behind Sentinels, or a cluster."""
 
+import asyncio
 from collections.abc import Awaitable, Sequence
 from random import Random
+from secrets import randbelow
 from time import perf_counter
 from typing import Final, TypeVar
 
 from hiredis import ReplyError
 
+from agent.core.clocks.hybrid import physical_ms
 from agent.core.objects.version import Version, encode
-from agent.runtime.redis import layout
+from agent.runtime.redis import layout, purge_ledger
 from agent.runtime.redis.batch import Call, call_each, get_each
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.client import Client
@@ -130,16 +133,41 @@ class RedisTier:
         self.figures.count("delete", "done")
 
     async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
+        # The floors are read last, so that an entry trimmed in between is not missed.
+        members = [(namespace, purge_ledger.member(tag)) for namespace, tag in tags]
+        members += {(namespace, purge_ledger.FLOOR) for namespace, tag in tags if tag}
+        values, replies = await asyncio.gather(self._values("tag", [self.names.tag(*tag) for tag in tags]), self._read_ledgers(members))
+        scores = dict(zip(members, replies, strict=True))
         stamps = []
-        for value in await self._values("tag", [self.names.tag(*tag) for tag in tags]):
+        for (namespace, tag), value, score in zip(tags, values, replies, strict=False):
             if isinstance(value, TierError):
                 raise value
-            stamps.append(int.from_bytes(value, "big") if value is not None and len(value) == layout.STAMP_BYTES else 0)
+            if value is not None and len(value) == layout.STAMP_BYTES:
+                stamps.append(int.from_bytes(value, "big"))
+                continue
+            purged_ms = _score(score) or (_score(scores[namespace, purge_ledger.FLOOR]) if tag else 0)
+            stamps.append(_last_stamp(purged_ms) if purged_ms else 0)
         return stamps
 
     async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
+        entry = (purge_ledger.member(tag), physical_ms(stamp), ttl_ms, purge_ledger.ENTRIES_MAX)
+        latest_ms = await _or_error(self._timed("tag", self._run(purge_ledger.RECORD, self.names.purge_ledger(namespace), entry)))
+        if isinstance(latest_ms, int) and latest_ms > physical_ms(stamp):  # a delayed purge must not hide a later, evicted one
+            stamp = max(stamp, *await self.tag_clocks([(namespace, tag)]))
         await self._timed("tag", self._run(RISE, self.names.tag(namespace, tag), (stamp.to_bytes(8, "big"), ttl_ms)))
+        if isinstance(latest_ms, TierError):
+            raise latest_ms
         self.figures.count("tag", "done")
+
+    async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
+        if create:
+            candidate = 1 + randbelow(1 << 32)
+            return int(await self._timed("tag", self._run(purge_ledger.OPEN, self.names.purge_ledger(namespace), (candidate,))))
+        return _score((await self._read_ledgers([(namespace, purge_ledger.GENERATION)]))[0])
+
+    async def _read_ledgers(self, members: Sequence[tuple[str, bytes]]) -> list[Answer | TierError]:
+        named = [(self.names.purge_ledger(namespace), member) for namespace, member in members]
+        return await call_each(self.client, [(name, ("ZSCORE", name, member)) for name, member in named], False)
 
     async def _put_one(self, operation: str, key: Key, record: bytes, ttl_ms: int, ends_lease: bytes) -> Stored | Older:
         answer = await self._put(operation, key, record, ttl_ms, 0, None, ends_lease)
@@ -225,6 +253,17 @@ def _put_words(record: bytes, ttl_ms: int, token: int, expect: Version | Absent 
         raise ValueError("not a record")
     expected = b"" if expect is None else b"-" if isinstance(expect, Absent) else _RECORD_HEAD + encode(expect)
     return (record, ttl_ms, _token(token) if token else b"", expected, ends_lease)
+
+
+def _score(reply: Answer | TierError) -> int:
+    if isinstance(reply, TierError):
+        raise reply
+    return abs(int(float(_good(reply) or 0)))
+
+
+def _last_stamp(ms: int) -> int:
+    """The highest hybrid clock stamp within that millisecond."""
+    return ms << 16 | 0xFFFF
 
 
 def _token(token: int) -> bytes:

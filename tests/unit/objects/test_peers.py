@@ -8,8 +8,10 @@ from agent.core.fleet.leases import FOUND, LEASED, OVER
 from agent.core.objects import record as records
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import Record
+from agent.core.objects.store import name_of
 from agent.core.objects.version import first
-from agent.objects.peers import LOOKED_AT_MAX, ObjectShelf, PeerTier, place_of
+from agent.objects.peer_store import LOOKED_AT_MAX, ObjectShelf
+from agent.objects.peers import PeerTier
 from agent.objects.service import ObjectService
 from agent.objects.wishes import Wish
 from tests.harness.objects_rig import ObjectsRig
@@ -17,7 +19,7 @@ from tests.harness.objects_rig import ObjectsRig
 Make = Callable[..., ObjectsRig]
 
 SPACES = {"n": NamespaceConfig(coherence="ttl"), "kept": NamespaceConfig(coherence="invalidate")}
-PLACE = place_of("n", b"k")
+PLACE = name_of("n", b"k")
 
 
 class Fellows:
@@ -70,7 +72,7 @@ def test_without_tiers_the_home_is_read_and_told_of_writes(make: Make) -> None:
     assert (answer.layer, answer.record.payload) == ("peer", b"theirs")
     assert rig.run(a.get(a.open("n"), b"k")).layer == "l1"
     rig.run(a.put(a.open("n"), b"x", Wish(b"ours")))
-    assert fellows.told == [("tell", place_of("n", b"x"), b"ours")]
+    assert fellows.told == [("tell", name_of("n", b"x"), b"ours")]
 
 
 def test_the_home_s_lease_lets_one_load_and_gets_what_it_brings(make: Make) -> None:
@@ -83,7 +85,7 @@ def test_the_home_s_lease_lets_one_load_and_gets_what_it_brings(make: Make) -> N
     assert fellows.told == [("offer", 7, PLACE, b"loaded")]
     leased = rig.run(a.get_or_lease(part, b"other", 10.0, 0.0))
     rig.run(a.release(part, b"other", leased.token))
-    assert fellows.told[1:] == [("release", 7, place_of("n", b"other"))]
+    assert fellows.told[1:] == [("release", 7, name_of("n", b"other"))]
 
 
 def test_who_another_loads_for_waits_and_where_nobody_answers_each_agent_loads(make: Make) -> None:
@@ -103,7 +105,7 @@ def test_behind_a_tier_peers_are_read_where_no_warrant_is_needed_and_not_told_of
     a = rig.agent("a")
     fellows = with_peers(a)
     for space in ("n", "kept"):
-        fellows.has[place_of(space, b"k")] = octets(b"theirs", rig.now)
+        fellows.has[name_of(space, b"k")] = octets(b"theirs", rig.now)
     assert rig.run(a.get(a.open("n"), b"k")).layer == "peer"
     assert rig.run(a.get(a.open("kept"), b"k")).layer == "miss"
     rig.run(a.put(a.open("n"), b"x", Wish(b"ours")))
@@ -122,14 +124,14 @@ def test_the_tier_s_lease_decides_and_the_home_s_where_the_tier_is_gone(make: Ma
     leased = rig.run(a.get_or_lease(part, b"third", 10.0, 0.0))
     rig.l2["eu"].failing = None
     rig.run(a.put(part, b"third", Wish(b"loaded", token=leased.token)))
-    assert fellows.told == [("offer", 9, place_of("n", b"third"), b"loaded")]
+    assert fellows.told == [("offer", 9, name_of("n", b"third"), b"loaded")]
 
 
 def test_a_shelf_gives_what_is_fresh_and_takes_what_is_newer(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
     shelf, part = ObjectShelf(a), a.open("n")
-    assert shelf.look(PLACE) is None and shelf.look(place_of("nobody's", b"k")) is None
+    assert shelf.look(PLACE) is None and shelf.look(name_of("nobody's", b"k")) is None
     assert shelf.take(PLACE, octets(b"theirs", rig.now), 0.0)
     found = shelf.look(PLACE)
     assert found is not None and records.decode(found).payload == b"theirs"
@@ -151,9 +153,9 @@ def test_the_hottest_come_first_a_page_at_a_time(make: Make) -> None:
         for _ in range(reads):
             rig.run(a.get(part, b"%d" % number))
     page, following = ObjectShelf(a).hottest(b"", 1_000_000, 2)
-    assert [key for key, _ in page] == [place_of("n", b"1"), place_of("n", b"2")]
+    assert [key for key, _ in page] == [name_of("n", b"1"), name_of("n", b"2")]
     rest, end = ObjectShelf(a).hottest(following, 1_000_000, 2)
-    assert ([key for key, _ in rest], end) == ([place_of("n", b"0")], b"")
+    assert ([key for key, _ in rest], end) == ([name_of("n", b"0")], b"")
 
 
 def test_the_hottest_are_found_among_many_whenever_they_came(make: Make) -> None:
@@ -166,7 +168,7 @@ def test_the_hottest_are_found_among_many_whenever_they_came(make: Make) -> None
     for name in (b"first", b"last") * 3:
         rig.run(a.get(part, name))
     page, _ = ObjectShelf(a).hottest(b"", 1_000_000, 10)
-    assert {key for key, _ in page} == {place_of("n", b"first"), place_of("n", b"last")}
+    assert {key for key, _ in page} == {name_of("n", b"first"), name_of("n", b"last")}
 
 
 def test_a_peer_that_asks_is_no_reader_here(make: Make) -> None:

@@ -1,0 +1,82 @@
+"""Serves this agent's L1 objects to its peers, and stores the objects that they send."""
+
+from typing import Final
+
+from agent.core.cache.hot import likely
+from agent.core.fleet.face import Outcome
+from agent.core.fleet.leases import FOUND
+from agent.core.objects import record as records
+from agent.core.objects.item import Item
+from agent.core.objects.record import RecordError
+from agent.core.objects.store import name_of
+from agent.objects.faces import PEER, Refused
+from agent.objects.service import ObjectService
+
+HITS_LEAST: Final = 2
+LOOKED_AT_MAX: Final = 4_096
+
+
+class ObjectShelf:
+    """What this agent's memory has for others: a space of the fleet's (agent.cluster.fleet.home)."""
+
+    def __init__(self, service: ObjectService) -> None:
+        self._service = service
+
+    def home_key(self, key: bytes) -> bytes:
+        return key
+
+    def look(self, key: bytes) -> bytes | None:
+        namespace, _, name = key.partition(b"\0")
+        return self._service.held(namespace.decode("utf-8", "replace"), name)
+
+    def take(self, key: bytes, body: bytes, shift_s: float) -> bool:
+        namespace, _, name = key.partition(b"\0")
+        service = self._service
+        try:
+            record = records.unpacked(records.decode(body), service.codec.decompress)
+            part = service.open(namespace.decode())
+        except (RecordError, Refused, UnicodeDecodeError):
+            return False
+        if service.store.purged(part, record) or part.guarded:
+            return False
+        item = Item(part, name, record, service.loop.time(), None, PEER)
+        if record.tombstone:
+            item.fresh_until = 0.0
+        service.store.put(item)
+        service.filler.wake(part, name)
+        return True
+
+    def came(self, place: bytes, outcome: Outcome) -> None:
+        """What another was loading, or leave to load it: whoever waits here is to look."""
+        if outcome.kind != FOUND or not self.take(place, outcome.body, outcome.shift_s):
+            namespace, _, key = place.partition(b"\0")
+            part = self._service.store.parts.get(namespace.decode("utf-8", "replace"))
+            if part is not None:
+                self._service.filler.wake(part, key)
+
+    def hottest(self, start: bytes, bytes_max: int, keys_max: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        at = int.from_bytes(start[:4], "big")
+        items = self._hot()
+        page: list[tuple[bytes, bytes]] = []
+        size = 0
+        while at < len(items) and len(page) < keys_max and size < bytes_max:
+            item = items[at]
+            octets = records.encode(item.record)
+            if page and size + len(octets) > bytes_max:
+                break
+            page.append((name_of(item.part.name, item.key), octets))
+            size += len(octets)
+            at += 1
+        return page, at.to_bytes(4, "big") if at < len(items) else b""
+
+    def _hot(self) -> list[Item]:
+        """Fresh, asked for again since they came, the most often asked a second first; of a bounded number that is looked at."""
+        service = self._service
+        now, tick = service.wall_s(), service.loop.time()
+        rooms = {id(part.room): part.room for part in service.store.parts.values()}
+        found: dict[int, Item] = {}
+        for room in rooms.values():
+            for item in likely(room, LOOKED_AT_MAX // len(rooms)):
+                if isinstance(item, Item) and item.hits >= HITS_LEAST and now < item.fresh_until and not item.record.absent:
+                    found[id(item)] = item
+        return sorted(found.values(), key=lambda item: (item.hits / max(tick - item.asked_at, 1.0), item.key), reverse=True)
