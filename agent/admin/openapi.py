@@ -117,6 +117,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
         cache_status=TEXT,
         flag=TEXT,
         flag_meaning=TEXT,
+        settings=mapping(fields(value={}, source=TEXT)),
         detail=TEXT,
         endpoint=TEXT,
         ms=NUMBER,

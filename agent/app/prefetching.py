@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from agent.core.cache.config import PrefetchPolicy
 from agent.core.prefetch.model import ModelError, parse
+from agent.core.routing.effective import cache_policies
 
 if TYPE_CHECKING:
     from agent.app.config import Settings
@@ -16,7 +17,7 @@ def policies(settings: "Settings") -> dict[str, PrefetchPolicy]:
     """By service: its own, or that of the first of its routes which has one."""
     found = {}
     for name, service in settings.services.items():
-        caches = [service.cache, *(route.cache for route in service.routes if route.cache is not None)]
+        caches = cache_policies(service)
         wanted = [cache.prefetch for cache in caches if cache.enabled and cache.prefetch is not None]
         if wanted:
             found[name] = wanted[0]

@@ -22,6 +22,9 @@ from agent.app.config_env import conceal, remember_templates, with_templates
 from agent.app.config_shorthand import normalize
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
+from agent.core.layered import mark_explicit
+from agent.core.routing.effective import with_effective_routes
+from agent.core.routing.overrides import parse_overrides
 from agent.runtime.log import Logger
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
@@ -52,6 +55,8 @@ OVERRIDES = {
     "PILOTFISH_CONTROL_DIRECTORY": ("control", "directory"),
 }
 """What differs from pod to pod; everything else belongs in the file."""
+POLICY_OVERRIDES = {"PILOTFISH_PASSTHROUGH_POLICY": ("egress", "passthrough"), "PILOTFISH_INGRESS_POLICY": ("application",)}
+"""Comma-separated ``block.field=value`` entries that override single fields of these sections."""
 OPTIONAL = frozenset({"cluster", "cluster.wan", "consensus", "consensus.hierarchy", "control", "coordinator", "tracing"})
 """Sections that the environment adds to and does not make."""
 LIVE = frozenset({"cluster.keys", "cluster.tags", "cluster.keep_endpoints", "coordinator.tokens", "control.interval"})
@@ -204,6 +209,7 @@ def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
             message, _, where = str(error).partition(" - at `$")
             problems.append(Problem(where.rstrip("`").lstrip("."), message))
     else:
+        mark_explicit(settings, document)
         unsure = {_section(problem.path) for problem in problems}
         for where, message in contradictions(settings):
             if _section(where) not in unsure:
@@ -249,6 +255,9 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
             continue
         if not text and name in OVERRIDES:
             continue  # as Kubernetes gives a label that a pod does not have
+        if name in POLICY_OVERRIDES:
+            _override_policy(walker, document, name, text)
+            continue
         place = OVERRIDES.get(name)
         if place is None:
             near = difflib.get_close_matches(name, OVERRIDES, 1, 0.8)
@@ -276,6 +285,20 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
             walker.templates.pop(f"{section}.{field}", None)
             origins[f"{section}.{field}"] = name
     return origins
+
+
+def _override_policy(walker: Walker, document: dict[str, Any], name: str, text: str) -> None:
+    try:
+        blocks = parse_overrides(text.split(","))
+    except ValueError as error:
+        walker.problems.append(Problem(f"${name}", str(error)))
+        return
+    for block, fields in blocks.items():
+        section = document
+        for part in (*POLICY_OVERRIDES[name], block):
+            section[part] = dict(section.get(part) or {})
+            section = section[part]
+        section.update(fields)
 
 
 def _struct_of(kind: Any) -> Any:
@@ -316,6 +339,9 @@ _HEADER_RULES = frozenset({"request_headers", "response_headers", "headers"})
 
 def redacted(settings: Settings) -> dict[str, Any]:
     """The running configuration for people: secrets of plugins and in header rules are not shown."""
+    services = {name: with_effective_routes(service) for name, service in settings.services.items()}
+    application = with_effective_routes(settings.application) if settings.application is not None else None
+    settings = msgspec.structs.replace(settings, services=services, application=application)
     plain = with_templates(msgspec.to_builtins(settings))
     for plugin in plain["plugins"]:
         plugin["config"] = _hide(plugin["config"])

@@ -214,6 +214,7 @@ class Agent:
             path.recent = deque(path.recent, settings.why.recent)
         path.explain = told
         path.unmatched_pass = settings.egress.unmatched == "pass"
+        path.passthrough.configure(settings.egress.passthrough)
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
         services = dict(settings.services)
         clusters: dict[str, Cluster] = {}

@@ -39,6 +39,10 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     inbound_port: Annotated[int, Meta(ge=0, le=65535)] = 0
     """The application's port whose requests the agent takes first, on port 15006. Transparent: connections to the port get there by
     themselves, and probes still ask the application; else a Service has to name 15006 as its target. 0: none."""
+    passthrough_policy: tuple[str, ...] = ()
+    """Overrides fields of `egress.passthrough`, such as ``timeouts.request=30s``."""
+    ingress_policy: tuple[str, ...] = ()
+    """Overrides the same fields of `application`. Applies only with `inbound_port`."""
     cache_size: Size = 64 * 1024 * 1024
     """Wins over `cache.size` of the agent's configuration, so that the container's memory fits it."""
     cpu_request: Quantity = "50m"

@@ -90,6 +90,10 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
     if wanted.inbound_port:
         found["PILOTFISH_LISTEN_INGRESS"] = _everywhere(config, places.INGRESS_PORT)
         found["PILOTFISH_APPLICATION_ENDPOINTS"] = f"127.0.0.1:{wanted.inbound_port}"
+    if wanted.inbound_port and wanted.ingress_policy:
+        found["PILOTFISH_INGRESS_POLICY"] = ",".join(wanted.ingress_policy)
+    if wanted.passthrough_policy:
+        found["PILOTFISH_PASSTHROUGH_POLICY"] = ",".join(wanted.passthrough_policy)
     return [{"name": name, "valueFrom" if isinstance(value, dict) else "value": value} for name, value in found.items()]
 
 

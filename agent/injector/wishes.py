@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agent.core.routing.overrides import parse_overrides
 from agent.core.units import with_numbers
 from agent.injector.config import SidecarConfig
 from agent.injector.places import AGENT_CONFIG, INJECT, INJECTED, OWN_PORTS, PREFIX
@@ -77,6 +78,11 @@ def contradictions(wanted: SidecarConfig) -> list[tuple[str, str]]:
             ipaddress.ip_network(text)
         except ValueError:
             found.append(("exclude_outbound_networks", f"found {text[:60]!r}, expected a network such as 10.0.0.0/8"))
+    for field in ("passthrough_policy", "ingress_policy"):
+        try:
+            parse_overrides(getattr(wanted, field))
+        except ValueError as error:
+            found.append((field, str(error)))
     if wanted.inbound_port in OWN_PORTS:
         found.append(("inbound_port", f"found {wanted.inbound_port}, which the agent has itself"))
     if wanted.cache_size < CACHE_SIZE_MIN:

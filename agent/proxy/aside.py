@@ -15,6 +15,8 @@ ASIDES_MAX: Final = 256
 """Requests of plugins that may be under way at once."""
 ASIDE_BYTES_MAX: Final = 16_777_216
 """Octets of their bodies, all together."""
+DEADLINE_S: Final = 60.0
+"""Applies unless `timeouts.request` is set: no client waits for these requests, so none would ever cancel them."""
 PRIORITY: Final = 9
 """They are the first to be shed."""
 _NOT_COPIED: Final = frozenset({"connection", "content-length", "transfer-encoding", "upgrade", "expect", "te", "http2-settings"})
@@ -53,6 +55,8 @@ class Asides:
         policy = path.policy_for(known.default, service)
         forward = Forward(path, policy, policy.cluster, sink, head, wire)
         forward.priority = PRIORITY
+        if not policy.request_s:
+            forward.deadline = path.clock() + DEADLINE_S
         self.under_way += 1
         self.bytes += len(body)
         if body:

@@ -84,7 +84,7 @@ class Attempt(Try):
         if not self.over:
             self.over = True
             latency = self.head_latency_s if self.head_latency_s >= 0.0 else now - self.started
-            self.endpoint.finish(now, latency, code, self.retry_after_s, self.answered)
+            self.endpoint.finish(now, latency, code, self.retry_after_s, self.answered, self.forward.policy.breaker is not None)
 
     def answer(self, cluster: Cluster, now: float) -> None:
         """Its response head is what the client gets."""

@@ -4,7 +4,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from agent.core.routing.config import HealthCheck
+from agent.core.routing.config import HealthCheck, TrafficPolicy
 from agent.core.units import Address, Positive, Share
 
 
@@ -33,6 +33,8 @@ class Egress(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     unmatched: Literal["reject", "pass"] = "reject"
     """``reject`` answers 404; ``pass`` dials the authority that the request names (or the original destination).
     What comes by `listen.ingress` is never passed on to others than the application."""
+    passthrough: TrafficPolicy = TrafficPolicy()
+    """Policy for the requests that are passed on."""
 
 
 class AccessLog(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -16,6 +16,7 @@ from agent.core.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, Why
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
 from agent.core.routing import endpoint as outcome
+from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Retries
 from agent.core.routing.endpoint import Endpoint
@@ -57,18 +58,25 @@ _RETRY_OUTCOME: Final = {
 class RoutePolicy:
     """What holds for requests of one route to one service."""
 
-    def __init__(self, target: RouteTarget, cluster: Cluster, counters: ServiceCounters) -> None:
+    def __init__(self, target: RouteTarget, cluster: Cluster, counters: ServiceCounters, destination: RouteTarget | None = None) -> None:
         self.target = target
         self.cluster = cluster
         self.counters = counters
-        timeouts = target.timeouts
+        settings = target.settings_toward(destination or target)
+        self.settings = settings
+        self.key_prefix = target.key_prefix(cluster.name, destination or target)
+        self.breaker: CircuitBreaker | None = None
+        """The route's own breaker, if it has one."""
+        if settings.breaker is not None:
+            self.breaker = cluster.route_breaker(settings.breaker_name, settings.breaker)
+        timeouts = settings.timeouts
         self.request_s = timeouts.request
         self.first_byte_s = timeouts.first_byte
         self.attempt_s = timeouts.attempt
         self.idle_s = timeouts.idle
-        self.retries: Retries = target.retries
-        self.cache: CachePolicy = target.cache
-        self.hedge_enabled = bool(target.hedge.enabled)
+        self.retries: Retries = settings.retries
+        self.cache: CachePolicy = settings.cache
+        self.hedge_enabled = bool(settings.hedge.enabled)
         self.shards: ShardUse | None = None
         """The service's part in a shard set, where it has one."""
         self.hash_on = cluster.service.balance.hash_on if cluster.service.balance.policy in ("ring_hash", "maglev") else ""
@@ -76,7 +84,7 @@ class RoutePolicy:
         self.priority_header = concurrency.priority_header.lower().encode("latin-1")
         self.priority_from = concurrency.limit_min // 2 if concurrency.enabled else 1 << 60
         """Requests in flight from which on it is worth a look at the request's priority."""
-        on = set(target.retries.on)
+        on = set(settings.retries.on)
         self._outcomes = frozenset({code for name, code in _RETRY_OUTCOME.items() if name in on})
         statuses: set[int] = set()
         if "5xx" in on:
@@ -115,7 +123,7 @@ class DataPath:
         """Whether requests are remembered, for `GET /why` or for their spans."""
         self.table = RouteTable({})
         self.clusters: dict[str, Cluster] = {}
-        self.policies: dict[tuple[RouteTarget, str], RoutePolicy] = {}
+        self.policies: dict[tuple[RouteTarget, str, RouteTarget | None], RoutePolicy] = {}
         self.shard_uses: dict[str, ShardUse] = {}
         """By service, those that take part in a shard set."""
         self.counters: dict[str, ServiceCounters] = {}
@@ -280,12 +288,12 @@ class DataPath:
             self.counters[name] = counters
         return counters
 
-    def policy_for(self, target: RouteTarget, service: str) -> RoutePolicy:
+    def policy_for(self, target: RouteTarget, service: str, destination: RouteTarget | None = None) -> RoutePolicy:
         """The policy of a route towards one service (the route's own, or one that a split or plugin chose)."""
-        key = (target, service)
+        key = (target, service, destination)
         policy = self.policies.get(key)
         if policy is None:
-            policy = RoutePolicy(target, self.clusters[service], self.service_counters(service))
+            policy = RoutePolicy(target, self.clusters[service], self.service_counters(service), destination)
             policy.shards = self.shard_uses.get(service)
             if policy.shards is not None:
                 policy.hash_on = "shard"

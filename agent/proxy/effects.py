@@ -66,7 +66,7 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
             path.tell(policy.cluster.name, host, target)
         if policy.cache.key_query != "whole":
             # Under a shaped key one response stands for several targets.
-            shaped = key_of(policy.cluster.name + policy.target.key_space, host, target, policy.cache)
+            shaped = key_of(policy.key_prefix, host, target, policy.cache)
             path.store.purge_key(shaped)
             if head.flags & f.FORWARDED:
                 path.store.purge_key(shaped + site_told(head))

@@ -24,6 +24,7 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "collapsed": ("readers_before",),
     "beyond": ("layer", "outcome", "peer", "took_ms"),
     "admission": ("service", "breaker", "in_flight", "concurrency_limit", "retries_under_way", "state"),
+    "queued": ("ahead",),
     "refused": ("flag", "detail"),
     "try": ("number", "endpoint", "hedge", "compared"),
     "no endpoint": ("flag", "detail", "compared"),
@@ -77,7 +78,16 @@ def explain(agent_id: str, story: Story) -> dict[str, Any]:
         "endpoint": story.endpoint,
         "ms": round(story.elapsed_s * 1000, 3),
         "steps": steps,
+        "settings": _settings(story),
     }
+
+
+def _settings(story: Story) -> dict[str, dict[str, Any]]:
+    """The effective settings and their sources. The fast path for cache hits records none, so its route is matched again."""
+    if story.settings is not None:
+        return story.settings.explain()
+    target = story.table.match(story.head)
+    return target.settings.explain() if target is not None else {}
 
 
 def _cache_status(story: Story) -> str:

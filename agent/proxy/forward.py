@@ -10,7 +10,8 @@ from agent.core.http.body import LAST_CHUNK, encode_chunk
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.core.routing import endpoint as outcome
-from agent.core.routing.cluster import ADMITTED, Cluster, reason_text
+from agent.core.routing.breaker import STATE_NAMES, CircuitBreaker
+from agent.core.routing.cluster import ADMITTED, BREAKER_OPEN, Cluster, reason_text
 from agent.core.routing.endpoint import Endpoint
 from agent.proxy import limits
 from agent.proxy.attempt import Attempt, Contest
@@ -42,6 +43,8 @@ class Forward(Contest):
         self.tries = 0
         self.retry_slots = 0
         """Places in the retry budget that this request holds."""
+        self.route_breaker: CircuitBreaker | None = None
+        """The route's breaker, from admission until it has this request's outcome."""
         self.admitted = False
         self.over = False
         self.limit_timer: Any = None
@@ -65,19 +68,59 @@ class Forward(Contest):
             if self.deadline == 0.0 or limit < self.deadline:
                 self.deadline = limit
                 self.clients_deadline = False
-        reason = self.cluster.admit(now, self.priority)
-        if reason != ADMITTED:
-            self.over = True
-            flag, text = reason_text(reason)
-            if self.story is not None:
-                note_admission(self.story, self.cluster, now)
-                self.story.note("refused", flag, text)
-            self.sink.on_failed(Failure(503, flag, f"{self.cluster.name}: {text}", 1.0))
+        cluster = self.cluster
+        if cluster.at_limit(now, self.priority) and self.priority <= 5 and cluster.service.concurrency.queue_timeout > 0.0:
+            self._enqueue(now)
+        else:
+            self._admit(now)
+
+    def _enqueue(self, now: float) -> None:
+        cluster = self.cluster
+        wait_s = cluster.service.concurrency.queue_timeout
+        if self.deadline > 0.0:
+            wait_s = min(wait_s, self.deadline - now)
+        self._note("queued", len(cluster.queue))
+        cluster.queue[self] = self._dequeue
+        self.timer = self.path.loop.call_later(wait_s, self._dequeue)
+
+    def _dequeue(self) -> None:
+        """A slot is free, or the wait is over."""
+        self.cluster.queue.pop(self, None)
+        self.stop_timer()
+        self._admit(self.path.clock())
+
+    def _admit(self, now: float) -> None:
+        breaker = self.policy.breaker
+        if breaker is not None and not breaker.admits(now):
+            self.cluster.refused[BREAKER_OPEN] += 1
+            self._refuse(now, "CB", f"the circuit breaker of route {self.policy.settings.breaker_name} is open")
             return
-        self.admitted = True
+        self.route_breaker = breaker
+        reason = self.cluster.admit(now, self.priority)
         if self.story is not None:
             note_admission(self.story, self.cluster, now)
+        if reason != ADMITTED:
+            flag, text = reason_text(reason)
+            self._refuse(now, flag, text)
+            return
+        self.admitted = True
         self._try(now, None, False)
+
+    def _refuse(self, now: float, flag: str, text: str) -> None:
+        self._note("refused", flag, text)
+        self._fail(now, outcome.LOCAL, Failure(503, flag, f"{self.cluster.name}: {text}", 1.0))
+
+    def _settle(self, now: float, latency_s: float, code: int) -> None:
+        """The wait for a response head is over: report to the route's breaker, and offer the slot to the queue."""
+        cluster = self.cluster
+        breaker = self.route_breaker
+        if breaker is not None:
+            self.route_breaker = None
+            if outcome.record_outcome(breaker, now, latency_s, code, False):
+                cluster.note(now, "route breaker " + STATE_NAMES[breaker.state], route=self.policy.settings.breaker_name)
+        if cluster.queue:
+            cluster.queue.pop(self, None)
+            self.path.loop.call_soon(cluster.resume_queued, now)
 
     def write_body(self, piece: bytes) -> bool:
         """Some octets of the request body; False asks the caller to wait for `on_request_writable`."""
@@ -179,6 +222,10 @@ class Forward(Contest):
         """A try has its connection: write what there is of the request."""
         head = self.head
         attempt.sent = True
+        if not attempt.reused:
+            self.cluster.connected(self.path.now, attempt.endpoint)
+            if self.route_breaker is not None:
+                self.route_breaker.connected()
         connection.begin(attempt, head.method)
         connection.may_switch = head.upgrade != b"" and self.body_done
         if head.method == b"CONNECT":
@@ -227,6 +274,7 @@ class Forward(Contest):
         self.winner = attempt
         attempt.answer(self.cluster, now)
         self.upstream = attempt.endpoint.address
+        self._settle(now, attempt.head_latency_s, attempt.code)
         limits.arm_idle_limit(self, connection, now)
         self.sink.on_connected()
         if not self.over:
@@ -268,6 +316,7 @@ class Forward(Contest):
         self.winner = attempt
         attempt.answer(self.cluster, now)
         self.upstream = attempt.endpoint.address
+        self._settle(now, latency, attempt.code)
         loser = self.hedge if attempt is self.attempt else self.attempt
         if loser is not None:
             loser.abandon(now)
@@ -386,7 +435,8 @@ class Forward(Contest):
             self.admitted = False
             winner = self.winner
             latency = winner.head_latency_s if winner is not None else now - self.started
-            self.cluster.done(now, latency, code, winner is not None and winner.answered)
+            self.cluster.done(now, latency, code, winner is not None and winner.answered, self.policy.breaker is not None)
+        self._settle(now, now - self.started, code)
         self.body = []
         # What holds each other is let go of here, so that counting references frees it all without the collector.
         self.attempt = None

@@ -93,7 +93,7 @@ def keeper_of(exchange: Reply, policy: RoutePolicy, response: ResponseHead, epoc
     location = response.get(b"content-location")
     if location is None or same_origin_target(head, location) != head.target:
         return None
-    key = primary_key(policy.cluster.name + policy.target.key_space, head, policy.cache) + suffix
+    key = primary_key(policy.key_prefix, head, policy.cache) + suffix
     now = path.wall()
     decision = storage_of(path, policy, head, response, now)
     lifetime = decision.lifetime

@@ -126,6 +126,8 @@ def run(exchange: Exchange) -> None:
     if policy is None:
         return
     exchange.policy = policy
+    if exchange.story is not None:
+        exchange.story.settings = policy.settings
     policy.counters.in_flight += 1
     exchange.path.in_flight += 1
     exchange.counted = True
@@ -167,7 +169,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             # A split or a plugin chose the service or the key, so that the plan of the head does not hold: one of its own.
             lone = Plan(target, policy)
             lone.cacheable = True
-            lone.key = primary_key(policy.cluster.name + target.key_space, head, policy.cache) + exchange.cache_suffix
+            lone.key = primary_key(policy.key_prefix, head, policy.cache) + exchange.cache_suffix
             exchange.plan = lone
             _LOOKUP.run(exchange, policy)
             return
@@ -281,7 +283,7 @@ def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | No
         if service not in path.clusters:
             exchange.fail(Failure(503, flags.PLUGIN, f"a plugin chose the service {service!r}, which is not configured"))
             return None
-        return path.policy_for(target, service)
+        return path.policy_for(target, service, path.table.destination(target, service, exchange.head))
     policy = exchange.plan.policy
     if policy is not None:
         return policy
@@ -290,7 +292,7 @@ def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | No
     chosen = target.pick_service(drawn & 0xFFFFFFFF if drawn >= 0 else path.random_u32())
     if exchange.story is not None:
         exchange.story.note("split", chosen)
-    return path.policy_for(target, chosen)
+    return path.policy_for(target, chosen, path.table.destination(target, chosen, exchange.head))
 
 
 def _configured_answer(exchange: Exchange, target: RouteTarget) -> bool:

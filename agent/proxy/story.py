@@ -12,6 +12,7 @@ from agent.core.http.head import RequestHead
 from agent.core.http.trace import Trace
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.deadline import with_less_time
+from agent.core.routing.effective import EffectiveSettings
 from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.table import RouteTable
 
@@ -27,6 +28,7 @@ class Story:
         """The explanation was asked for with the request: note all that was looked at."""
         self.request_id = b""
         self.service = ""
+        self.settings: EffectiveSettings | None = None
         self.status = 0
         self.outcome = 0
         self.flag = ""

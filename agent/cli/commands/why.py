@@ -84,6 +84,10 @@ def as_text(found: dict[str, Any]) -> str:
         for row in step.get("compared", []):
             more = ", ".join(f"{key}={_short(row[key])}" for key in ("ewma_ms", "in_flight", "breaker", "healthy") if key in row)
             lines.append(f"{'':15}{row['address']} cost {row['cost']:g}{' (' + more + ')' if more else ''}")
+    configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
+    if configured:
+        lines.append("settings (all others are defaults; --json lists them):")
+        lines.extend(f"  {path} = {json.dumps(row['value'])}  from {row['source']}" for path, row in configured.items())
     return "\n".join(lines)
 
 

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
+from agent.core.layered import Layered
 from agent.core.units import Count, Duration, Positive, Size
 
 
@@ -28,7 +29,7 @@ class TtlOverride(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Seconds a response counts as fresh; 0 makes it stale at once (it can still be validated)."""
 
 
-class PrefetchPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class PrefetchPolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Fetch ahead what visitors are likely to ask for next, where that is expected to save them more time than it is priced at. Only what
     was stored before is fetched, by GET, without cookies and credentials, with ``Sec-Purpose: prefetch``, and as the first to be shed."""
 
@@ -52,7 +53,7 @@ class PrefetchPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """A file with a ranker (docs/prefetch.md), whose word then stands in place of the chains'."""
 
 
-class CachePolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How a service or a route is cached (RFC 9111)."""
 
     enabled: bool = False

@@ -29,15 +29,15 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class ClientTimeouts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How long the agent waits for a client."""
+    """How long the agent waits for a client. 0 is no limit."""
 
     head: Duration = 10.0
     """From the first byte of a request to the end of its head (408)."""
-    body_idle: Duration = 30.0
+    body_idle: Duration = 0.0
     """Between two reads of a request body (408), and between two writes that a client accepts (closed)."""
     keep_alive: Duration = 75.0
     """An idle connection between two requests; it is then closed without a message."""
-    tunnel_idle: Duration = 3600.0
+    tunnel_idle: Duration = 0.0
     """A tunnel (CONNECT, Upgrade) over which nothing moved."""
 
 

@@ -11,6 +11,8 @@ STATE_NAMES: Final = ("closed", "open", "half-open")
 
 SLOTS: Final = 10
 """The window is counted in so many parts; the oldest part falls out as a whole."""
+SLOW_CONNECT_S: Final = 0.5
+"""A connection that fails sooner than this already fails fast, so refusing the call instead would only delay recovery."""
 
 
 class CircuitBreaker:
@@ -19,6 +21,11 @@ class CircuitBreaker:
     def __init__(self, config: Breaker) -> None:
         self.config = config
         self.enabled = config.enabled
+        configured = bool(config.explicit() - {"failures"})
+        self.counts_errors: bool = config.failures == "errors" or (config.failures == "auto" and configured)
+        """False: only failed connections count."""
+        self.advisory = False
+        """Connections fail quickly, so an open breaker steers calls to other endpoints but refuses none."""
         self._slow_call_s: float = config.slow_call
         self.state = CLOSED
         self.opened = 0
@@ -39,6 +46,7 @@ class CircuitBreaker:
             self.state = old.state
             self.open_until = old.open_until
             self.opened = old.opened
+            self.advisory = old.advisory and not self.counts_errors
 
     def allow(self, now: float) -> bool:
         """Whether a call may go. While half-open each yes is a probe, to be followed by `record` or `release`."""
@@ -100,6 +108,25 @@ class CircuitBreaker:
             self._open(now)
             return True
         return False
+
+    def admits(self, now: float) -> bool:
+        """`allow` for a call that has no alternative."""
+        return self.advisory or self.allow(now)
+
+    def record_failure(self, now: float, unreachable: bool, latency_s: float) -> bool:
+        """A call failed, which counts according to `Breaker.failures`. True when the state changed."""
+        if unreachable and not self.counts_errors:
+            self.advisory = latency_s < SLOW_CONNECT_S
+        return self.record(now, not unreachable and not self.counts_errors, latency_s)
+
+    def connected(self) -> bool:
+        """A new connection succeeded. True if that closes the breaker, which need not wait for a slow response."""
+        if self.state == CLOSED or self.counts_errors or self._slow_call_s > 0.0:
+            return False
+        self.state = CLOSED
+        self.probes_out = 0
+        self._clear()
+        return True
 
     def release(self) -> None:
         """A probe was given up without a result (the client left): another may take its place."""

@@ -3,14 +3,16 @@
 A choice looks at two endpoints, never at all; who may be chosen is the roster's business (agent.core.routing.roster).
 """
 
+from collections import OrderedDict
+from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.routing.balance import Chooser
 from agent.core.routing.breaker import CLOSED, HALF_OPEN, STATE_NAMES, CircuitBreaker
 from agent.core.routing.budget import RetryBudget, full_jitter_s
 from agent.core.routing.concurrency import AdaptiveLimit
-from agent.core.routing.config import Retries, Service
-from agent.core.routing.endpoint import CANCELLED, GUILTLESS, LOCAL, OK, OVERLOADED, TIMEOUT, Endpoint
+from agent.core.routing.config import Breaker, Retries, Service
+from agent.core.routing.endpoint import CANCELLED, GUILTLESS, OK, TIMEOUT, Endpoint, record_outcome
 from agent.core.routing.latency import LatencyWindow
 from agent.core.routing.roster import Roster
 
@@ -49,6 +51,9 @@ class Cluster(Roster):
         self.budget = RetryBudget(service.retries.budget, service.retries.budget_min)
         self.breaker = CircuitBreaker(service.breaker)
         self.limit = AdaptiveLimit(service.concurrency)
+        self.queue: OrderedDict[object, Callable[[], None]] = OrderedDict()
+        """Requests waiting for a slot under the concurrency limit, oldest first, each with the callback that resumes it."""
+        self.route_breakers: dict[tuple[str, Breaker], CircuitBreaker] = {}
         self.latency = LatencyWindow()
         self.refused = [0, 0, 0, 0]
         """Refusals by reason."""
@@ -62,6 +67,7 @@ class Cluster(Roster):
         self.unanswered = 0
         self.breaker.inherit(old.breaker)
         self.limit.limit = min(max(old.limit.limit, self.limit.config.limit_min), self.limit.config.limit_max)
+        self.limit.overload = old.limit.overload
         self.latency = old.latency
         earlier = {endpoint.address: endpoint for endpoint in old.endpoints}
         for endpoint in self.endpoints:
@@ -74,14 +80,34 @@ class Cluster(Roster):
 
     # -- admission
 
+    def route_breaker(self, route: str, config: Breaker) -> CircuitBreaker:
+        """A route's breaker toward this service. It is kept here so that it survives the steps of a rollout."""
+        return self.route_breakers.setdefault((route, config), CircuitBreaker(config))
+
+    def at_limit(self, now: float, priority: int) -> bool:
+        """Whether the concurrency limit leaves no slot for a request of this priority."""
+        return self._limiting and self.limit.enforced(now) and self.unanswered >= self.limit.bound(priority)
+
+    def resume_queued(self, now: float) -> None:
+        """Give free slots to queued requests."""
+        while self.queue and not self.at_limit(now, 0):
+            self.queue.popitem(last=False)[1]()
+
+    def connected(self, now: float, endpoint: Endpoint) -> None:
+        """A new connection to an endpoint succeeded."""
+        endpoint.connected()
+        if self.breaker.connected():
+            self.note(now, "service breaker closed")
+
     def admit(self, now: float, priority: int) -> int:
         """ADMITTED, or why not. Each admission is to be followed by `done`."""
         reason = ADMITTED
         if self.in_flight >= self._requests_max:
             reason = REQUESTS_MAX
-        elif self._limiting and self.unanswered >= self.limit.bound(priority):
+        elif self.at_limit(now, priority):
+            self.limit.overload.prolong(now)
             reason = CONCURRENCY_LIMIT
-        elif self.breaker.state != CLOSED and not self.breaker.allow(now):
+        elif self.breaker.state != CLOSED and not self.breaker.admits(now):
             reason = BREAKER_OPEN
         if reason != ADMITTED:
             self.refused[reason] += 1
@@ -98,26 +124,22 @@ class Cluster(Roster):
         if self.breaker.state == HALF_OPEN and self.breaker.record(now, True, latency_s):
             self.note(now, "service breaker " + STATE_NAMES[self.breaker.state])
 
-    def done(self, now: float, latency_s: float, outcome: int, answered: bool = False) -> None:
-        """An admitted request is over. latency_s: to the response head. answered: `answered` has been told of it."""
+    def done(self, now: float, latency_s: float, outcome: int, answered: bool = False, isolated: bool = False) -> None:
+        """An admitted request is over. latency_s: to the response head. answered: `answered` has been told of it.
+        isolated: its route has its own breaker."""
         self.in_flight -= 1
         self.budget.active = self.in_flight
         if not answered:
-            if outcome == OK or outcome == TIMEOUT:  # one that timed out took at least so long
+            if outcome == OK:
                 self.limit.record(latency_s, self.unanswered)
+            elif outcome == TIMEOUT or outcome == CANCELLED:
+                self.limit.record_lost(latency_s, self.unanswered)
             self.unanswered -= 1
         elif self.breaker.state == HALF_OPEN and outcome in GUILTLESS:
             return
-        if outcome == OK:
-            if self._measures_latency:
-                self.latency.record(latency_s)
-            changed = self.breaker.record(now, True, latency_s)
-        elif outcome == CANCELLED or outcome == LOCAL:
-            self.breaker.release()
-            return
-        else:
-            changed = self.breaker.record(now, outcome == OVERLOADED, latency_s)
-        if changed:
+        if outcome == OK and self._measures_latency:
+            self.latency.record(latency_s)
+        if record_outcome(self.breaker, now, latency_s, outcome, isolated):
             self.note(now, "service breaker " + STATE_NAMES[self.breaker.state])
 
     # -- choice
@@ -127,7 +149,7 @@ class Cluster(Roster):
         self._look_if_due(now)
         chooser = self._all
         if chooser is None:
-            return None
+            return self._last_resort(avoid)
         best: Endpoint | None = None
         for turn in range(PICKS_MAX):
             endpoint = self._choose(now, hash_key, turn, chooser)
@@ -146,11 +168,26 @@ class Cluster(Roster):
             break
         if best is None or best is avoid:
             best = self._any_usable(now, avoid) or best
-        if best is not None and best.breaker.state != CLOSED:
+        if best is None:
+            return self._last_resort(avoid)
+        if best.breaker.state != CLOSED:
             if not best.breaker.allow(now):
                 return None
             self._board.dirty = True
         return best
+
+    def _last_resort(self, avoid: Endpoint | None) -> Endpoint | None:
+        """With every breaker open, an endpoint that was only refusing connections: it may have restarted."""
+        count = len(self.endpoints)
+        start = (self._random.u32() * count) >> 32
+        found: Endpoint | None = None
+        for step in range(count):
+            endpoint = self.endpoints[(start + step) % count]
+            if endpoint.breaker.advisory and (endpoint.healthy or self.panic):
+                found = endpoint
+                if endpoint is not avoid:
+                    break
+        return found
 
     def _choose(self, now: float, hash_key: int, turn: int, everyone: Chooser) -> Endpoint:
         if self._hashing:
@@ -244,6 +281,8 @@ class Cluster(Roster):
             "breaker_failures": failures,
             "breaker_slow_calls": slow,
             "unanswered": self.unanswered,
+            "concurrency_enforced": self._limiting and self.limit.enforced(now),
+            "queued": len(self.queue),
             "concurrency_shortest_ms": round(self.limit.shortest_s * 1000, 3),
             "retry_budget": max(self.budget.at_least, int(self.budget.share * self.in_flight)),
             "panic": self.panic,

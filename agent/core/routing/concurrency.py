@@ -16,6 +16,7 @@ from math import sqrt
 from typing import Final
 
 from agent.core.routing.config import Concurrency
+from agent.core.routing.overload import OverloadDetector
 
 PROBE_AFTER_WINDOWS: Final = 20
 """Ten seconds at the limit: one that is merely on its way up to what the service can take has grown by half by then."""
@@ -31,7 +32,11 @@ class AdaptiveLimit:
     def __init__(self, config: Concurrency) -> None:
         self.config = config
         self.limit = float(config.limit_max if not config.enabled else max(config.limit_min, min(config.limit_max, 1024)))
+        bounded = bool(config.explicit() & {"limit_min", "limit_max"})
+        self._always: bool = config.enforce == "always" or (config.enforce == "auto" and bounded)
+        self.overload = OverloadDetector()
         self.shortest_s = 0.0
+        self._window_lost = 0
         self._window_sum_s = 0.0
         self._window_count = 0
         self._window_most = 0
@@ -52,6 +57,10 @@ class AdaptiveLimit:
         self._judge_at = 0.0
         """…and when those that came after that have been answered."""
 
+    def enforced(self, now: float) -> bool:
+        """The limit is always computed, but by default applies only during overload."""
+        return self._always or self.overload.active(now)
+
     def bound(self, priority: int) -> float:
         """Requests under way from which on this priority is shed: 0 to 5 have the whole limit, 9 has six tenths of it."""
         return self.limit if priority <= 5 else self.limit * (1.0 - 0.1 * (priority - 5))
@@ -65,6 +74,15 @@ class AdaptiveLimit:
         if self._window_least_s == 0.0 or latency_s < self._window_least_s:
             self._window_least_s = latency_s
 
+    def record_lost(self, latency_s: float, in_flight: int) -> None:
+        """A request timed out or its client left. That counts only if it had waited longer than a healthy response takes."""
+        if self._is_slow(latency_s):
+            self._window_lost += 1
+            self.record(latency_s, in_flight)
+
+    def _is_slow(self, latency_s: float) -> bool:
+        return latency_s > self.config.tolerance * self.shortest_s + self.config.slack
+
     def tick(self, now: float) -> None:
         """Set the limit anew when a window has passed."""
         if now < self._next_at or not self.config.enabled:
@@ -75,6 +93,9 @@ class AdaptiveLimit:
             return
         present = self._window_least_s
         self._measure(now, self._window_sum_s / self._window_count)
+        congested = self._is_slow(present) and self._window_most > config.limit_min
+        self.overload.observe(now, congested, present, self._window_most, self._window_lost / self._window_count)
+        self._window_lost = 0
         self._full_windows = self._full_windows + 1 if self._window_most >= 0.9 * self.limit else 0
         if self._probe_windows:
             self._probe_windows -= 1
@@ -107,6 +128,7 @@ class AdaptiveLimit:
             self._judge_at = now + 2.0 * present_s + 4.0 * config.window
         elif now >= self._judge_at and self._window_most <= 0.5 * self._before_most and present_s >= VAIN * self._before_s:
             self.limit = self._before
+            self.overload.clear()
             self._before = 0.0
             self.shortest_s = self._window_sum_s / self._window_count
             self._forget_at = now + config.rtt_window
@@ -126,7 +148,7 @@ class AdaptiveLimit:
             self.shortest_s = mean_s
             self._forget_at = now + self.config.rtt_window
         elif now >= self._forget_at:
-            queued = self._window_least_s > self.config.tolerance * self.shortest_s + self.config.slack
+            queued = self._is_slow(self._window_least_s)
             if not queued or self.limit <= self.config.limit_min + sqrt(self.limit):
                 self.shortest_s = mean_s
                 self._forget_at = now + self.config.rtt_window

@@ -5,6 +5,7 @@ from typing import Literal
 from msgspec import Struct
 
 from agent.core.cache.config import CachePolicy
+from agent.core.layered import Layered
 from agent.core.units import Address, Count, Duration, Positive, Share, Size
 
 
@@ -58,7 +59,7 @@ class HealthCheck(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Consecutive failures that take it out."""
 
 
-class Outlier(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Outlier(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Passive ejection of endpoints that fail or lag real requests (Envoy's terms)."""
 
     enabled: bool = True
@@ -81,10 +82,13 @@ class Outlier(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Never more of the endpoints than this at once, but at least one."""
 
 
-class Breaker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A circuit breaker for each endpoint and one for the service."""
+class Breaker(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A circuit breaker for each endpoint and one for the service, or one for a route."""
 
     enabled: bool = True
+    failures: Literal["auto", "unreachable", "errors"] = "auto"
+    """What counts as a failure: only a failed connection (``unreachable``), or also 5xx, resets, timeouts and malformed responses
+    (``errors``). ``auto`` is ``errors`` if any other field of this block is set, and ``unreachable`` otherwise."""
     window: Duration = 10.0
     """Time over which rates are taken."""
     requests_min: Positive = 20
@@ -104,23 +108,31 @@ class Breaker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class ServiceLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Bounds on what the service may have under way at once. Overflow is answered 503 and never blamed on an endpoint."""
 
-    requests_max: Positive = 4096
+    requests_max: Positive = 1_048_576
     """Requests at upstreams."""
-    pending_max: Count = 1024
+    pending_max: Count = 1_048_576
     """Requests waiting for a connection."""
-    connections_max: Positive = 4096
+    connections_max: Positive = 1_048_576
     """Connections to one endpoint. Each request that is under way has one, and keeps it as long as its stream or WebSocket lasts."""
     idle_max: Count = 4096
-    """Idle connections kept to one endpoint, as many as may be open: a burst of answers frees many at once that the next requests want
+    """Idle connections kept to one endpoint: a burst of answers frees many at once that the next requests want
     again. `idle_timeout` closes the surplus."""
     idle_timeout: Duration = 30.0
     """How long an idle connection is kept."""
+    connection_age_max: Duration = 30.0
+    """A pooled connection is not reused after 75-100% (jittered) of this age, so traffic follows changes behind a load balancer or
+    ClusterIP. Requests in flight are never cut. 0 is unlimited."""
 
 
-class Concurrency(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Concurrency(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Adaptive limit on requests that wait for their response to begin: a gradient of the shortest latency over the present one."""
 
     enabled: bool = True
+    enforce: Literal["auto", "overload", "always"] = "auto"
+    """When the limit applies: only on evidence of ``overload``, or ``always``. ``auto`` is ``always`` if `limit_min` or `limit_max` is
+    set, and ``overload`` otherwise."""
+    queue_timeout: Duration = 0.25
+    """How long a request over the limit waits for a slot before it is shed. Priorities 6 to 9 do not wait."""
     limit_min: Positive = 100
     limit_max: Positive = 4096
     window: Duration = 0.5
@@ -135,7 +147,7 @@ class Concurrency(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """0 (first to be kept) to 9 (first to be shed); 5 where absent. The last tenths of the limit are kept for the low numbers."""
 
 
-class Retries(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """When a failed try may be repeated. Only idempotent methods, or any method when no byte had been sent."""
 
     attempts: Count = 2
@@ -156,7 +168,7 @@ class Retries(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A request body larger than this is not kept, and so not sent again."""
 
 
-class Hedge(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Hedge(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A second try beside a slow first one, for GET and HEAD, inside the retry budget."""
 
     enabled: bool = False
@@ -165,18 +177,19 @@ class Hedge(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     delay_min: Duration = 0.005
 
 
-class Timeouts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Timeouts(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Time limits towards the upstream. 0 is none. All end in 504."""
 
-    connect: Duration = 1.0
-    first_byte: Duration = 15.0
+    connect: Duration = 5.0
+    """For one connection attempt. Routes share connections, so the destination service's value applies."""
+    first_byte: Duration = 0.0
     """From the request being sent to the response's head."""
-    idle: Duration = 30.0
+    idle: Duration = 0.0
     """Between two reads of a response body."""
     attempt: Duration = 0.0
     """One try, from the request being sent whole to the response's head (Envoy's per-try timeout): a client that takes its time over
     a body does not use it up. Retried where `retries.on` has ``timeout``."""
-    request: Duration = 60.0
+    request: Duration = 0.0
     """From the request's head to the response's head, over all tries. A shorter deadline from the client wins
     (``X-Request-Timeout-Ms``, ``grpc-timeout``)."""
 
@@ -195,7 +208,7 @@ class RateLimit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Buckets kept; the least recently used goes."""
 
 
-class Fault(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Fault(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Faults made on purpose, for tests of the application."""
 
     delay: Duration = 0.0
@@ -267,7 +280,7 @@ class DirectResponse(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One rule of a service. The first that matches wins; what a route leaves out is as the service says."""
+    """One rule of a service. The first that matches wins. Each field that a route leaves out is inherited from the service."""
 
     name: str = ""
     match: Match = Match()
@@ -284,6 +297,8 @@ class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     timeouts: Timeouts | None = None
     retries: Retries | None = None
     cache: CachePolicy | None = None
+    breaker: Breaker | None = None
+    """A breaker for this route alone. The route's responses then do not count toward the service's and endpoints' breakers."""
     rate_limits: tuple[RateLimit, ...] = ()
     fault: Fault | None = None
 
@@ -307,6 +322,16 @@ class Dns(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     refresh: Duration = 5.0
     """How often a name is resolved again. The last good answer is kept while resolving fails."""
+
+
+class TrafficPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The settings of a service that also apply to passthrough traffic, separately for each destination."""
+
+    timeouts: Timeouts = Timeouts()
+    retries: Retries = Retries()
+    breaker: Breaker = Breaker()
+    limits: ServiceLimits = ServiceLimits()
+    concurrency: Concurrency = Concurrency()
 
 
 class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -150,15 +150,22 @@ class Endpoint:
         self.in_flight += 1
         self.requests += 1
 
+    def connected(self) -> None:
+        """A new connection to it succeeded."""
+        if self.breaker.connected():
+            self._board.dirty = True
+
     def answered(self, now: float, latency_s: float) -> None:
         """A request has the head of a good response. A probe is judged by that: its body may be a stream of minutes or a WebSocket of
         hours, and until it is over hardly anybody else would be let through."""
         if self.breaker.state == HALF_OPEN and self.breaker.record(now, True, latency_s):
             self._board.dirty = True
 
-    def finish(self, now: float, latency_s: float, outcome: int, retry_after_s: float = 0.0, answered: bool = False) -> None:
+    def finish(
+        self, now: float, latency_s: float, outcome: int, retry_after_s: float = 0.0, answered: bool = False, isolated: bool = False
+    ) -> None:
         """A request that `begin` announced is over. latency_s: to the response head, or to the failure. answered: `answered` has
-        been told of it."""
+        been told of it. isolated: its route has its own breaker, so ours counts only whether it connected."""
         self.in_flight -= 1
         breaker = self.breaker
         judged = answered and breaker.state == HALF_OPEN
@@ -169,7 +176,7 @@ class Endpoint:
             self.window_requests += 1
             self.window_latency_s += latency_s
             self._observe(now, latency_s)
-            if breaker.enabled and not judged and breaker.record(now, True, latency_s):
+            if breaker.enabled and not judged and breaker.record(now, True, 0.0 if isolated else latency_s):
                 self._board.dirty = True
             return
         if outcome == CANCELLED or outcome == LOCAL:
@@ -180,6 +187,8 @@ class Endpoint:
                 self._board.dirty = True
             return
         self._failed(now, latency_s, outcome, retry_after_s)
+        if record_outcome(breaker, now, latency_s, outcome, isolated):
+            self._board.dirty = True
 
     def _failed(self, now: float, latency_s: float, outcome: int, retry_after_s: float) -> None:
         self._observe(now, max(latency_s, min(FAILURE_FACTOR * self.ewma_s, FAILURE_MOST_S), FAILURE_LEAST_S))
@@ -190,8 +199,6 @@ class Endpoint:
             self._board.dirty = True
         self.window_requests += 1
         if outcome == OVERLOADED:
-            if self.breaker.record(now, True, latency_s):  # it works, it has too much to do
-                self._board.dirty = True
             return
         self.failures += 1
         self.window_failures += 1
@@ -201,8 +208,6 @@ class Endpoint:
         if outlier.enabled and (
             0 < outlier.consecutive_5xx <= self.consecutive_5xx or 0 < outlier.consecutive_gateway <= self.consecutive_gateway
         ):
-            self._board.dirty = True
-        if self.breaker.record(now, False, latency_s):
             self._board.dirty = True
 
     def _observe(self, now: float, latency_s: float) -> None:
@@ -278,6 +283,18 @@ class Endpoint:
             "requests": self.requests,
             "failures": self.failures,
         }
+
+
+def record_outcome(breaker: CircuitBreaker, now: float, latency_s: float, outcome: int, isolated: bool) -> bool:
+    """Report a finished call to a breaker; True when its state changed. isolated: the route's own breaker judges the response."""
+    if outcome == CANCELLED or outcome == LOCAL:
+        breaker.release()
+        return False
+    if isolated and outcome != CONNECT_FAILURE:
+        return breaker.record(now, True, 0.0)
+    if outcome == OK or outcome == OVERLOADED:
+        return breaker.record(now, True, latency_s)
+    return breaker.record_failure(now, outcome == CONNECT_FAILURE, latency_s)
 
 
 def hash_of(value: bytes) -> int:

@@ -7,7 +7,7 @@ from collections import deque
 from typing import Any, Final
 
 from agent.core.routing.balance import Chooser, Random, make_chooser
-from agent.core.routing.breaker import OPEN
+from agent.core.routing.breaker import CLOSED, OPEN
 from agent.core.routing.config import Service
 from agent.core.routing.endpoint import Board, Endpoint, EndpointSpec
 from agent.core.routing.outlier import OutlierDetector
@@ -210,6 +210,10 @@ class Roster:
     def _eject(self, endpoint: Endpoint, rule: str, now: float) -> None:
         if endpoint.ejected_until > now:
             return
+        if not self.service.outlier.explicit() and not self._has_replacement(endpoint, now):
+            endpoint.consecutive_5xx = 0
+            endpoint.consecutive_gateway = 0
+            return
         if self.outlier.ejectable(self.endpoints, now) <= 0:
             self.note(now, "ejection capped", endpoint=endpoint.address, rule=rule)
             endpoint.consecutive_5xx = 0
@@ -217,6 +221,13 @@ class Roster:
             return
         seconds = self.outlier.eject(endpoint, now)
         self.note(now, "ejected", endpoint=endpoint.address, rule=rule, seconds=seconds)
+
+    def _has_replacement(self, endpoint: Endpoint, now: float) -> bool:
+        """Whether another endpoint can take this one's traffic."""
+        return any(
+            other is not endpoint and other.healthy and other.ejected_until <= now and other.breaker.state == CLOSED
+            for other in self.endpoints
+        )
 
     def tick_endpoints(self, now: float) -> None:
         """What only time asks for: comparisons of success rates, and slow start."""

@@ -13,7 +13,8 @@ from agent.core.cache.config import CachePolicy
 from agent.core.http.edits import HeaderEdits
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
-from agent.core.routing.config import HeaderRules, Hedge, Redirect, Retries, Route, Service, Timeouts
+from agent.core.routing.config import HeaderRules, Redirect, Route, Service
+from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
 from agent.core.routing.match import Matcher, host_of, plain_path
 from agent.core.routing.ratelimit import Limiter
@@ -52,11 +53,9 @@ class RouteTarget:
         self.key_space = ""
         """What the cache key gets besides the service: a route chosen by header fields does not share its URLs' responses with
         the routes that others get."""
-        self.timeouts: Timeouts = (route.timeouts if route else None) or service.timeouts
-        self.retries: Retries = (route.retries if route else None) or service.retries
-        self.cache: CachePolicy = (route.cache if route else None) or service.cache
-        self.hedge: Hedge = service.hedge
-        fault = (route.fault if route else None) or service.fault
+        self.scope = Scope(name, service, route_name, route)
+        self.settings = EffectiveSettings(self.scope, self.scope)
+        fault = self.settings.fault
         self.fault = FaultRule(fault) if fault is not None else None
         self.limits = [*limits, *own]
         """The service's, whose buckets all of its routes share, and then the route's own."""
@@ -84,6 +83,14 @@ class RouteTarget:
             self.direct = (answer.status, [(b"Content-Type", content_type)], answer.body.encode("utf-8"))
         if route.split:
             self.split = Splitter([part.service for part in route.split], [part.weight for part in route.split])
+
+    def settings_toward(self, destination: "RouteTarget") -> EffectiveSettings:
+        """This route's settings, completed by those of the route that serves the request."""
+        return self.settings if destination is self else EffectiveSettings(self.scope, destination.scope)
+
+    def key_prefix(self, service: str, destination: "RouteTarget") -> str:
+        """The start of the cache keys of requests that `destination` serves for this route."""
+        return service + self.key_space + ("" if destination is self else destination.key_space)
 
     def pick_service(self, random_u32: int) -> str:
         """The service that a request goes to: the route's own, or one by the split's weights."""
@@ -125,6 +132,9 @@ class ServiceRoutes:
                 target.key_space = f"#{index}"
             self.routes.append((Matcher(route.match), target))
 
+    def targets(self) -> list[RouteTarget]:
+        return [self.default, *[target for _, target in self.routes]]
+
     def own_limits(self, index: int, route: Route) -> list[Limiter] | None:
         """Of the route at that place, if it is this one as far as limits go."""
         routes = self.service.routes
@@ -164,11 +174,31 @@ class RouteTable:
             known = before.services.get(name) if before is not None else None
             routes = known if known is not None and known.service == service else ServiceRoutes(name, service, known)
             self.services[name] = routes
-            for target in [routes.default, *(target for _, target in routes.routes)]:
-                if target.cache.key_query != "whole":
-                    self.shaped.extend((one + target.key_space, target.cache) for one in target.destinations)
             for pattern in service.hosts:
                 self._claim(pattern.lower(), routes)
+        for routes in self.services.values():
+            for target in routes.targets():
+                self._add_shaped(target)
+
+    def _add_shaped(self, target: RouteTarget) -> None:
+        for name in target.destinations:
+            routes = self.services.get(name)
+            for destination in [target] if routes is None or name == target.service else routes.targets():
+                if target.settings.cache.key_query != "whole" or destination.settings.cache.key_query != "whole":
+                    self.shaped.append((target.key_prefix(name, destination), target.settings_toward(destination).cache))
+
+    def destination(self, target: RouteTarget, service: str, head: RequestHead) -> RouteTarget:
+        """The route of `service` whose settings a request inherits when a split or a plugin sends it there from `target`."""
+        routes = self.services.get(service)
+        if routes is None or service == target.service:
+            return target
+        if routes.routes:
+            sent = head.path if target.rewrite is None else target.rewrite.apply(head.target, head.authority)[0].partition(b"?")[0]
+            path = plain_path(sent)
+            for matcher, candidate in routes.routes:
+                if not matcher.failure(head, path):
+                    return candidate
+        return routes.default
 
     def _claim(self, pattern: str, routes: ServiceRoutes) -> None:
         if pattern == "*":
