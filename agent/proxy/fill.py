@@ -80,8 +80,8 @@ class Fill(Flight):
             return False
         now = self.path.wall()
         self.path.store.put(entry)
-        self._land()
         self.state = DONE
+        self._land()
         value = cache_status.shared(entry, now, where, self.fwd)
         leader, self.leader = self.leader, None
         readers, self.readers = self.readers, []
@@ -143,8 +143,8 @@ class Fill(Flight):
         else:
             self.path.store.put(merged)
             self._kept(merged)
-        self._land()
         self.state = DONE
+        self._land()
         value = cache_status.forwarded(b"stale", 304, True, False)
         readers, self.readers = self.readers, []
         for reader in readers:

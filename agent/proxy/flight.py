@@ -4,6 +4,7 @@ The fill belongs to no client. Whoever asked first may leave, read slowly or be 
 entry at their own pace.
 """
 
+from asyncio import TimerHandle
 from typing import Any, Final
 
 from agent.core.cache import cache_status
@@ -11,7 +12,7 @@ from agent.core.cache.entry import Entry
 from agent.core.cache.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
-from agent.proxy import counters
+from agent.proxy import counters, flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.exchange import Exchange, Source
 from agent.proxy.forward import Forward
@@ -22,6 +23,9 @@ WAITING: Final = 0
 STREAMING: Final = 1
 PASSING: Final = 2
 DONE: Final = 3
+
+STALL_S: Final = 30.0
+"""A fill without progress for this long (or a longer configured timeout) is stalled."""
 
 
 class Flight(Source):
@@ -60,6 +64,7 @@ class Flight(Source):
         self.unshared: list[Field] = []
         """Fields of the response that are for the first reader alone."""
         self.timer: Any = None
+        self.watchdog: TimerHandle | None = None
         self.fwd = b"uri-miss"
         """Why the request went to the upstream, in the words of RFC 9211."""
         self.status_value = b""
@@ -80,6 +85,7 @@ class Flight(Source):
         if self._purged() or self.asked_at < self.path.store.stale_before:
             self._land()  # who asks after the purge must not get what was sent before it
             return False
+        self.watch()
         if self.state == STREAMING:
             entry = self.entry
             if entry is None or (entry.vary and variant_of(entry.vary, exchange.head) != entry.variant):
@@ -103,10 +109,12 @@ class Flight(Source):
             self.leader = None
             if self.state == PASSING:
                 self._cancel()
-        elif self.paused:
+        if self.paused:
             self._pace()
         if not self.keeping and not self.readers and self.state == STREAMING:
             self._cancel()
+        if not self.readers:
+            self.watch()
 
     def reader_ready(self, exchange: Exchange) -> None:
         if self.state == PASSING:
@@ -123,6 +131,7 @@ class Flight(Source):
     def _waited_enough(self) -> None:
         self.timer = None
         if self.state == WAITING:
+            self.path.clock()
             others = [exchange for exchange in self.readers if exchange is not self.leader]
             self.readers = [self.leader] if self.leader is not None else []
             ReleaseGate(self.leaver, others).open()
@@ -135,6 +144,37 @@ class Flight(Source):
             return
         reader.reader_index = self.base
         self._advance(reader, entry)
+
+    # -- stalls
+
+    def watch(self) -> None:
+        """Start checking for a stall. Needed once the fill is shared or has no client, as no client's disconnect then ends it."""
+        if self.watchdog is None and (self.state == WAITING or self.state == STREAMING):
+            policy = self.policy
+            limits = [STALL_S, policy.request_s, policy.first_byte_s, policy.idle_s, policy.cache.wait_timeout]
+            limits.append(self.path.client_timeouts.body_idle)
+            self.watchdog = self.path.loop.call_later(max(limits), self._check_progress, self.state, self.total)
+
+    def _check_progress(self, state: int, total: int) -> None:
+        self.watchdog = None
+        if state == self.state and total == self.total:
+            self.path.clock()
+            self._land()
+            if not self.readers:
+                self._cancel()
+            elif self.state == WAITING:
+                self._waited_enough()
+            elif self.paused:
+                self._drop_stalled_readers()
+        self.watch()
+
+    def _drop_stalled_readers(self) -> None:
+        """Disconnect clients that have stopped reading, if they block one that has not."""
+        stalled = [reader for reader in self.readers if reader.connection.writing_paused]
+        if len(stalled) < len(self.readers):
+            for reader in stalled:
+                reader.flag = flags.DOWNSTREAM_TIMEOUT
+                reader.connection.transport.abort()
 
     # -- pace
 
@@ -172,6 +212,7 @@ class Flight(Source):
         if held > limit and not self.paused:
             self.paused = True
             self.forward.pause()
+            self.watch()
         elif held <= limit and self.paused:
             self.paused = False
             self.forward.resume()
@@ -223,6 +264,9 @@ class Flight(Source):
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
+        if self.watchdog is not None and (self.state == DONE or self.state == PASSING):
+            self.watchdog.cancel()
+            self.watchdog = None
 
     def _finish(self) -> None:
         """The response is over. What refers to each other is let go of here, so that no collector is needed."""

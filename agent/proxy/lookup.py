@@ -173,6 +173,7 @@ class Lookup(Leaver):
         fill = Fill(path, self, flight, exchange.head, exchange.plan.key, policy)
         fill.fwd = b"stale"
         fill.stale = entry
+        fill.watch()
         path.fills[flight] = fill
         policy.counters.fills += 1
         if path.beyond is not None and policy.cache.tiers:
