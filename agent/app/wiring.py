@@ -25,11 +25,12 @@ from agent.proxy.counters import ListenerCounters
 from agent.proxy.datapath import DataPath
 from agent.proxy.explain import told
 from agent.proxy.gate import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, Gate
-from agent.proxy.health import check_health, is_name, keep_resolved
+from agent.proxy.health import check_health, keep_resolved
 from agent.proxy.listener import Listener
 from agent.proxy.passthrough import Passthrough
 from agent.proxy.plugins import PluginHost
 from agent.proxy.pool import Pool
+from agent.proxy.resolver import is_name
 from agent.proxy.sources import Sources
 from agent.runtime.garbage import Collector
 from agent.runtime.log import Logger
@@ -214,7 +215,7 @@ class Agent:
             path.recent = deque(path.recent, settings.why.recent)
         path.explain = told
         path.unmatched_pass = settings.egress.unmatched == "pass"
-        path.passthrough.configure(settings.egress.passthrough)
+        path.passthrough.configure(settings.egress.passthrough, settings.egress.pin_connections)
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
         services = dict(settings.services)
         clusters: dict[str, Cluster] = {}

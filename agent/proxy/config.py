@@ -35,6 +35,8 @@ class Egress(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     What comes by `listen.ingress` is never passed on to others than the application."""
     passthrough: TrafficPolicy = TrafficPolicy()
     """Policy for the requests that are passed on."""
+    pin_connections: bool = True
+    """Give each client connection its own passthrough connections, so that a ClusterIP balances as it does without the agent."""
 
 
 class AccessLog(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

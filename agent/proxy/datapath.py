@@ -311,6 +311,8 @@ class DataPath:
         limits = cluster.service.limits
         bounds = PoolLimits(limits.connections_max, limits.idle_max, limits.idle_timeout, limits.pending_max)
         bounds.connect_timeout_s = cluster.service.timeouts.connect
+        bounds.age_max_s = limits.connection_age_max
+        bounds.dns_ttl_s = cluster.service.dns.refresh
         bounds.head_bytes_max = self.http.head_bytes_max
         bounds.header_count_max = self.http.header_count_max
         return bounds

@@ -10,6 +10,7 @@ from agent.core.routing.config import Service, TrafficPolicy
 from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.table import RouteTable
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.pinned_pool import PinnedPool
 from agent.proxy.pool import Pool
 
 PASSTHROUGH_MAX: Final = 1024
@@ -21,15 +22,17 @@ class Passthrough:
     def __init__(self, path: DataPath, zone: str) -> None:
         self._path = path
         self._zone = zone
+        self._pinned = True
         self._service = Service(endpoints=())
         self._policies: OrderedDict[tuple[str, int], RoutePolicy] = OrderedDict()
         table = RouteTable({"passthrough": self._service})
         self._target = table.services["passthrough"].default
 
-    def configure(self, policy: TrafficPolicy) -> None:
+    def configure(self, policy: TrafficPolicy, pinned: bool) -> None:
         """Apply `egress.passthrough`. Requests in flight finish under the previous policy."""
         service = Service(**asdict(policy))
-        if service != self._service:
+        if service != self._service or pinned != self._pinned:
+            self._pinned = pinned
             self._service = service
             self._target = RouteTable({"passthrough": service}).services["passthrough"].default
             while self._policies:
@@ -49,6 +52,8 @@ class Passthrough:
             return known
         cluster = Cluster("passthrough", self._service, self._zone, self._path.random_u32())
         cluster.update([EndpointSpec(host, port)], self._path.loop.time())
+        if self._pinned:
+            cluster.endpoints[0].pool = PinnedPool(self._path.loop, self._path.wheel, host, port, self._path.pool_limits(cluster))
         policy = RoutePolicy(self._target, cluster, self._path.service_counters("passthrough"))
         if len(self._policies) >= PASSTHROUGH_MAX:
             self._drop_oldest()

@@ -19,13 +19,14 @@ from agent.proxy import counters, flags
 from agent.proxy.callers import caller_of, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
-from agent.proxy.gate import INGRESS, KIND_NAMES, TRANSPARENT, Gate, Plan
+from agent.proxy.gate import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, Gate, Plan
 from agent.proxy.lookup import Lookup, start_forward
 from agent.proxy.owned import refused
 from agent.proxy.plugins import RequiredPluginFault
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.story import Story, note_look
+from agent.proxy.tunnel_ports import is_other_port
 
 LOOP_MAX: Final = 8
 """A request that has passed this agent's pseudonym so often goes in circles."""
@@ -55,8 +56,12 @@ def plan_for(gate: Gate, head: RequestHead) -> Plan:
             key += site_told(head)
         known = gate.plans.get(key)
         if known is None:
+            if head.method == b"CONNECT":
+                return _tunnel_plan(gate, head)
             known = _plan(gate, head)
             gate.plans[key] = known
+    elif head.method == b"CONNECT":
+        return _tunnel_plan(gate, head)
     else:
         known = _plan(gate, head)
     head.prefix = b""
@@ -65,11 +70,20 @@ def plan_for(gate: Gate, head: RequestHead) -> Plan:
     return known
 
 
+def _tunnel_plan(gate: Gate, head: RequestHead) -> Plan:
+    """The plan of a CONNECT. Never memoised, because it depends on the service's current endpoints."""
+    if gate.kind == INGRESS:
+        return Plan(None, None)  # a tunnel would bypass routes, limits and plugins
+    plan = _plan(gate, head)
+    if plan.target is not None and gate.kind == EGRESS and gate.path.unmatched_pass:
+        if is_other_port(head.authority.decode("latin-1"), plan.target, gate.table, gate.path.clusters):
+            return Plan(None, None)
+    return plan
+
+
 def _plan(gate: Gate, head: RequestHead) -> Plan:
     path = gate.path
     target = gate.table.match(head)
-    if gate.kind == INGRESS and head.method == b"CONNECT":
-        target = None  # in a tunnel nothing would be judged: routes, limits and plugins hold for what comes from elsewhere
     policy: RoutePolicy | None = None
     if target is not None and target.split is None:
         policy = path.policy_for(target, target.service)

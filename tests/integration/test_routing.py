@@ -263,6 +263,7 @@ def test_what_no_service_claims_and_whom_nobody_answers() -> None:
         assert json.loads(missing.body)["detail"] == "no service claims host nobody.local with path /"
         dead = client.get("/", "web.local")
         assert (dead.status, json.loads(dead.body)["reason"]) == (503, "UF")
+        wait_until(lambda: agent.event("name does not resolve"), "the first lookup to fail")
         nowhere = client.get("/", "named.local")
         assert (nowhere.status, json.loads(nowhere.body)["reason"]) == (503, "UH")
         assert "named has no endpoints" in json.loads(nowhere.body)["detail"]
