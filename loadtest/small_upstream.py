@@ -65,7 +65,7 @@ class Server(asyncio.Protocol):
             self.transport.write(_response(received, "no-store"))
         else:
             missing = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
-            self.transport.write(self.answers.get(head.split(b" ", 2)[1], missing))
+            self.transport.write(self.answers.get(head.split(b" ", 2)[1].partition(b"?")[0], missing))
         if b"connection: close" in head.lower():
             self.transport.close()
 

@@ -1,5 +1,4 @@
--- A body of 1 KiB with every request.
-dofile(os.getenv("LOADTEST_LUA") .. "/report.lua")
+-- The realistic workload with a 1 KiB body.
+dofile(os.getenv("LOADTEST_LUA") .. "/realistic.lua")
 wrk.method = "POST"
 wrk.body = string.rep("x", 1024)
-wrk.headers["Content-Type"] = "application/octet-stream"
