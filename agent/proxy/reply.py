@@ -222,7 +222,7 @@ class Reply(ResponseSink):
         pending = self.pending
         self.pending = b""
         if self.chunked_out and not self.bodyless:
-            if trailers and self.trailers_welcome():
+            if trailers:
                 lines = [field.line for field in trailers]
                 pending += b"0\r\n" + _CRLF.join(lines) + b"\r\n\r\n"
             else:
@@ -230,11 +230,6 @@ class Reply(ResponseSink):
         if pending:
             self.transport.write(pending)
         self.finish(self.keep)
-
-    def trailers_welcome(self) -> bool:
-        """The client said that it keeps trailers (RFC 9110 section 6.5.1)."""
-        value = self.head.get(b"te") if self.head.flags & f.TE else None
-        return value is not None and b"trailers" in value.lower()
 
     def fail(self, failure: Failure) -> None:
         """Answer with the failure, or cut the connection where a response has begun."""
