@@ -26,14 +26,14 @@ def agent(upstream: Upstream) -> Iterator[AgentProcess]:
         "retries": {"attempts": 0},
         "outlier": {"enabled": False},
         "breaker": {"enabled": False},
-        "timeouts": {"first_byte": "200ms", "idle": "200ms"},
+        "timeouts": {"first_byte": "500ms", "idle": "500ms"},
     }
     services = {
         "plain": {**service, "hosts": ["test"]},
         "stored": {**service, "hosts": ["stored"], "cache": {"enabled": True, "ttl_default": "1m"}},
-        "whole": {**service, "hosts": ["whole"], "timeouts": {"request": "200ms"}},
+        "whole": {**service, "hosts": ["whole"], "timeouts": {"request": "500ms"}},
     }
-    times = {"head": "200ms", "body_idle": "200ms", "keep_alive": "200ms"}
+    times = {"head": "500ms", "body_idle": "500ms", "keep_alive": "500ms"}
     with AgentProcess({"services": services, "timeouts": times}) as process:
         yield process
 

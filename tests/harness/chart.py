@@ -24,5 +24,5 @@ def rendered(
     found = []
     for path, text in sorted(texts.items()):
         if path.endswith(".yaml"):
-            found += [document for document in yaml.safe_load_all(text) if document]
+            found += [document for document in yaml.load_all(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)) if document]
     return found

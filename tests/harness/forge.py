@@ -1,7 +1,7 @@
-"""Processes that begin with the libraries in place that every agent has: half a second of a core less for each agent that a test starts.
+"""A fork server that starts agents with their third-party libraries already imported, which saves most of the start-up time.
 
-A forge is a process that has imported `LIBRARIES` and nothing of ours. It forks for each order, and the fork does what a fresh
-``python -m agent`` does: its own environment, folder and arguments, our modules from the disk, the interpreter's ordinary end.
+The server imports `LIBRARIES` and none of our modules. Each fork behaves like a fresh ``python -m agent``: it has its own environment,
+working directory and arguments, loads our modules from disk, and exits through the normal interpreter shutdown.
 """
 
 import atexit

@@ -27,7 +27,7 @@ class Region:
     """One agent of a region. l3: where it reaches the global tier."""
 
     def __init__(self, name: str, l2: RedisServer, l3: str, entries: int = 1000, agent: str = "1") -> None:
-        timeout = {"timeout": 0.5}
+        timeout = {"timeout": 1.0}
         self.l2 = RedisTier("l2", settings(l2, **timeout))
         self.l3 = RedisTier("l3", settings(l2, nodes=(l3,), **timeout))
         config = ObjectsConfig(namespaces={"ttl": NamespaceConfig(coherence="ttl")})

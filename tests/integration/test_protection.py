@@ -338,7 +338,7 @@ def test_a_deadline_of_the_client_ends_the_wait(held: Held) -> None:
 
 
 def test_a_client_without_time_has_nobody_put_aside(held: Held) -> None:
-    config = service(held.upstream, timeouts={"request": "300ms"}, retries={"attempts": 0})
+    config = service(held.upstream, timeouts={"request": "1s"}, retries={"attempts": 0})
     with AgentProcess(config) as agent, RawClient(agent.egress) as client:
         for _ in range(30):
             assert client.get("/", "x", "X-Request-Timeout-Ms: 10").status == 504

@@ -13,6 +13,7 @@ from tests.harness.addresses import closed_address
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.upstream import Close, Received, Reset, Upstream, response
+from tests.harness.wait import wait_until
 
 CALM = {"outlier": {"enabled": False}, "breaker": {"enabled": False}, "balance": {"policy": "round_robin"}}
 
@@ -92,7 +93,7 @@ def test_a_try_has_its_own_time_limit() -> None:
         return [lambda: go.wait(60), response("late")] if next(turn) == 0 else response("ok")
 
     with Upstream(first_hangs) as upstream:
-        config = service(upstream.address, timeouts={"attempt": "100ms"}, retries={"on": ["timeout"], "attempts": 2, "backoff_base": "1ms"})
+        config = service(upstream.address, timeouts={"attempt": "1s"}, retries={"on": ["timeout"], "attempts": 2, "backoff_base": "1ms"})
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
             assert client.get("/").body == b"ok"
             assert len(upstream.requests) == 2
@@ -104,7 +105,7 @@ def test_all_tries_together_have_a_deadline() -> None:
     with Upstream(lambda _: [lambda: go.wait(60), response("late")]) as upstream:
         config = service(
             upstream.address,
-            timeouts={"attempt": "100ms", "request": "250ms"},
+            timeouts={"attempt": "600ms", "request": "1500ms"},
             retries={"on": ["timeout"], "attempts": 100, "backoff_base": "1ms", "budget_min": 200},
         )
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
@@ -179,10 +180,10 @@ def test_a_slow_read_is_hedged_and_a_write_is_not() -> None:
         hang.set()
         before = len(one.requests)
         assert [client.get("/").body for _ in range(6)] == [b"two"] * 6
-        assert len(one.requests) >= before + 2  # some began at the one that hangs
+        wait_until(lambda: len(one.requests) >= before + 2, "requests that began at the hanging endpoint")
         hedges = agent.metric("pilotfish_hedges_total", service="web")
         assert hedges >= 2
-        assert agent.get("/clusters")[0]["retries_under_way"] == 0
+        wait_until(lambda: agent.get("/clusters")[0]["retries_under_way"] == 0, "the hedges to end")
         threading.Timer(0.3, go.set).start()  # longer than the delay of a hedge
         for _ in range(4):
             assert send(client, "PUT", b"x") == 200

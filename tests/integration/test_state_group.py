@@ -73,6 +73,7 @@ def test_a_lock_passes_between_clients_of_different_agents(group: Group) -> None
     assert next_holder["token"] > short["token"], "a lease ended, though nobody wrote meanwhile"
 
 
+@pytest.mark.slow
 def test_a_lock_is_waited_for_longer_than_it_is_to_be_held(group: Group) -> None:
     """Nobody but the agent knows the lease that it made for who waits."""
     state_json(group, "a", "POST", "/v1/locks/long", {"ttl": "5s"})

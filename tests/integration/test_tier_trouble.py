@@ -38,7 +38,7 @@ def link(server: RedisServer) -> Iterator[SlowLink]:
         yield one
 
 
-def settings_of(address: str, timeout: float = TIMEOUT_S, connect_timeout: float = 0.5, **changes: Any) -> TierConfig:
+def settings_of(address: str, timeout: float = 0.5, connect_timeout: float = 0.5, **changes: Any) -> TierConfig:
     return TierConfig(nodes=(address,), timeout=timeout, connect_timeout=connect_timeout, **changes)
 
 
@@ -55,7 +55,7 @@ async def soon(condition: Callable[[], object]) -> None:
 @pytest.mark.slow
 def test_a_slow_redis_is_not_asked_and_asked_again_when_it_is_quick(link: SlowLink) -> None:
     async def scenario() -> None:
-        tier = await through(link)
+        tier = await through(link, timeout=TIMEOUT_S)
         async with Load(tier) as load:
             link.latency_s = 3 * TIMEOUT_S
             took_s = await load.until(lambda: not tier.available, "the breaker to open")
@@ -80,7 +80,7 @@ def test_a_slow_redis_is_not_asked_and_asked_again_when_it_is_quick(link: SlowLi
 
 def test_a_stopped_redis_that_goes_on(server: RedisServer, link: SlowLink) -> None:
     async def scenario() -> None:
-        tier = await through(link)
+        tier = await through(link, timeout=TIMEOUT_S)
         async with Load(tier) as load:
             server.pause()
             try:
@@ -117,7 +117,7 @@ def test_a_connection_that_is_half_open(link: SlowLink) -> None:
     """Nothing comes and nothing says so. Afterwards the old connections are dead, and new ones are made."""
 
     async def scenario() -> None:
-        tier = await through(link)
+        tier = await through(link, timeout=TIMEOUT_S)
         async with Load(tier) as load:
             link.stall()
             assert await load.until(lambda: not tier.available, "the breaker to open") <= 1.0 + load.lag_s

@@ -1,4 +1,4 @@
-"""Good versions get through whatever their machines do; worse ones do not. `python -m tests.sim.rollouts` tells it of hundreds."""
+"""Good versions are promoted and worse ones rolled back. `python -m tests.sim.rollouts` runs hundreds of seeds."""
 
 import pytest
 

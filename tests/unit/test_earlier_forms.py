@@ -1,8 +1,7 @@
-"""What is sent to members, or kept in logs, stores and Redis, has a form. Agents and coordinators are changed one after the other, and some
-go back again: so this build reads what earlier ones wrote, and they read what it writes.
+"""Serialization formats of messages, logs, stores and Redis records stay readable in both directions across upgrades and rollbacks.
 
-`tests/vectors/forms/*.json` are the forms of earlier builds, one file each. ``python -m tests.unit.test_earlier_forms`` writes that of this
-build: add one with each release.
+`tests/vectors/forms/*.json` holds the formats of earlier builds, one file each. With each release, add this build's:
+``python -m tests.unit.test_earlier_forms``.
 """
 
 import importlib

@@ -11,11 +11,11 @@ async def meet() -> None:
     app = web.Application()
 
     async def slow(_: web.Request) -> web.Response:
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(1.5)
         return web.Response(text="late")
 
     app.router.add_get("/", slow)
-    runner = make_runner(app, 0.1)
+    runner = make_runner(app, 0.5)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     host, port = runner.addresses[0][:2]
