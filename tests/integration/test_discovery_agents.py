@@ -20,7 +20,7 @@ from tests.harness.wait import wait_until
 MISSING = (
     "network namespaces need root" if os.geteuid() != 0 else ", ".join(tool for tool in ("ip", "unshare") if shutil.which(tool) is None)
 )
-pytestmark = [pytest.mark.skipif(bool(MISSING), reason=MISSING or "-"), pytest.mark.slow]
+pytestmark = pytest.mark.skipif(bool(MISSING), reason=MISSING or "-")
 HOSTS = {"a": "10.99.0.1", "b": "10.99.0.2", "c": "10.99.0.3"}
 PORT = 7946
 
@@ -86,6 +86,7 @@ def test_by_the_addresses_of_one_name_as_of_a_headless_service(link: None, tmp_p
         assert names.server.questions >= 3
 
 
+@pytest.mark.slow
 def test_by_srv_records(link: None, tmp_path: Path) -> None:
     records = {("_pilotfish._tcp.test", "SRV"): [f"0 0 {PORT} {name}.test." for name in HOSTS]}
     with Names({**records, **{(f"{name}.test", "A"): [host] for name, host in HOSTS.items()}}) as names:
@@ -93,10 +94,12 @@ def test_by_srv_records(link: None, tmp_path: Path) -> None:
         assert names.server.questions >= 3
 
 
+@pytest.mark.slow
 def test_by_multicast_dns(link: None, tmp_path: Path) -> None:
     find_each_other({"mdns": True}, tmp_path)
 
 
+@pytest.mark.slow
 def test_agents_of_a_network_without_a_way_out_tell_each_other_its_addresses() -> None:
     """As containers of an internal network do, whose seeds are names: no route shows which address is meant."""
     with own_network():

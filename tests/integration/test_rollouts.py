@@ -266,7 +266,6 @@ while subprocess.run([sys.executable, "-m", "agent", "agent", "--config", sys.ar
 """
 
 
-@pytest.mark.slow
 def test_agents_are_restarted_one_after_the_other() -> None:
     with Upstream(response("old")) as old, Upstream(response("new")) as new, CoordinatorProcess({}) as head:
         agents = [agent_of(name, head, old, new, drain={"delay": "0s", "idle": "0s", "timeout": "2s"}) for name in ("a", "b", "c")]
