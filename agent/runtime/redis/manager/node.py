@@ -1,13 +1,13 @@
-"""A connection to one node that says exactly what was asked and what was answered; each call has a time limit."""
+"""A redis-py connection to one node, with raw replies, a timeout on every call and no retries."""
 
 import asyncio
-import contextlib
 import ssl
 from collections.abc import Sequence
 from typing import Any, Final
 
-import hiredis
 from msgspec import Struct
+from redis.asyncio.connection import Connection, DefaultParser
+from redis.exceptions import RedisError, ResponseError
 
 from agent.runtime.redis.validate import split_place
 
@@ -49,31 +49,33 @@ class Refused(Exception):
         self.code = text.partition(" ")[0]
 
 
-class _Connection:
-    """A stream of answers."""
+class _Parser(DefaultParser):  # type: ignore[misc,valid-type]
+    @classmethod
+    def parse_error(cls, response: str) -> ResponseError:
+        """Keep error replies verbatim. redis-py would strip their prefix and treat some, such as LOADING, as connection failures."""
+        return ResponseError(response)
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._parser = hiredis.Reader()
 
-    async def run(self, commands: Sequence[Sequence[Word]]) -> list[Any]:
-        """An answer a command, errors among them. Raises OSError; hiredis.ProtocolError where what comes is no answer."""
-        self._writer.write(b"".join(hiredis.pack_command(tuple(words)) for words in commands))  # type: ignore[arg-type]
-        answers: list[Any] = []
-        while len(answers) < len(commands):
-            answer = self._parser.gets()
-            if answer is not False:
-                answers.append(answer)
-                continue
-            octets = await self._reader.read(READ_BYTES)
-            if not octets:
-                raise ConnectionError("the connection was closed")
-            self._parser.feed(octets)
-        return answers
+class _Connection(Connection):
+    def __init__(self, host: str, port: int, access: Access) -> None:
+        super().__init__(
+            host=host,
+            port=port,
+            username=access.username if access.password else None,
+            password=access.password,
+            client_name=access.name,
+            protocol=2,
+            parser_class=_Parser,
+            driver_info=None,
+            socket_read_size=READ_BYTES,
+            socket_timeout=None,  # Node applies one timeout to each batch
+            socket_connect_timeout=None,
+        )
+        self._tls = {"ssl": access.tls, "server_hostname": access.server_name or host} if access.tls else {}
 
-    def close(self) -> None:
-        self._writer.close()
+    def _connection_arguments(self) -> dict[str, Any]:
+        """redis-py's SSLConnection cannot verify a server name that differs from the host."""
+        return {"host": self.host, "port": self.port, **self._tls}
 
 
 class Node:
@@ -87,11 +89,11 @@ class Node:
             raise ValueError(f"found {address!r}, expected host:port")
         self.host, self.port = place
         self._access = access
-        self._connection: _Connection | None = None
-        self._turn = asyncio.Lock()
+        self._connection = _Connection(self.host, self.port, access)
+        self._lock = asyncio.Lock()
 
     async def ask(self, *words: Word, timeout_s: float = 0.0) -> Any:
-        """The answer to one command, octets as octets. Raises NodeError, Refused."""
+        """Send one command and return its undecoded reply. Raises NodeError, Refused."""
         (answer,) = await self.ask_many([words], timeout_s=timeout_s)
         if isinstance(answer, Refused):
             raise answer
@@ -107,7 +109,7 @@ class Node:
     async def ask_many(self, commands: Sequence[Sequence[Word]], timeout_s: float = 0.0) -> list[Any]:
         """An answer a command, a Refused where it was an error; sent in chunks, each within the time limit. Raises NodeError."""
         answers: list[Any] = []
-        async with self._turn:
+        async with self._lock:
             try:
                 for at in range(0, len(commands), CHUNK):
                     async with asyncio.timeout(timeout_s or self._access.timeout_s):
@@ -115,7 +117,7 @@ class Node:
             except TimeoutError as error:
                 await self.close()
                 raise NodeError(self.address, f"no answer within {timeout_s or self._access.timeout_s:g} s") from error
-            except (OSError, hiredis.HiredisError) as error:
+            except (OSError, RedisError) as error:
                 await self.close()
                 raise NodeError(self.address, str(error) or type(error).__name__) from error
             except BaseException:
@@ -124,34 +126,15 @@ class Node:
         return answers
 
     async def _chunk(self, commands: Sequence[Sequence[Word]]) -> list[Any]:
-        if self._connection is None:
-            self._connection = await self._connect()
-        return [
-            Refused(self.address, str(answer)) if isinstance(answer, hiredis.ReplyError) else answer
-            for answer in await self._connection.run(commands)
-        ]
-
-    async def _connect(self) -> _Connection:
-        access = self._access
-        name = (access.server_name or self.host) if access.tls is not None else None
-        connection = _Connection(*await asyncio.open_connection(self.host, self.port, ssl=access.tls, server_hostname=name))
-        greeting: list[tuple[Word, ...]] = []
-        if access.password:
-            greeting.append(("AUTH", access.username, access.password) if access.username else ("AUTH", access.password))
-        if access.name:
-            greeting.append(("CLIENT", "SETNAME", access.name))
-        try:
-            for answer in await connection.run(greeting):
-                if isinstance(answer, hiredis.ReplyError):
-                    raise ConnectionError(str(answer))
-        except BaseException:
-            connection.close()
-            raise
-        return connection
+        await self._connection.send_packed_command(self._connection.pack_commands(commands))
+        replies: list[Any] = []
+        for _ in commands:
+            try:
+                replies.append(await self._connection.read_response())
+            except ResponseError as error:
+                replies.append(Refused(self.address, str(error)))
+        return replies
 
     async def close(self) -> None:
-        """Ends the connection, if there is one."""
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            with contextlib.suppress(OSError):
-                connection.close()
+        """Close the connection, if it is open."""
+        await self._connection.disconnect(nowait=True)
