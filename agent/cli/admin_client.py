@@ -1,21 +1,17 @@
 """A client of the admin API, for the commands that ask a running agent."""
 
 import argparse
-import http.client
 import json
 import os
-import socket
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import urlsplit
 
+from agent.cli import http_client
 from agent.cli.responses import objects_of
 
 TIMEOUT_S = 5.0
 PATIENCE_S = 20.0
 """For what asks every member, which waits for those that do not answer."""
-SILENCE_S = 45.0
-"""A stream says something each 15 seconds; after three times that it is dead."""
 
 
 class AdminError(Exception):
@@ -23,17 +19,6 @@ class AdminError(Exception):
 
 
 _objects = objects_of("the agent", AdminError)
-
-
-class _UnixConnection(http.client.HTTPConnection):
-    def __init__(self, path: str, timeout_s: float) -> None:
-        super().__init__("localhost", timeout=timeout_s)
-        self._path = path
-
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.settimeout(self.timeout)
-        self.sock.connect(self._path)
 
 
 def add_admin(parser: argparse.ArgumentParser) -> None:
@@ -50,12 +35,6 @@ class Admin:
 
     def __init__(self, address: str) -> None:
         self.address = address
-
-    def connection(self, timeout_s: float = TIMEOUT_S) -> http.client.HTTPConnection:
-        if self.address.startswith("unix:"):
-            return _UnixConnection(self.address[5:], timeout_s)
-        parts = urlsplit(self.address if "://" in self.address else f"http://{self.address}")
-        return http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=timeout_s)
 
     def get(self, path: str) -> Any:
         """The JSON at a path. Raises AdminError."""
@@ -74,14 +53,9 @@ class Admin:
 
     def _exchange(self, method: str, path: str, body: str | None, timeout_s: float) -> tuple[int, bytes]:
         try:
-            connection = self.connection(timeout_s)
-            try:
-                connection.request(method, path, body)
-                answer = connection.getresponse()
-                return answer.status, answer.read()
-            finally:
-                connection.close()
-        except (OSError, ValueError, http.client.HTTPException) as error:  # ValueError: an address that is none
+            with http_client.request(self.address, method, path, body, timeout_s=timeout_s) as response:
+                return response.status, response.read()
+        except (OSError, ValueError) as error:
             raise AdminError(f"{self.address}{path}: {error}") from error
 
     def _ask(self, method: str, path: str, body: str | None, timeout_s: float = TIMEOUT_S) -> Any:
@@ -98,25 +72,12 @@ class Admin:
     def events(self, path: str) -> Iterator[tuple[str, Any]]:
         """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""
         try:
-            connection = self.connection()
-            try:
-                connection.request("GET", path)
-                answer = connection.getresponse()
-                if answer.status != 200:
-                    raise AdminError(f"{self.address}{path}: {answer.status} {json.loads(answer.read()).get('error', answer.reason)}")
-                if connection.sock is not None:
-                    connection.sock.settimeout(SILENCE_S)
-                parts: dict[str, str] = {}
-                while line := answer.readline():
-                    key, _, value = line.decode().rstrip("\n").partition(": ")
-                    if key:
-                        parts[key] = value
-                    elif "data" in parts:
-                        yield parts.get("event", "message"), json.loads(parts["data"], object_hook=_objects)
-                        parts = {}
-            finally:
-                connection.close()
-        except (OSError, ValueError, http.client.HTTPException) as error:
+            with http_client.request(self.address, "GET", path, stream=True) as response:
+                if response.status != 200:
+                    raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
+                for name, data in http_client.server_sent_events(response):
+                    yield name, json.loads(data, object_hook=_objects)
+        except (OSError, ValueError) as error:
             raise AdminError(f"{self.address}{path}: {error}") from error
 
     def snapshot(self) -> dict[str, Any]:

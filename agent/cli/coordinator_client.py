@@ -1,25 +1,22 @@
 """How commands reach the coordinator's API: by a token or by certificates, at whichever replica answers."""
 
 import argparse
-import http.client
 import json
 import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
-from urllib.parse import urlsplit
 
+from agent.cli import http_client
 from agent.cli.responses import objects_of
 from agent.coordinator.edition import edition
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0
-SILENCE_S: Final = 45.0
-"""A stream says something each 15 seconds; after three times that it is dead."""
 PATIENCE_S: Final = 12.0
 """While no replica leads, or none answers: a new leader is there within 10 s."""
 PAUSE_S: Final = 0.5
@@ -64,7 +61,7 @@ def client(args: argparse.Namespace) -> "Coordinator":
         if args.certificate:
             context.load_cert_chain(args.certificate, args.key)
     except (OSError, UnicodeDecodeError) as error:
-        raise CoordinatorError(f"cannot read what proves who we are: {error}") from None
+        raise CoordinatorError(f"cannot read the token or TLS files: {error}") from None
     return Coordinator([url.strip() for url in args.coordinator.split(",") if url.strip()], token, context)
 
 
@@ -110,6 +107,8 @@ class Coordinator:
             for url in self._urls:
                 try:
                     return ask(url)
+                except http_client.InvalidAddress as error:
+                    raise CoordinatorError(str(error)) from None
                 except CoordinatorError as error:
                     if last is None or error.status:  # what one says tells more than that another is silent
                         last = error
@@ -119,71 +118,46 @@ class Coordinator:
                 raise last or CoordinatorError("no address of a coordinator is given")
             time.sleep(PAUSE_S)
 
-    def _connection(self, url: str, timeout_s: float) -> http.client.HTTPConnection:
-        try:
-            parts = urlsplit(url)
-            scheme, host, port = parts.scheme, parts.hostname or "", parts.port
-            host.encode("idna")
-        except ValueError:
-            scheme, host, port = "", "", None
-        if scheme not in ("http", "https") or not host:
-            raise CoordinatorError(f"found {url!r}, expected http://host:port or https://host:port")
-        if scheme == "https":
-            return http.client.HTTPSConnection(host, port, timeout=timeout_s, context=self._context)
-        return http.client.HTTPConnection(host, port, timeout=timeout_s)
-
     def _headers(self) -> dict[str, str]:
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
     def _once(self, url: str, method: str, path: str, data: str | None, headers: Mapping[str, str]) -> Any:
-        connection = self._connection(url, TIMEOUT_S)
+        headers = {"Content-Type": "application/json", **headers, **self._headers()}
         try:
-            try:
-                connection.connect()
-            except OSError as error:
-                raise CoordinatorError(f"{url} does not answer: {error}", 0, "unreachable") from None
-            try:
-                connection.request(method, path, data, {"Content-Type": "application/json", **headers, **self._headers()})
-                answer = connection.getresponse()
-                text = answer.read()
-            except (OSError, http.client.HTTPException) as error:
-                # In TLS 1.3 a client hears only now that its certificate was refused.
-                code = "unreachable" if method == "GET" and not isinstance(error, ssl.SSLError) else "no_answer"
-                raise CoordinatorError(f"{url}{path}: no answer: {error!r}", 0, code) from None
-            return _read(url + path, answer.status, text)
-        finally:
-            connection.close()
+            with http_client.request(url, method, path, data, headers, timeout_s=TIMEOUT_S, tls=self._context) as response:
+                return _read(url + path, response.status, response.read())
+        except http_client.ConnectError as error:
+            raise CoordinatorError(f"{url} does not answer: {error}", 0, "unreachable") from None
+        except OSError as error:
+            # TLS 1.3 reports a rejected client certificate only after the handshake.
+            code = "unreachable" if method == "GET" and not isinstance(error, ssl.SSLError) else "no_answer"
+            raise CoordinatorError(f"{url}{path}: no answer: {error!r}", 0, code) from None
 
     def events(self, path: str) -> Iterator[dict[str, Any]]:
-        """The data of each server-sent event, without end: where a stream ends, it goes on at who leads next. Raises CoordinatorError."""
+        """Yield server-sent events indefinitely, resuming at the next leader when a stream ends. Raises CoordinatorError."""
         latest = ""
         while True:
-            connection, answer = self._patiently(partial(self._stream, path, latest))
-            with closing(connection), suppress(OSError, ValueError, http.client.HTTPException):  # it broke off
-                while line := answer.readline():
-                    if line.startswith(b"data: "):
-                        event = json.loads(line[6:])
-                        latest = event.get("id", latest)
-                        yield event
+            connection, events = self._patiently(partial(self._stream, path, latest))
+            with suppress(OSError, ValueError), connection:
+                for _, data in events:
+                    event = json.loads(data)
+                    latest = event.get("id", latest)
+                    yield event
             time.sleep(PAUSE_S)
 
-    def _stream(self, path: str, latest: str, url: str) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
-        """Events of one replica after the one with that id."""
-        connection = self._connection(url, TIMEOUT_S)
+    def _stream(self, path: str, latest: str, url: str) -> tuple[ExitStack, Iterator[tuple[str, str]]]:
+        """Open a replica's stream after event `latest`. The returned stack closes the connection."""
+        headers = {**({"Last-Event-ID": latest} if latest else {}), **self._headers()}
         try:
-            connection.request("GET", path, headers={**({"Last-Event-ID": latest} if latest else {}), **self._headers()})
-            answer = connection.getresponse()
-            if answer.status != 200:
-                _read(url + path, answer.status, answer.read())
-        except BaseException as error:
-            connection.close()
-            if not isinstance(error, OSError | http.client.HTTPException):
-                raise
-            code = "" if isinstance(error, ssl.SSLError) else "unreachable"
+            with ExitStack() as stack:
+                request = http_client.request(url, "GET", path, None, headers, timeout_s=TIMEOUT_S, tls=self._context, stream=True)
+                response = stack.enter_context(request)
+                if response.status != 200:
+                    _read(url + path, response.status, response.read())
+                return stack.pop_all(), http_client.server_sent_events(response)
+        except OSError as error:
+            code = "" if isinstance(error.__cause__ or error, ssl.SSLError) else "unreachable"
             raise CoordinatorError(f"{url} does not answer: {error}", 0, code) from None
-        if connection.sock is not None:
-            connection.sock.settimeout(SILENCE_S)
-        return connection, answer
 
 
 def _read(where: str, status: int, text: bytes) -> Any:

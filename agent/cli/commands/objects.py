@@ -1,7 +1,6 @@
 """``pilotfish objects``: look into the cache of objects beside an application, through the API that the application uses."""
 
 import argparse
-import http.client
 import json
 import os
 import sys
@@ -13,6 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from agent.cli import cluster_text as text
+from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError
 from pilotfish.address import find_api
 
@@ -27,9 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands.add_parser("status", parents=[common], help="what the agent's memory holds, by namespace, and how its tiers are")
     hot = commands.add_parser("hot", parents=[common], help="the objects that the fleet asks for most")
     hot.add_argument("--limit", type=int, default=20, help="so many (20)")
-    get = commands.add_parser(
-        "get", parents=[common], help="an object's octets, on standard output; what is known of it, on standard error"
-    )
+    get = commands.add_parser("get", parents=[common], help="an object's bytes, on standard output; what is known of it, on standard error")
     put = commands.add_parser("put", parents=[common], help="put an object: a text, @file, or - for standard input")
     delete = commands.add_parser("delete", parents=[common], help="delete an object, in every layer")
     for each in (get, put, delete):
@@ -51,31 +49,25 @@ def run(args: argparse.Namespace) -> int:
         found = find_api(args.api)
         api = Admin(f"unix:{found.socket}" if found.socket else found.base)
         return _COMMANDS[args.command](api, args)
-    except (AdminError, OSError, ValueError, http.client.HTTPException) as error:
+    except (AdminError, OSError, ValueError) as error:
         print(f"pilotfish objects {args.command}: {text.plain(str(error))}", file=sys.stderr)
         return 1
 
 
 def _ask(api: Admin, method: str, path: str, body: bytes | None = None, fields: dict[str, str] | None = None) -> tuple[Any, bytes]:
     """The answer's head and body. Raises AdminError for one that is an error."""
-    connection = api.connection()
     try:
-        try:
-            connection.connect()
-        except OSError as error:
-            raise AdminError(f"{api.address}: {error} (--api; $PILOTFISH_API where absent)") from error
-        connection.request(method, path, body, fields or {})
-        answer = connection.getresponse()
-        octets = answer.read()
-    finally:
-        connection.close()
+        with http_client.request(api.address, method, path, body, fields or {}) as answer:
+            payload = answer.read()
+    except http_client.ConnectError as error:
+        raise AdminError(f"{api.address}: {error} (--api; $PILOTFISH_API where absent)") from error
     if answer.status >= 400:
         try:
-            said = json.loads(octets)
+            said = json.loads(payload)
             raise AdminError(f"{said['error']}: {said['detail']}")
         except (ValueError, KeyError, TypeError):
             raise AdminError(f"{method} {path}: {answer.status}") from None
-    return answer, octets
+    return answer, payload
 
 
 def _of(args: argparse.Namespace) -> str:
@@ -126,10 +118,10 @@ def _hot_table(found: dict[str, Any]) -> Table:
 
 
 def _get(api: Admin, args: argparse.Namespace) -> int:
-    answer, octets = _ask(api, "GET", _of(args))
+    answer, payload = _ask(api, "GET", _of(args))
     names = ("Pilotfish-Cache", "Age", "Content-Type", "Pilotfish-Version")
     print(", ".join(f"{name.removeprefix('Pilotfish-').lower()} {answer.headers.get(name, '?')}" for name in names), file=sys.stderr)
-    sys.stdout.buffer.write(octets + (b"\n" if sys.stdout.isatty() else b""))
+    sys.stdout.buffer.write(payload + (b"\n" if sys.stdout.isatty() else b""))
     sys.stdout.buffer.flush()
     return 0
 
@@ -140,8 +132,8 @@ def _put(api: Admin, args: argparse.Namespace) -> int:
     else:
         value = Path(args.value[1:]).read_bytes() if args.value.startswith("@") else os.fsencode(args.value)
     query = urlencode({name: value for name, value in (("ttl", args.ttl), ("tags", args.tags)) if value})
-    _, octets = _ask(api, "PUT", f"{_of(args)}{'?' + query if query else ''}", value, {"Content-Type": args.content_type})
-    return _told(args, json.loads(octets))
+    _, payload = _ask(api, "PUT", f"{_of(args)}{'?' + query if query else ''}", value, {"Content-Type": args.content_type})
+    return _told(args, json.loads(payload))
 
 
 def _delete(api: Admin, args: argparse.Namespace) -> int:

@@ -1,15 +1,14 @@
 """What agents measured of the operations on slots and keys: Redis itself does not know it."""
 
 import json
-import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from agent.cli import http_client
 from agent.cli.commands.redis.target import WrongUse
 from agent.core.rediscluster.slots import SLOTS, key_slot
 
-TIMEOUT_S: Final = 5.0
 BYTES_MAX: Final = 16 * 1024 * 1024
 
 
@@ -34,7 +33,4 @@ def told_operations(sources: Sequence[str]) -> dict[int, float]:
 def _read(source: str) -> bytes:
     if not source.startswith(("http://", "https://")):
         return Path(source).read_bytes()
-    # No proxy of the environment: the agent is near, and may be one.
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(source, timeout=TIMEOUT_S) as answer:
-        octets: bytes = answer.read(BYTES_MAX)
-    return octets
+    return http_client.download(source, BYTES_MAX)
