@@ -3,13 +3,11 @@
 import argparse
 import json
 import sys
-import urllib.error
-import urllib.request
 import uuid
-from http.client import HTTPException
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import urldefrag
 
+from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
 
 
@@ -23,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     try:
         found = ask(args.url, args.proxy, args.admin)
-    except (OSError, ValueError, HTTPException, AdminError) as error:
+    except (OSError, ValueError, AdminError) as error:
         print(f"pilotfish why: {error}", file=sys.stderr)
         return 1
     print(json.dumps(found, indent=2) if args.json else as_text(found))
@@ -41,29 +39,18 @@ def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
             f"{url}: of HTTPS an agent sees a tunnel alone, and answers nothing itself; ask for what the application asks by http://"
         )
     number = uuid.uuid4().hex
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), _NoRedirects)
-    request = urllib.request.Request(url, headers={"X-Request-Id": number, "X-Pilotfish-Why": "1"})
-    request.set_proxy(urlsplit(proxy if "://" in proxy else f"http://{proxy}").netloc, "http")  # whatever $no_proxy says
+    headers = {"X-Request-Id": number, "X-Pilotfish-Why": "1"}
     try:
-        with opener.open(request, timeout=60) as answer:
-            body = answer.read()
-            told = answer.headers.get("X-Pilotfish-Why")
-    except urllib.error.HTTPError as error:
-        error.read()
-        told = None
-    except urllib.error.URLError as error:
-        raise AdminError(f"no agent takes requests at {proxy}: {error.reason}. Say --proxy HOST:PORT") from error
-    if not told:
+        with http_client.request(proxy, "GET", urldefrag(url).url, None, headers, timeout_s=60) as response:
+            body = response.read()
+    except http_client.ConnectError as error:
+        raise AdminError(f"no agent takes requests at {proxy}: {error}. Say --proxy HOST:PORT") from error
+    if response.status >= 300 or not response.headers.get("X-Pilotfish-Why"):
         return dict(Admin(admin).get(f"/why?id={number}"))
     found = json.loads(body)
     if not isinstance(found, dict):
         raise ValueError("the answer is no explanation")
     return found
-
-
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    def redirect_request(self, *args: Any) -> None:
-        """The request that was asked about is this one, not where it leads."""
 
 
 def as_text(found: dict[str, Any]) -> str:

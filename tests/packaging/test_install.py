@@ -1,0 +1,66 @@
+"""Install into empty virtual environments, as users do, and run outside the checkout. Needs a package index."""
+
+import shutil
+import subprocess
+import venv
+from urllib.request import urlopen
+
+import pytest
+
+from agent import __version__
+from tests.compat.builds import CURRENT, Agent, Build
+from tests.harness.agent import ROOT
+from tests.harness.upstream import Upstream, response
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def repository(tmp_path_factory):
+    """A git repository with the working tree's sources, including uncommitted changes."""
+    path = tmp_path_factory.mktemp("repository")
+    for name in ("agent", "plugins", "sdk"):
+        shutil.copytree(ROOT / name, path / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE", ".gitignore"):
+        shutil.copy(ROOT / name, path)
+    for command in (["init", "-q"], ["add", "."], ["commit", "--no-gpg-sign", "-qm", "Snapshot"]):
+        subprocess.run(["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *command], cwd=path, check=True)
+    return path
+
+
+def install(directory, requirement):
+    venv.create(directory / "venv", symlinks=True)
+    build = Build(directory / "venv/bin/python", directory)
+    pip = Build(CURRENT.python, directory)
+    pip.run("-m", "pip", "--python", build.python, "install", "--no-compile", "--constraint", ROOT / "constraints.txt", requirement)
+    return build
+
+
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_installed_agent_proxies(source, repository, tmp_path, monkeypatch):
+    monkeypatch.setenv("PILOTFISH_COMPILE", "0")
+    requirement = f"git+{repository.as_uri()}"
+    if source == "wheel":
+        CURRENT.run("-m", "build", "--outdir", tmp_path, repository)  # builds the wheel from the sdist
+        (requirement,) = tmp_path.glob("*.whl")
+    build = install(tmp_path, requirement)
+    assert __version__ in build.run(tmp_path / "venv/bin/pilotfish", "version")
+    assert build.run("-c", "import agent.client, pilotfish; print(pilotfish.__file__)").startswith(str(tmp_path))
+
+    (site,) = tmp_path.glob("venv/lib/*/site-packages")
+    tracked = subprocess.check_output(["git", "ls-files", "agent", "sdk/pilotfish"], cwd=repository, text=True).splitlines()
+    assert [name for name in tracked if not (site / name.removeprefix("sdk/")).exists()] == []
+
+    with Upstream(lambda request: response(f"hello {request.target}")) as upstream:
+        config = {"services": {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}}
+        with Agent(build, config) as agent, urlopen(f"{agent.url}/world", timeout=60) as reply:
+            assert reply.read() == b"hello /world"
+
+
+def test_sdk_installs_without_the_agent(repository, tmp_path):
+    build = install(tmp_path, f"git+{repository.as_uri()}#subdirectory=sdk")
+    (site,) = tmp_path.glob("venv/lib/*/site-packages")
+    assert not {"agent", "msgspec", "uvloop"} & {path.name for path in site.iterdir()}
+    (tmp_path / "agent.py").write_text("import sys, pilotfish\nwith pilotfish.Sidecar(admin=sys.argv[1]) as s: print(s.cache.list())")
+    with Agent(CURRENT, {}) as agent:
+        assert build.run("agent.py", agent.addresses["admin"]) == "[]\n"
