@@ -1,12 +1,13 @@
-"""Compiles the hot modules with mypyc where a C compiler is present. The same sources run interpreted everywhere else.
+"""Compile the hot modules with mypyc if a C compiler is present. Otherwise the same sources run interpreted.
 
-`PILOTFISH_COMPILE` = ``auto`` (default), ``0`` (never) or ``1`` (a failure to compile fails the build). `PILOTFISH_OPTIMIZE` = ``0`` to
-``3``, as of the C compiler (default 2): for tests ``0`` will do, and takes half of the time.
+`PILOTFISH_COMPILE`: ``auto`` (default), ``0`` (never) or ``1`` (fail the build if compilation fails).
+`PILOTFISH_OPTIMIZE`: the C optimization level, ``0`` to ``3`` (default 2). Tests use ``0``, which builds faster.
 """
 
 import os
 import shutil
 import sysconfig
+from contextlib import suppress
 from pathlib import Path
 
 from setuptools import setup
@@ -50,14 +51,26 @@ CONSENSUS = (
 )
 # Structures that msgspec builds need their interpreted annotations.
 INTERPRETED = {"config.py", "messages.py", "__init__.py"}
+# Warnings about generated C are not actionable, and GCC's indentation check is very slow on files of this size.
+NO_WARNINGS = ("-w", "-Wno-all", "-Wno-misleading-indentation")
 
 
-class BuildOrGoWithout(build_ext):
-    """A compiler that fails costs speed, never the installation."""
+class OptionalBuildExt(build_ext):
+    """Build in parallel, and fall back to interpreted modules if the compiler fails."""
 
     def finalize_options(self) -> None:
         super().finalize_options()
         self.parallel = self.parallel or os.cpu_count()
+
+    def build_extensions(self) -> None:
+        # pip hides a build's output, so write to the terminal if there is one.
+        with suppress(OSError), open("/dev/tty", "w") as terminal:
+            print("\npilotfish: compiling, which takes a minute or two. PILOTFISH_COMPILE=0 skips this step.", file=terminal)
+        # Start the large libraries before the small per-module shims.
+        self.extensions.sort(key=lambda extension: not extension.name.endswith("__mypyc"))
+        for extension in self.extensions:
+            extension.extra_compile_args = [*extension.extra_compile_args, *NO_WARNINGS]
+        super().build_extensions()
 
     def run(self) -> None:
         try:
@@ -99,4 +112,4 @@ def hot_extensions() -> list:
         return []
 
 
-setup(ext_modules=hot_extensions(), cmdclass={"build_ext": BuildOrGoWithout})
+setup(ext_modules=hot_extensions(), cmdclass={"build_ext": OptionalBuildExt})
