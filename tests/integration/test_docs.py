@@ -27,7 +27,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 # Not to be run here: they install, run for long, need root, or stand for the reader's own program.
 ELSEWHERE = re.compile(
-    r"make (up|test)\b|pip install|python -m agent\.ml\.|pilotfish (agent|coordinator|up)\b|"
+    r"make (up|test)\b|(PILOTFISH_COMPILE=0 )?pip install|python -m agent\.ml\.|pilotfish (agent|coordinator|up)\b|"
     r"(?i:http_proxy)=|docker compose|PILOTFISH_TOKEN=|nft\b|iptables\b|table inet|chain out|type nat|meta skgid|[}]|END\b"
 )
 # Run by tests/integration/test_plugins_command.py in the folder that it makes.
