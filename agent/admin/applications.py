@@ -1,15 +1,18 @@
 """What applications and operators tell the agent about data and load: purges, here and on every agent of the cluster, and reports."""
 
 import re
-from time import monotonic
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from agent.core.control.sections import Said
+from agent.admin.api import error_response
 from agent.core.units import quantity
+from agent.framework.context import AgentContext, LoadReport
 from agent.proxy.purging import KINDS, purge, subject
 from agent.runtime.bodies import read_json
+
+if TYPE_CHECKING:
+    from agent.core.gossip.face import PurgeResult
 
 WAIT_S_MAX: Final = 60.0
 TTL_S_MAX: Final = 3_600.0
@@ -17,11 +20,11 @@ METRICS_MAX: Final = 16
 METRIC: Final = re.compile(r"[A-Za-z_][0-9A-Za-z_]{0,63}")
 
 
-class BadWishError(Exception):
+class InvalidBodyError(Exception):
     """The body cannot be used; the text says why."""
 
 
-class Wish:
+class PurgeRequest:
     """A purge as it is asked for."""
 
     def __init__(self, body: dict[str, Any]) -> None:
@@ -31,44 +34,44 @@ class Wish:
         self.wait_s = _seconds(body, "wait", 0.0, WAIT_S_MAX)
         self.after = _text(body, "after")
         if (self.waits or self.after) and not self.cluster:
-            raise BadWishError("wait, after: are of no use with cluster: false")
+            raise InvalidBodyError("wait, after: are of no use with cluster: false")
         if len(body) != 1 or not body.keys() <= set(KINDS):
-            raise BadWishError(f"found {sorted(body) or 'none'}, expected one of {', '.join(KINDS)} (and soft, cluster, wait, after)")
+            raise InvalidBodyError(f"found {sorted(body) or 'none'}, expected one of {', '.join(KINDS)} (and soft, cluster, wait, after)")
         self.kind, value = next(iter(body.items()))
         if self.kind == "all" and value is not True:
-            raise BadWishError(f"all: found {value!r}, expected true")
+            raise InvalidBodyError(f"all: found {value!r}, expected true")
         if self.kind != "all" and not isinstance(value, str):
-            raise BadWishError(f"{self.kind}: found {value!r}, expected text")
+            raise InvalidBodyError(f"{self.kind}: found {value!r}, expected text")
         try:
             self.host, self.value = subject(self.kind, value)
         except ValueError as error:
             expected = "http://host/path" if self.kind in ("url", "prefix") else "text"
-            raise BadWishError(f"{self.kind}: found {value!r}, expected {expected}: {error}") from None
+            raise InvalidBodyError(f"{self.kind}: found {value!r}, expected {expected}: {error}") from None
 
 
-async def on_purge(agent: Any, request: web.Request) -> web.Response:
+async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
     """``POST /cache/purge``."""
     try:
-        wish = Wish(await body_of(request))
-    except BadWishError as error:
-        return bad(str(error))
-    count = purge(agent.path, wish.kind, wish.host, wish.value, wish.soft)
-    answer: dict[str, Any] = {"purged": count, "soft": wish.soft}
-    mesh = agent.mesh if wish.cluster else None
+        parsed = PurgeRequest(await body_of(request))
+    except InvalidBodyError as error:
+        return error_response(str(error))
+    count = purge(agent.path, parsed.kind, parsed.host, parsed.value, parsed.soft)
+    answer: dict[str, Any] = {"purged": count, "soft": parsed.soft}
+    peers = agent.purge_broadcaster if parsed.cluster else None
     try:
-        if mesh is not None and (wish.waits or wish.after):
-            result = await mesh.purge_and_wait(wish.kind, wish.host, wish.value, wish.soft, wish.wait_s, wish.after)
+        if peers is not None and (parsed.waits or parsed.after):
+            result = await peers.purge_and_wait(parsed.kind, parsed.host, parsed.value, parsed.soft, parsed.wait_s, parsed.after)
             answer.update(_shown(result))
-        elif mesh is not None:
-            answer["context"] = mesh.purge(wish.kind, wish.host, wish.value, wish.soft)
-        elif wish.waits:
+        elif peers is not None:
+            answer["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
+        elif parsed.waits:
             answer.update(acked=1, of=1, missing=[], early=[], context="")
     except ValueError as error:
-        return bad(f"{count} responses were purged here, and the other agents cannot be told: {error}")
+        return error_response(f"{count} responses were purged here, and the other agents cannot be told: {error}")
     return web.json_response(answer)
 
 
-def _shown(result: Any) -> dict[str, Any]:
+def _shown(result: "PurgeResult") -> dict[str, Any]:
     """How far a purge came; of regions where there are several."""
     shown = {
         "acked": result.acked,
@@ -83,66 +86,58 @@ def _shown(result: Any) -> dict[str, Any]:
     return shown
 
 
-async def on_load(agent: Any, request: web.Request) -> web.Response:
+async def on_load(agent: AgentContext, request: web.Request) -> web.Response:
     """``POST /load``."""
-    if agent.mesh is None and agent.control is None:
-        return bad("there is nobody to tell it to: neither `cluster` nor `control` is configured", 409)
+    if not agent.load_listeners:
+        return error_response("there is nobody to tell it to: neither `cluster` nor `control` is configured", 409)
     try:
         body = await body_of(request)
         ttl_s = _seconds(body, "ttl", 30.0, TTL_S_MAX)
         ai = body.pop("ai", None)
         if ai is not None and (isinstance(ai, bool) or not isinstance(ai, int | float) or not 0.0 <= ai <= 1.0):
-            raise BadWishError(f"ai: found {ai!r}, expected a share from 0 to 1")
+            raise InvalidBodyError(f"ai: found {ai!r}, expected a share from 0 to 1")
         in_flight, queue = _count(body, "in_flight"), _count(body, "queue")
         metrics = _metrics(body)
         if body:
-            raise BadWishError(f"found {sorted(body)}, expected ai, in_flight, queue, metrics, ttl")
+            raise InvalidBodyError(f"found {sorted(body)}, expected ai, in_flight, queue, metrics, ttl")
         if ai is None and in_flight is None and queue is None and not metrics:
-            raise BadWishError("found nothing, expected at least one of ai, in_flight, queue, metrics")
-    except BadWishError as error:
-        return bad(str(error))
-    known = {"ai": ai, "in_flight": in_flight, "queue": queue}
-    if agent.control is not None:
-        own = {name: float(value) for name, value in known.items() if value is not None}
-        agent.control.said = Said(metrics={**own, **metrics}, until=monotonic() + ttl_s)
-    if agent.mesh is not None:
-        agent.mesh.report(float(ai) if ai is not None else None, in_flight, queue, ttl_s)
+            raise InvalidBodyError("found nothing, expected at least one of ai, in_flight, queue, metrics")
+    except InvalidBodyError as error:
+        return error_response(str(error))
+    for listener in agent.load_listeners:
+        listener(LoadReport(float(ai) if ai is not None else None, in_flight, queue, metrics, ttl_s))
     return web.json_response({"taken": True, "ttl_s": ttl_s})
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:
-    """The JSON object in a request. Raises `BadWishError`."""
+    """The JSON object in a request. Raises `InvalidBodyError`."""
     try:
         body = await read_json(request)
     except ValueError as error:
-        raise BadWishError(f"the body is not JSON: {error}") from None
+        raise InvalidBodyError(f"the body is not JSON: {error}") from None
     if not isinstance(body, dict):
-        raise BadWishError("the body is not a JSON object")
+        raise InvalidBodyError("the body is not a JSON object")
     return body
-
-
-def bad(message: str, status: int = 400) -> web.Response:
-    return web.json_response({"error": message}, status=status)
 
 
 def _flag(body: dict[str, Any], name: str, default: bool) -> bool:
     value = body.pop(name, default)
     if not isinstance(value, bool):
-        raise BadWishError(f"{name}: found {value!r}, expected true or false")
+        raise InvalidBodyError(f"{name}: found {value!r}, expected true or false")
     return value
 
 
 def _text(body: dict[str, Any], name: str) -> str:
     value = body.pop(name, "")
     if not isinstance(value, str):
-        raise BadWishError(f"{name}: found {value!r}, expected text")
+        raise InvalidBodyError(f"{name}: found {value!r}, expected text")
     return value
 
 
 def _count(body: dict[str, Any], name: str) -> int | None:
     value = body.pop(name, None)
     if value is not None and (isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= 1_000_000):
-        raise BadWishError(f"{name}: found {value!r}, expected a whole number from 0 to 1,000,000")
+        raise InvalidBodyError(f"{name}: found {value!r}, expected a whole number from 0 to 1,000,000")
     return value
 
 
@@ -150,11 +145,13 @@ def _metrics(body: dict[str, Any]) -> dict[str, float]:
     """Numbers by name, for scaling."""
     found = body.pop("metrics", {})
     if not isinstance(found, dict) or len(found) > METRICS_MAX:
-        raise BadWishError(f"metrics: expected an object of at most {METRICS_MAX} numbers")
+        raise InvalidBodyError(f"metrics: expected an object of at most {METRICS_MAX} numbers")
     for name, value in found.items():
         number = isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value < 1e15
         if METRIC.fullmatch(name) is None or not number:
-            raise BadWishError(f"metrics: found {name[:80]!r}: {str(value)[:40]}, expected a name like gpu_share and a number from 0 on")
+            raise InvalidBodyError(
+                f"metrics: found {name[:80]!r}: {str(value)[:40]}, expected a name like gpu_share and a number from 0 on"
+            )
     return {name: float(value) for name, value in found.items()}
 
 
@@ -163,5 +160,5 @@ def _seconds(body: dict[str, Any], name: str, default: float, most: float) -> fl
     value = body.pop(name, default)
     seconds = quantity(value, "duration") if isinstance(value, str) else value
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0.0 <= seconds <= most:
-        raise BadWishError(f"{name}: found {value!r}, expected a duration such as 2s, at most {most:g}s")
+        raise InvalidBodyError(f"{name}: found {value!r}, expected a duration such as 2s, at most {most:g}s")
     return float(seconds)

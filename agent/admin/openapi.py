@@ -1,17 +1,12 @@
 """The OpenAPI document of the admin API. Tests hold it against the routes, and every answer against its schema."""
 
+from collections.abc import Iterable
 from typing import Any, Final
 
-from agent.admin.cluster_schema import PATHS as CLUSTER_PATHS
-from agent.admin.cluster_schema import components as cluster_components
-from agent.admin.consensus_schema import COMPONENTS as CONSENSUS_COMPONENTS
-from agent.admin.consensus_schema import PATHS as CONSENSUS_PATHS
-from agent.admin.control import STATUS as CONTROL_STATUS
-from agent.admin.prefetch import COMPONENTS as PREFETCH_COMPONENTS
-from agent.admin.prefetch import PATHS as PREFETCH_PATHS
-from agent.admin.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
+from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
+from agent.framework.spec import FeatureSpec, resolve
 
-_BREAKER: Final = one_of("closed", "open", "half-open")
+BREAKER_STATE: Final = one_of("closed", "open", "half-open")
 _DURATION: Final[Schema] = {"anyOf": [NUMBER, TEXT]}
 _ENDPOINT: Final = fields(
     address=TEXT,
@@ -23,7 +18,7 @@ _ENDPOINT: Final = fields(
     healthy=FLAG,
     ejected_for_s=NUMBER,
     ejections=COUNT,
-    breaker=_BREAKER,
+    breaker=BREAKER_STATE,
     ewma_ms=NUMBER,
     in_flight=COUNT,
     cost=NUMBER,
@@ -60,7 +55,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
             policy=TEXT,
             in_flight=COUNT,
             panic=FLAG,
-            breaker=_BREAKER,
+            breaker=BREAKER_STATE,
             concurrency_limit=NUMBER,
             retries_under_way=COUNT,
             refused=mapping(COUNT),
@@ -127,42 +122,9 @@ COMPONENTS: Final[dict[str, Schema]] = {
         id=TEXT,
         uptime_s=NUMBER,
         draining=FLAG,
-        clustered=FLAG,
         in_flight=COUNT,
         reload=_RELOAD,
         plugins=mapping(fields(enabled=FLAG, faults=COUNT, last_fault=TEXT)),
-        tiers=array(
-            fields(
-                name=TEXT,
-                mode=one_of("standalone", "sentinel", "cluster"),
-                available=FLAG,
-                writable=FLAG,
-                in_flight=COUNT,
-                trouble=TEXT,
-                nodes=array(fields(address=TEXT, reads=_BREAKER, writes=_BREAKER, why=TEXT, connections=COUNT)),
-            )
-        ),
-        objects=or_null(
-            fields(
-                entries=COUNT,
-                used_bytes=COUNT,
-                size_bytes=COUNT,
-                namespaces=COUNT,
-                reads=mapping(COUNT),
-                waiting=COUNT,
-                queued=COUNT,
-                writes_lost=COUNT,
-            )
-        ),
-        coherence=or_null(
-            fields(
-                sent=mapping(COUNT),
-                received=mapping(COUNT),
-                guards=mapping(fields(trusted=COUNT, of=COUNT, refused=TEXT)),
-                regions=or_null(fields(trusted=FLAG, reading=FLAG, place=TEXT, gaps=COUNT)),
-            )
-        ),
-        control=CONTROL_STATUS,
         services=mapping(_SERVICE_TOTALS),
     ),
     "Plugins": array(
@@ -230,22 +192,28 @@ _PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/withdraw": {"post": operation("Say that it will leave, and go on until it is ended", {200: "Withdrawn"})},
     "/drain": {"post": operation("Finish what is under way and exit", {202: "Draining"})},
     "/debug/loop": {"get": operation("Event loop lag, tasks, connections, timers, pauses of the garbage collector", {200: "Loop"})},
-    **CLUSTER_PATHS,
-    **CONSENSUS_PATHS,
-    **PREFETCH_PATHS,
     "/openapi.json": {"get": operation("This document", {200: "OpenApi"})},
 }
 _IN_NAMES: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
-COMPONENTS.update(cluster_components(COMPONENTS["Clusters"]))
-COMPONENTS.update(CONSENSUS_COMPONENTS)
-COMPONENTS.update(PREFETCH_COMPONENTS)
-for _path, _methods in _PATHS.items():
-    for _method, _one in _methods.items():
-        _one["operationId"] = _method + _path.translate(_IN_NAMES)
 
-DOCUMENT: Final[dict[str, Any]] = {
-    "openapi": "3.1.0",
-    "info": {"title": "Pilotfish agent admin API", "version": "1"},
-    "paths": _PATHS,
-    "components": {"schemas": COMPONENTS},
-}
+
+def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
+    """The document for the common routes and those of the given features."""
+    paths, components = dict(_PATHS), dict(COMPONENTS)
+    status = dict(COMPONENTS["Status"]["properties"])
+    for module in (resolve(spec.openapi) for spec in specs if spec.openapi):
+        for merged, name in ((paths, "PATHS"), (components, "COMPONENTS"), (status, "STATUS")):
+            added = getattr(module, name, {})
+            if duplicates := merged.keys() & added.keys():
+                raise ValueError(f"{module.__name__}.{name} redefines {sorted(duplicates)}")
+            merged.update(added)
+    components["Status"] = fields(**status)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "Pilotfish agent admin API", "version": "1"},
+        "paths": {
+            path: {method: {**one, "operationId": method + path.translate(_IN_NAMES)} for method, one in methods.items()}
+            for path, methods in paths.items()
+        },
+        "components": {"schemas": components},
+    }

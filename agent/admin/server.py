@@ -3,25 +3,26 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from agent.admin import page
-from agent.admin.applications import bad, on_load, on_purge
-from agent.admin.cluster import ClusterApi
-from agent.admin.coherence import coherence_row
-from agent.admin.consensus import ConsensusApi
-from agent.admin.control import control_row
+from agent.admin.api import AdminApi, RequestError, error_response
+from agent.admin.applications import on_load, on_purge
 from agent.admin.metrics import render
-from agent.admin.objects import object_row
-from agent.admin.openapi import DOCUMENT
-from agent.admin.prefetch import PrefetchApi
-from agent.admin.tiers import tier_rows
+from agent.framework.context import AgentContext
+from agent.framework.feature import FeatureSet
+from agent.framework.spec import FeatureSpec, resolve
+from agent.proxy.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.proxy.explain import explain, find
 from agent.runtime.runner import make_runner
 from agent.runtime.sites import foreign_site, known_name
+
+if TYPE_CHECKING:
+    from agent.proxy.counters import ServiceCounters
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -32,26 +33,33 @@ def _no_bad_requests(record: logging.LogRecord) -> bool:
 
 
 class AdminServer:
-    """Routes of the admin API over one agent.
+    """Serves one agent's admin API. `reload` reloads the configuration, given the cause to log."""
 
-    reload: reads the configuration again, given the cause; shown: the settings as people may see them.
-    """
-
-    def __init__(self, agent: Any, reload: Callable[[str], Awaitable[dict[str, object]]], shown: Callable[[Any], dict[str, Any]]) -> None:
+    def __init__(self, agent: AgentContext, features: FeatureSet, reload: Callable[[str], Awaitable[dict[str, object]]]) -> None:
         self.agent = agent
-        self._shown = shown
+        self.features = features
         self.address = ""
         self.health_addresses: list[str] = []
-        self.on_drain: Callable[[], None] = lambda: None
         self._reload = reload
         self._runners: list[web.AppRunner] = []
-        self._cluster = ClusterApi(agent)
-        self._consensus = ConsensusApi(agent)
+        self._apis: dict[str, AdminApi] = {}
+
+    def api(self, spec: FeatureSpec) -> AdminApi:
+        """A feature's handlers, imported on first use."""
+        if spec.name not in self._apis:
+            self._apis[spec.name] = resolve(spec.admin)(self.agent)
+        return self._apis[spec.name]
+
+    async def _dispatch(self, spec: FeatureSpec, name: str, request: web.Request) -> web.StreamResponse:
+        handler: Handler = getattr(self.api(spec), name)
+        return await handler(request)
 
     def _application(self) -> web.Application:
-        app = web.Application(client_max_size=65_536, middlewares=[_errors_as_json, _own_names, _no_other_sites])
+        app = web.Application(
+            client_max_size=65_536, middlewares=[_errors_as_json, _check_host, _check_origin, *self.agent.admin_middlewares]
+        )
         get, post = app.router.add_get, app.router.add_post
-        self._watched(app.router)
+        self._add_health_routes(app.router)
         get("/config", self.config)
         get("/clusters", self.clusters)
         get("/cache", self.cache)
@@ -66,13 +74,14 @@ class AdminServer:
         post("/drain", self.drain)
         get("/debug/loop", self.debug_loop)
         get("/openapi.json", self.openapi)
-        self._cluster.register(app.router)
-        self._consensus.register(app.router)
-        PrefetchApi(self.agent).register(app.router)
+        for spec in self.agent.specs:
+            for route, name in spec.routes.items():
+                method, path = route.split()
+                app.router.add_route(method, path, partial(self._dispatch, spec, name))
         page.register(app.router)
         return app
 
-    def _watched(self, router: web.UrlDispatcher) -> None:
+    def _add_health_routes(self, router: web.UrlDispatcher) -> None:
         """What others than the operator may ask as well (`listen.health`): it changes nothing."""
         router.add_get("/healthz", self.healthz)
         router.add_get("/readyz", self.readyz)
@@ -81,11 +90,13 @@ class AdminServer:
 
     async def start(self, address: str, health: Iterable[str] = ()) -> None:
         """Listen for operators at `address`, and at each of `health` for those who only watch."""
-        self._cluster.start()
+        for spec in self.features.specs:
+            if spec.admin:
+                self.api(spec)
         self.address = (await self._serve(self._application(), [address]))[0]
         if health:
             watched = web.Application(client_max_size=1_024, middlewares=[_errors_as_json])
-            self._watched(watched.router)
+            self._add_health_routes(watched.router)
             self.health_addresses = await self._serve(watched, health)
 
     async def _serve(self, app: web.Application, addresses: Iterable[str]) -> list[str]:
@@ -102,10 +113,11 @@ class AdminServer:
                 host, _, port = address.rpartition(":")
                 site = web.TCPSite(runner, host.strip("[]"), int(port), reuse_port=self.agent.settings.listen.reuse_port)
             await site.start()
-        return [_written(place) for place in runner.addresses]
+        return [_format_address(place) for place in runner.addresses]
 
     async def stop(self) -> None:
-        self._cluster.stop()
+        for api in self._apis.values():
+            api.close()
         for runner in self._runners:
             await runner.cleanup()
 
@@ -119,11 +131,11 @@ class AdminServer:
         return _readiness(self.agent.ready_outbound())
 
     async def metrics(self, request: web.Request) -> web.Response:
-        body, content_type = render(self.agent, request.headers.get("Accept", ""))
+        body, content_type = render(self.agent, self.features, request.headers.get("Accept", ""))
         return web.Response(body=body, headers={"Content-Type": content_type})
 
     async def config(self, request: web.Request) -> web.Response:
-        return web.json_response(self._shown(self.agent.settings))
+        return web.json_response(self.agent.redacted_settings())
 
     async def clusters(self, request: web.Request) -> web.Response:
         now = self.agent.loop.time()
@@ -135,7 +147,7 @@ class AdminServer:
         query = request.query
         text = query.get("limit", "100")
         if not (text.isascii() and text.isdigit()):
-            return bad(f"limit: found {text!r}, expected a whole number of entries")
+            return error_response(f"limit: found {text!r}, expected a whole number of entries")
         if not query.keys().isdisjoint(("list", "service", "host", "prefix", "limit")):
             limit = min(int(text[:9]), 10_000)
             now = self.agent.path.wall()
@@ -181,17 +193,14 @@ class AdminServer:
                 "id": agent.agent_id,
                 "uptime_s": round(agent.path.wall() - agent.started_at, 1),
                 "draining": agent.path.draining,
-                "clustered": agent.fabric is not None,
                 "in_flight": agent.path.in_flight,
                 "reload": agent.reload,
                 "plugins": {
                     row["name"]: {key: row[key] for key in ("enabled", "faults", "last_fault")} for row in agent.plugins.snapshot()
                 },
-                "tiers": tier_rows(agent.tiers),
-                "objects": object_row(agent.objects),
-                "coherence": coherence_row(agent.coherence),
-                "control": control_row(agent.control),
-                "services": {name: _totals(books) for name, books in sorted(agent.path.counters.items())},
+                **{key: value for spec in agent.specs for key, value in spec.status.items()},
+                **{key: value for feature in self.features for key, value in feature.status().items()},
+                "services": {name: _totals(counters) for name, counters in sorted(agent.path.counters.items())},
             }
         )
 
@@ -207,7 +216,7 @@ class AdminServer:
         return web.json_response({"status": "withdrawn"})
 
     async def drain(self, request: web.Request) -> web.Response:
-        self.agent.loop.call_soon(self.on_drain)
+        self.agent.loop.call_soon(self.agent.shutdown.set)
         return web.json_response({"status": "draining"}, status=202)
 
     async def debug_loop(self, request: web.Request) -> web.Response:
@@ -224,7 +233,9 @@ class AdminServer:
         )
 
     async def openapi(self, request: web.Request) -> web.Response:
-        return web.json_response(DOCUMENT)
+        from agent.admin.openapi import build_document  # rarely requested, so not loaded at start-up
+
+        return web.json_response(build_document(self.agent.specs))
 
 
 @web.middleware
@@ -232,19 +243,21 @@ async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamR
     """Unknown paths, wrong methods and bodies that are too large are told as everything else is."""
     try:
         return await handler(request)
+    except RequestError as error:
+        return error_response(str(error), error.status)
     except web.HTTPException as error:
         headers = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else None
         return web.json_response({"error": error.reason}, status=error.status, headers=headers)
 
 
 @web.middleware
-async def _own_names(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _check_host(request: web.Request, handler: Handler) -> web.StreamResponse:
     if not known_name(request.host, _local_address(request)):
         return web.json_response({"error": f"Host: found {request.host!r}, expected an address or localhost"}, status=421)
     return await handler(request)
 
 
-def _written(place: Any) -> str:
+def _format_address(place: Any) -> str:
     """A socket's name as a configuration would have it."""
     if isinstance(place, str):
         return f"unix:{place}"
@@ -258,7 +271,7 @@ def _local_address(request: web.Request) -> str:
 
 
 @web.middleware
-async def _no_other_sites(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _check_origin(request: web.Request, handler: Handler) -> web.StreamResponse:
     site = foreign_site(request.method, request.host, request.headers)
     if site:
         return web.json_response({"error": f"a request of another site ({site}) is not taken"}, status=403)
@@ -270,13 +283,12 @@ def _readiness(state: tuple[bool, str]) -> web.Response:
     return web.json_response({"ready": ok, "reason": why}, status=200 if ok else 503)
 
 
-def _totals(books: Any) -> dict[str, Any]:
-    from agent.proxy.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
+def _totals(counters: "ServiceCounters") -> dict[str, Any]:
 
     outcomes: dict[str, int] = {}
     classes: dict[str, int] = {}
     buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
-    for index, series in enumerate(books.table):
+    for index, series in enumerate(counters.table):
         if series is not None and series.count:
             outcomes[OUTCOMES[index // CLASSES]] = outcomes.get(OUTCOMES[index // CLASSES], 0) + series.count
             classes[f"{index % CLASSES}xx"] = classes.get(f"{index % CLASSES}xx", 0) + series.count
@@ -294,10 +306,10 @@ def _totals(books: Any) -> dict[str, Any]:
                 break
     return {
         "requests": total,
-        "in_flight": books.in_flight,
+        "in_flight": counters.in_flight,
         "outcomes": outcomes,
         "classes": classes,
-        "flags": books.flags,
-        "retries": books.retries,
+        "flags": counters.flags,
+        "retries": counters.retries,
         **quantiles,
     }

@@ -1,0 +1,1 @@
+"""The agent process: configuration loading, the feature registry, lifecycle and reload."""

@@ -7,8 +7,8 @@ from pathlib import Path
 from time import time
 from typing import Any
 
+from agent.app.agent import Agent
 from agent.app.settings import ConfigError, compare, read
-from agent.app.wiring import Agent
 from agent.app.yaml_walk import Problem
 from agent.runtime.log import Logger
 

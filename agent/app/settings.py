@@ -7,6 +7,7 @@ knows its path (``services.web.endpoints[0]``) and line, and so that one wrong v
 import argparse
 import codecs
 import difflib
+import hashlib
 import os
 import re
 import typing
@@ -17,14 +18,15 @@ from typing import Any
 import msgspec
 import yaml
 
-from agent.app.config import Settings
 from agent.app.config_env import conceal, remember_templates, with_templates
 from agent.app.config_shorthand import normalize
+from agent.app.registry import FEATURES
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
 from agent.core.layered import mark_explicit
 from agent.core.routing.effective import with_effective_routes
 from agent.core.routing.overrides import parse_overrides
+from agent.framework.config import Settings
 from agent.runtime.log import Logger
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
@@ -41,26 +43,16 @@ OVERRIDES = {
     "PILOTFISH_APPLICATION_ENDPOINTS": ("application", "endpoints"),
     "PILOTFISH_CACHE_SIZE": ("cache", "size"),
     "PILOTFISH_LOG_LEVEL": ("log", "level"),
-    "PILOTFISH_TRACING_ENDPOINT": ("tracing", "endpoint"),
-    "PILOTFISH_CLUSTER_BIND": ("cluster", "bind"),
-    "PILOTFISH_CLUSTER_ADVERTISE": ("cluster", "advertise"),
-    "PILOTFISH_CLUSTER_SEEDS": ("cluster", "seeds"),
-    "PILOTFISH_CLUSTER_WAN_BIND": ("cluster.wan", "bind"),
-    "PILOTFISH_CONSENSUS_BIND": ("consensus", "bind"),
-    "PILOTFISH_CONSENSUS_ADVERTISE": ("consensus", "advertise"),
-    "PILOTFISH_CONSENSUS_DATA": ("consensus", "data"),
-    "PILOTFISH_CONSENSUS_HIERARCHY_ADVERTISE": ("consensus.hierarchy", "advertise"),
-    "PILOTFISH_COORDINATOR_ADVERTISE": ("coordinator", "advertise"),
-    "PILOTFISH_CONTROL_COORDINATORS": ("control", "coordinators"),
-    "PILOTFISH_CONTROL_DIRECTORY": ("control", "directory"),
+    **{name: target for spec in FEATURES for name, target in spec.env.items()},
 }
 """What differs from pod to pod; everything else belongs in the file."""
 POLICY_OVERRIDES = {"PILOTFISH_PASSTHROUGH_POLICY": ("egress", "passthrough"), "PILOTFISH_INGRESS_POLICY": ("application",)}
 """Comma-separated ``block.field=value`` entries that override single fields of these sections."""
-OPTIONAL = frozenset({"cluster", "cluster.wan", "consensus", "consensus.hierarchy", "control", "coordinator", "tracing"})
-"""Sections that the environment adds to and does not make."""
-LIVE = frozenset({"cluster.keys", "cluster.tags", "cluster.keep_endpoints", "coordinator.tokens", "control.interval"})
-"""What of these sections changes while they run."""
+OPTIONAL = frozenset(section for spec in FEATURES for section, _ in spec.env.values())
+"""Sections that the environment can change but not create."""
+RESTART_SECTIONS = frozenset(("agent", "listen", "plugins", *(section for spec in FEATURES for section in spec.sections)))
+RELOADABLE = frozenset(path for spec in FEATURES for path in spec.reloadable)
+"""Fields of those sections that a reload can change."""
 OTHER_VARIABLES = frozenset(
     {
         *("PILOTFISH_CONFIG", "PILOTFISH_TEST_BUILD", "PILOTFISH_TEST_REDIS"),
@@ -179,6 +171,7 @@ _LOOKALIKES = {
     "\u200b": "a zero-width space (U+200B): remove it",
     "\u201c": "typographic quotes: use straight quotes",
     "\u2018": "typographic quotes: use straight quotes",
+    **{name: target for spec in FEATURES for name, target in spec.env.items()},
 }
 
 
@@ -325,9 +318,7 @@ def compare(old: Settings, new: Settings) -> tuple[list[str], list[str]]:
             changed.append(section)
     for path in changed:
         section = path.split(".")[0]
-        if section in ("cluster", "coordinator", "control"):
-            refused += [] if path in LIVE else [path]
-        elif section in ("agent", "listen", "plugins", "api", "consensus", "tiers", "objects") or path in ("cache.policy", "application"):
+        if (section in RESTART_SECTIONS and path not in RELOADABLE) or path in ("cache.policy", "application"):
             refused.append(path)
     return changed, refused
 
@@ -345,16 +336,9 @@ def redacted(settings: Settings) -> dict[str, Any]:
     plain = with_templates(msgspec.to_builtins(settings))
     for plugin in plain["plugins"]:
         plugin["config"] = _hide(plugin["config"])
-    if plain["cluster"] is not None:
-        _hide_keys(plain["cluster"])
-    if plain["coordinator"] is not None:
-        for token in plain["coordinator"]["tokens"]:
-            token["sha256"] = "***"
-        _hide_keys(plain["coordinator"]["agents"]["security"])
-    if plain["control"] is not None:
-        _hide_keys(plain["control"]["security"])
-    if plain["tracing"] is not None:
-        plain["tracing"]["headers"] = dict.fromkeys(plain["tracing"]["headers"], "***")
+    for spec in FEATURES:
+        for path in spec.secrets:
+            plain = _masked(plain, path.split("."))
     for service in [*plain["services"].values(), plain["application"] or {}]:
         _hide_headers(service)
     shown: dict[str, Any] = _without_passwords(plain)
@@ -370,8 +354,15 @@ def _without_passwords(value: Any) -> Any:
     return _IN_URL.sub(r"\1***@", value) if isinstance(value, str) else value
 
 
-def _hide_keys(section: dict[str, Any]) -> None:
-    section["keys"] = ["***"] * len(section["keys"])
+def _masked(value: Any, path: list[str]) -> Any:
+    """A copy with the values at a `FeatureSpec.secrets` path masked."""
+    if not path:
+        return None if value is None else "***"
+    if isinstance(value, dict):
+        return {key: _masked(item, path[1:]) if path[0] in ("*", key) else item for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_masked(item, path[1:]) for item in value]
+    return value
 
 
 def _hide_headers(service: dict[str, Any]) -> None:
@@ -387,3 +378,16 @@ def _hide(value: Any, secret: bool = False) -> Any:
     if isinstance(value, list | tuple):
         return "***" if secret else [_hide(item) for item in value]
     return "***" if secret else value
+
+
+def fingerprint(settings: Settings) -> str:
+    """The same for agents that are configured the same, whoever and wherever they are: without what differs from pod to pod."""
+    plain: dict[str, Any] = redacted(settings)
+    del plain["announce"]
+    for section, field in OVERRIDES.values():
+        values: Any = plain
+        for part in section.split("."):
+            values = values.get(part) if isinstance(values, dict) else None
+        if isinstance(values, dict):
+            values.pop(field, None)
+    return hashlib.sha256(msgspec.json.encode(plain, order="deterministic")).hexdigest()[:12]

@@ -14,7 +14,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.app.validate import parse_address
+from agent.framework.addresses import parse_address
 
 COUNT = "INSERT INTO visits VALUES ('{}', 1) ON CONFLICT (name) DO UPDATE SET count = visits.count + 1 RETURNING count;\n"
 PATIENCE_S = 2.0

@@ -5,37 +5,23 @@ import gc
 import importlib
 import sys
 
+from agent.app.registry import FEATURES
+
 COMMANDS = {
-    "agent": ("agent.app.agent_command", "run an agent"),
-    "coordinator": ("agent.cli.commands.coordinator", "run a replica of the fleet's coordinator"),
-    "fleet": ("agent.cli.commands.fleet", "the coordinator and its agents: status, agents, events, resign"),
-    "scaling": ("agent.cli.commands.scaling", "how many replicas services have and why: show, plan, set, history"),
-    "shards": ("agent.cli.commands.shards", "which instance answers for which keys: show, plan, move, drain, policy"),
-    "audit": ("agent.cli.commands.audit", "what was changed and decided in the fleet: show, export, verify"),
-    "check": ("agent.app.check", "check a configuration; exit 2 with every error"),
+    "agent": ("agent.cli.commands.agent", "run an agent"),
+    "check": ("agent.cli.commands.check", "check a configuration; exit 2 with every error"),
     "up": ("agent.cli.commands.up", "the demo; with --fleet a whole fleet on this machine"),
     "demo": ("agent.cli.commands.demo", "an application, an agent in front of it, and traffic"),
     "status": ("agent.cli.commands.status", "what a running agent does"),
     "why": ("agent.cli.commands.why", "why an URL is answered as it is"),
-    "cluster": ("agent.cli.commands.cluster", "the cluster that a running agent is in: members, health, keys, leave, remove, ping, events"),
-    "consensus": ("agent.cli.commands.consensus", "the group that a running agent decides with: status, members, add, remove, transfer, …"),
-    "objects": ("agent.cli.commands.objects", "the cache of an application's objects: status, get, put, delete, purge"),
-    "redis": (
-        "agent.cli.commands.redis.command",
-        "the Redis servers behind the agents: status, check, plan and rebalance of a cluster's slots",
-    ),
-    "injector": ("agent.cli.commands.injector", "put agents into pods: the webhook of a cluster, or one pod from a file"),
-    "certificate": ("agent.cli.commands.certificate", "make and renew the certificate of a cluster's injector"),
-    "pod": ("agent.cli.commands.pod", "what the containers beside an application do: redirect, await, leave"),
-    "rollout": ("agent.cli.commands.rollout", "bring a new version in step by step, or take it back; restart agents in order"),
+    **{name: command for spec in FEATURES for name, command in spec.commands.items()},
     "doctor": ("agent.cli.commands.doctor", "what is wrong with an agent, and a bundle for whoever helps"),
     "monitoring": ("agent.cli.commands.monitoring", "Prometheus' rules, Grafana's dashboards and the runbook for this version"),
     "cache-sim": ("agent.cli.commands.simulate.cache", "replay a key trace through the eviction policies"),
-    "wal": ("agent.cli.commands.wal", "look into a replica's log on the disk: verify it, or print its records"),
     "simulate": ("agent.cli.commands.simulate.command", "protocols in simulated time: membership of many members in one process"),
     "maelstrom": ("agent.cli.commands.maelstrom", "a node for Maelstrom, and a runner that tests such nodes"),
     "plugin": ("agent.cli.commands.plugin", "make a plugin, or list those there are"),
-    "config": ("agent.app.schema", "print the JSON schema or the reference"),
+    "config": ("agent.cli.commands.config", "print the JSON schema or the reference"),
 }
 
 

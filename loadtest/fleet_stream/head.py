@@ -10,10 +10,11 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.app import agent_command, coordinator_wiring
 from agent.app.settings import load
+from agent.cli.commands import agent as agent_command
 from agent.coordinator.part import Part, Route
 from agent.core.schema import operation
+from agent.features.coordinator import feature as coordinator_wiring
 
 TOPIC: Final = "loadtest"
 PATIENCE_S: Final = 900.0

@@ -2,9 +2,10 @@
 
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
-from agent.app.coordinator_wiring import document
+from agent.app.registry import FEATURES
+from agent.features.coordinator.feature import document
 
 
 def test_every_operation_is_described_whole() -> None:
     """Parameters of paths too: `operation(…, path={"id": "whose"})`."""
-    OpenAPIV31SpecValidator(document()).validate()
+    OpenAPIV31SpecValidator(document(FEATURES)).validate()

@@ -10,8 +10,10 @@ from typing import Any
 import msgspec
 
 from agent.admin.server import AdminServer
-from agent.app.settings import load, redacted
-from agent.app.wiring import Agent
+from agent.app.agent import Agent
+from agent.app.settings import load
+from agent.features.cluster.spec import CLUSTER
+from agent.features.cluster.spec import SPEC as CLUSTER_SPEC
 from agent.runtime.log import Logger
 
 KEY = "c2l4dGVlbiBvY3RldHMhIQ=="
@@ -159,12 +161,13 @@ class AdminThread:
     async def _start(self) -> None:
         settings = load(self._config, {})
         self.agent = Agent(settings, Logger("error", "json"))
-        self.agent.fabric = self.fabric
+        self.agent.provide(CLUSTER, self.fabric)
 
         async def reload(cause: str) -> dict[str, object]:
             return dict(self.agent.reload)
 
-        self.server = AdminServer(self.agent, reload, redacted)
+        self.server = AdminServer(self.agent, self.agent.features, reload)
+        self.cluster_api = self.server.api(CLUSTER_SPEC)
         await self.agent.start()
         await self.server.start(settings.listen.admin)
         self.address = self.server.address

@@ -16,11 +16,11 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_prometheus
 
-from agent.admin.catalogue import CATALOGUE, PROCESS, sample_names
-from agent.admin.cluster_schema import PATHS as CLUSTER_PATHS
-from agent.admin.consensus_schema import PATHS as CONSENSUS_PATHS
-from agent.admin.openapi import DOCUMENT
 from agent.admin.server import AdminServer
+from agent.app.reference import CATALOGUE, DOCUMENT, PROCESS, sample_names
+from agent.app.registry import FEATURES
+from agent.features.cluster.openapi import PATHS as CLUSTER_PATHS
+from agent.features.consensus.openapi import PATHS as CONSENSUS_PATHS
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.upstream import Received, Upstream, response
@@ -70,7 +70,7 @@ def test_the_document_is_openapi_and_served() -> None:
 
 
 def test_every_route_is_documented_and_every_documented_one_exists() -> None:
-    server = AdminServer(SimpleNamespace(fabric=None), None, None)  # type: ignore[arg-type] # none is asked
+    server = AdminServer(SimpleNamespace(specs=FEATURES, admin_middlewares=[]), None, None)  # type: ignore[arg-type] # none is asked
     routes = [(route.method.lower(), route.resource.canonical) for route in server._application().router.routes() if route.resource]
     assert {one for one in routes if one[0] != "head"} == {
         (method, path) for path, methods in DOCUMENT["paths"].items() for method in methods

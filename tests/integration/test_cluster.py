@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from agent.admin.catalogue import CATALOGUE, sample_names
+from agent.app.reference import CATALOGUE, sample_names
 from tests.harness.agent import AgentProcess
 from tests.harness.authority import Authority
 from tests.harness.client import RawClient
@@ -307,7 +307,7 @@ def test_an_agent_alone_serves_and_an_agent_without_a_cluster_loads_nothing_of_i
     with AgentProcess({"cluster": section}) as agent:
         assert agent.get("/readyz") == {"ready": True, "reason": "ready"}
         assert [row["name"] for row in agent.get("/cluster/members")] == ["test-1"]
-    code = "import sys, agent.app.wiring, agent.app.settings; print([m for m in sys.modules if m.startswith('agent.cluster')])"
+    code = "import sys, agent.app.agent, agent.app.settings; print([m for m in sys.modules if m.startswith('agent.cluster')])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert json.loads(done.stdout.replace("'", '"')) == [
         "agent.cluster",

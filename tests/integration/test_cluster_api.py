@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from agent.admin.cluster_schema import PATHS
-from agent.admin.mesh import MATRIX_MAX, latency
-from agent.admin.openapi import DOCUMENT
+from agent.app.reference import DOCUMENT
+from agent.features.cluster.openapi import PATHS
+from agent.features.cluster.views import MATRIX_MAX, latency
 from agent.runtime import events
 from tests.harness.fabric import KEY, OTHER_KEY, AdminThread, FakeFabric, configuration, fingerprint, member
 from tests.harness.wait import wait_until
@@ -226,7 +226,7 @@ def test_a_silent_stream_says_that_it_is_there(admin: AdminThread, monkeypatch: 
 def test_a_reader_that_does_not_read_is_cut_off_and_costs_no_memory(admin: AdminThread, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "WRITE_S", 0.2)
     host, _, port = admin.address.partition(":")
-    ring = admin.server._cluster.ring
+    ring = admin.cluster_api.ring
     with socket.socket() as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         sock.connect((host, int(port)))
@@ -245,7 +245,7 @@ def test_a_reader_that_does_not_read_is_cut_off_and_costs_no_memory(admin: Admin
 def test_a_reader_that_goes_is_forgotten(admin: AdminThread) -> None:
     with Reader(admin):
         pass
-    wait_until(lambda: admin.server._cluster.ring.readers == 0, "the reader is forgotten")
+    wait_until(lambda: admin.cluster_api.ring.readers == 0, "the reader is forgotten")
 
 
 def test_readers_have_a_bound(admin: AdminThread, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -144,7 +144,7 @@ def test_events_end_after_a_count_or_with_the_agent(admin: AdminThread) -> None:
     done = cluster(admin, "events", "--recent", "2", "--count", "2", "--json")
     assert done.returncode == 0
     assert [json.loads(line)["member"] for line in done.stdout.splitlines()] == ["m-1", "m-2"]
-    ring = admin.server._cluster.ring
+    ring = admin.cluster_api.ring
     command = [sys.executable, "-m", "agent", "cluster", "events", "--admin", admin.address]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as shown:
         wait_until(lambda: ring.readers == 1, "the reader is there")

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from agent.admin.catalogue import CATALOGUE, sample_names
-from agent.admin.openapi import DOCUMENT
+from agent.app.reference import CATALOGUE, DOCUMENT, sample_names
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.consensus import BOUND_S, Client, Group

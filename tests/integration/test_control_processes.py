@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from agent.admin.control import CONTROL_PREFIX, STREAM_PREFIX
+from agent.features.control.metrics import CONTROL_PREFIX
+from agent.features.coordinator.metrics import PREFIX as STREAM_PREFIX
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinators import CoordinatorProcess, Coordinators, ask
 from tests.harness.upstream import Upstream

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from agent.admin.catalogue import sample_names
-from agent.admin.coordinator import COORDINATOR, PREFIX
+from agent.app.reference import sample_names
+from agent.features.coordinator.metrics import PREFIX, REPLICA_METRICS
 from tests.harness.chart import rendered
 from tests.harness.coordinators import Coordinators, ask
 from tests.harness.wait import wait_until
@@ -35,7 +35,7 @@ def test_one_leads_and_every_replica_answers(fleet: Coordinators) -> None:
         wait_until(lambda one=name: answering(fleet, one) == set(NAMES), "every replica to answer")
         assert ask(fleet.agents[name], "GET", "/v1/agents") == (200, [])  # live: the others ask the leader
         exported = fleet.agents[name].call("/metrics")[1].decode()
-        own = [metric for metric in COORDINATOR if metric.startswith(PREFIX)]  # the parts' come when there is something to tell
+        own = [metric for metric in REPLICA_METRICS if metric.startswith(PREFIX)]  # the parts' come when there is something to tell
         assert [metric for metric in own if not any(sample in exported for sample in sample_names(metric))] == [], name
         assert fleet.agents[name].metric("pilotfish_coordinator_has_leader") == 1
     assert fleet.agents[others[0]].metric("pilotfish_coordinator_forwarded_total") >= 1

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from agent.admin.catalogue import CATALOGUE, sample_names
-from agent.admin.openapi import DOCUMENT
+from agent.app.reference import CATALOGUE, DOCUMENT, sample_names
 from agent.state.openapi import PART as STATE
 from tests.harness.chamber import MISSING
 from tests.harness.command import pilotfish

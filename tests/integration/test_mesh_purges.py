@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from agent.admin.catalogue import CATALOGUE, sample_names
+from agent.app.reference import CATALOGUE, sample_names
 from tests.harness.apps import Fleet
 from tests.harness.wait import wait_until
 

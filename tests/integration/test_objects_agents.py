@@ -9,13 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from agent.admin.catalogue import sample_names
-from agent.admin.coherence import COHERENCE
-from agent.admin.objects import OBJECTS
+from agent.app.reference import sample_names
 from agent.cli import main as cli
 from agent.cli.commands.status import lines
 from agent.client import OCTETS, Sidecar
 from agent.core.rediscluster.slots import SLOTS, key_slot
+from agent.features.objects.coherence_metrics import COHERENCE
+from agent.features.objects.metrics import CACHE_METRICS
 from tests.harness.objects_agents import ObjectAgent, fleet, settings
 from tests.harness.redis import RedisCluster, RedisServer
 from tests.harness.wait import wait_until
@@ -147,7 +147,7 @@ def test_operators_see_it(agents: list[ObjectAgent]) -> None:
     names = {
         line.split("{")[0].split(" ")[0].removesuffix("_created") for line in text.splitlines() if line.startswith("pilotfish_object_")
     }
-    known = {sample for name in OBJECTS for sample in sample_names(name)}
+    known = {sample for name in CACHE_METRICS for sample in sample_names(name)}
     assert known <= names <= known | {sample for name in COHERENCE for sample in sample_names(name)}
     row = a.get("/status")["objects"]
     assert row["entries"] > 0 and row["reads"]["l1"] >= 1 and row["writes_lost"] == 0
@@ -217,7 +217,7 @@ def test_while_redis_hangs_the_agent_goes_on_and_afterwards_redis_has_it_all(ser
 
 
 def test_an_agent_without_redis_loads_nothing_of_it() -> None:
-    script = "import sys, agent.app.api_wiring, agent.app.objects_wiring\nprint({'redis', 'hiredis', 'zstandard'} & set(sys.modules))"
+    script = "import sys, agent.features.objects.feature\nprint({'redis', 'hiredis', 'zstandard'} & set(sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.strip() == "set()"
     with ObjectAgent(settings(None, "alone")) as agent:
         assert agent.put("through/k", b"v")["stored"] == ["l1"]

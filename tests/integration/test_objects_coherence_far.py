@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from agent.admin.catalogue import sample_names
-from agent.admin.coherence import COHERENCE
+from agent.app.reference import sample_names
+from agent.features.objects.coherence_metrics import COHERENCE
 from agent.sim.history.linearizable import check
 from agent.sim.history.models import Register
 from agent.sim.history.operation import Operation

@@ -118,7 +118,7 @@ def test_events_are_followed_and_bring_news_at_once(tmp_path: Path, browser: Bro
         admin.do(lambda: fabric.emit("join", "early"))
         browser.open(f"{admin.url}/")
         browser.shows("#events", "join", "early")
-        ring = admin.server._cluster.ring
+        ring = admin.cluster_api.ring
         wait_until(lambda: ring.readers == 1, "the page follows the stream")
         for kind in ("leave", "fail", "suspect", "refute", "update", "key", "reap", "conflict", "something"):
             admin.do(lambda kind=kind: fabric.emit(kind, f"late-{kind}"))

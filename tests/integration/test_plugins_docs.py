@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.app.schema import plugins_reference
+from agent.cli.commands.config import plugins_reference
 from agent.hooks import HOOKS, Context
 from agent.proxy.plugin_load import bundled_names
 from tests.harness.agent import ROOT, AgentProcess

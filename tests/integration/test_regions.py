@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.admin.catalogue import CATALOGUE, sample_names
+from agent.app.reference import CATALOGUE, sample_names
 from tests.harness.agent import AgentProcess
 from tests.harness.apps import Fleet, Traffic
 from tests.harness.command import pilotfish

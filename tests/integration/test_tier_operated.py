@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from agent.admin.catalogue import CATALOGUE, sample_names
-from agent.admin.openapi import DOCUMENT
-from agent.admin.tiers import TIERS
+from agent.app.reference import CATALOGUE, DOCUMENT, sample_names
 from agent.cli.commands.status import lines
+from agent.features.tiers.metrics import METRICS
 from tests.harness.agent import AgentProcess
 from tests.harness.redis import GROUP, RedisSentinel, RedisServer
 from tests.harness.wait import wait_until
@@ -37,8 +36,8 @@ def test_what_a_tier_goes_through_is_told_in_metrics_status_and_log(tmp_path: Pa
             found = samples(agent)
             assert (found[state % "reads"], found[state % "writes"], found['pilotfish_tier_available{tier="l2"}']) == (0, 0, 1)
             assert found[f'pilotfish_tier_connections{{node="{server.address}",tier="l2"}}'] == 1
-            assert {name.partition("{")[0] for name in found} <= {sample for name in TIERS for sample in sample_names(name)} | {
-                f"{name}_created" for name in TIERS
+            assert {name.partition("{")[0] for name in found} <= {sample for name in METRICS for sample in sample_names(name)} | {
+                f"{name}_created" for name in METRICS
             }
             server.kill()
             event = wait_until(lambda: agent.event("tier breaker open"), "the log to say so")
@@ -78,7 +77,7 @@ def test_the_log_says_that_no_sentinel_tells_who_is_primary_and_why(tmp_path: Pa
 
 
 def test_without_tiers_nothing_of_redis_is_loaded() -> None:
-    code = "import sys, agent.app.wiring, agent.app.agent_command, agent.admin.server; print([m for m in sys.modules if 'redis' in m])"
+    code = "import sys, agent.app.agent, agent.cli.commands.agent, agent.admin.server; print([m for m in sys.modules if 'redis' in m])"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert loaded.strip() in (
         "['agent.runtime.redis', 'agent.runtime.redis.config', 'agent.runtime.redis.validate']",
@@ -87,5 +86,5 @@ def test_without_tiers_nothing_of_redis_is_loaded() -> None:
 
 
 def test_the_catalogue_and_the_document_know_of_tiers() -> None:
-    assert set(TIERS) <= set(CATALOGUE)
+    assert set(METRICS) <= set(CATALOGUE)
     assert "tiers" in DOCUMENT["components"]["schemas"]["Status"]["required"]

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 import uvloop
 
-from agent.admin.catalogue import Families
-from agent.admin.tiers import TIERS, tier_metrics
+from agent.app.reference import CATALOGUE
+from agent.features.tiers.metrics import METRICS, tier_metrics
+from agent.framework.metrics import Families
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.config import TierBreaker, TierConfig
 from agent.runtime.redis.face import Found, TierError
@@ -307,10 +308,10 @@ def test_calls_beyond_the_cap_are_refused_at_once_and_connections_are_few(server
             await asyncio.gather(*[tier.get(key) for _ in range(100)])
         assert tier.client.in_flight == 0 and link.open_count <= 2
         assert tier.client.roster.serving[0].reads.state == CLOSED, "what we refuse says nothing about Redis"
-        families = Families()
+        families = Families(CATALOGUE)
         tier_metrics(families, [tier])
         made = {metric.name: metric for metric in families.metrics()}
-        assert set(made) == set(TIERS)
+        assert set(made) == set(METRICS)
         told = {sample.labels["reason"]: sample.value for sample in made["pilotfish_tier_errors"].samples}
         assert told == {"busy": 50}
         await tier.close()

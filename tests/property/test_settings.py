@@ -8,10 +8,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from agent.app.settings import ConfigError, Settings, parse, redacted
-from agent.app.validate import endpoint_specs
 from agent.app.yaml_walk import hints_of
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.table import RouteTable
+from agent.framework.addresses import endpoint_specs
 from tests.harness.budget import examples
 
 

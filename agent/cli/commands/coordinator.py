@@ -7,8 +7,8 @@ import secrets
 import sys
 from pathlib import Path
 
-from agent.app import agent_command
 from agent.app.settings import ConfigError, add_config, load_and_warn
+from agent.cli.commands import agent as agent_command
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

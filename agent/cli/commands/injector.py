@@ -67,7 +67,7 @@ def read_agent_config(config: InjectorConfig, name: str, folder: Path) -> str:
 
 
 async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Logger) -> int:
-    from agent.admin.injector import render_injector
+    from agent.features.injector.metrics import render_injector
     from agent.injector.server import Webhook
 
     webhook = Webhook(config, agent_configs, log, render_injector)

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from agent.app.validate import parse_address
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.local.children import start_child
+from agent.framework.addresses import parse_address
 
 PAUSE_S: Final = 3.0
 """From the end of a part until it is started again; twice as long each time…"""

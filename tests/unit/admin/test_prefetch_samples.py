@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, web
 
-from agent.admin import prefetch
 from agent.core.prefetch.samples import FEATURES
+from agent.features.prefetch import admin as prefetch
 
 
 @pytest.mark.parametrize("count", [0, 1, 2 * prefetch.ROWS_AT_ONCE + 1])
@@ -22,7 +22,7 @@ def test_rows_are_whole_and_no_step_has_more_than_a_few(monkeypatch: pytest.Monk
         return encode(what)
 
     monkeypatch.setattr(prefetch, "_encode", watched)
-    agent = SimpleNamespace(prefetcher=SimpleNamespace(services={"web": None}, samples=lambda name: rows))
+    agent = SimpleNamespace(get=lambda key: SimpleNamespace(services={"web": None}, samples=lambda name: rows))
     told = asyncio.run(_asked(agent))
     assert told == {"service": "web", "features": list(FEATURES), "rows": [[list(row), came] for row, came in rows]}
     assert max(steps) <= prefetch.ROWS_AT_ONCE
@@ -30,7 +30,7 @@ def test_rows_are_whole_and_no_step_has_more_than_a_few(monkeypatch: pytest.Monk
 
 async def _asked(agent: Any) -> Any:
     app = web.Application()
-    prefetch.PrefetchApi(agent).register(app.router)
+    app.router.add_get("/prefetch/samples", prefetch.PrefetchApi(agent).samples)
     runner = web.AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)

@@ -2,13 +2,13 @@
 
 import pytest
 
-from agent.app.hot_keys import ADDED_A_SECOND, KEYS, LOOK_EVERY, HotDigest
 from agent.core.cache.entry import Entry
 from agent.core.cache.hot import LOOKED_AT_MAX, hottest
 from agent.core.cache.store import CacheStore
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.facts import encode
 from agent.core.gossip.messages import PACKET_BYTES
+from agent.features.cluster.hot_keys import ADDED_A_SECOND, KEYS, LOOK_EVERY, HotDigest
 
 POLICIES = ("adaptive", "lru", "s3fifo", "sieve", "wtinylfu")
 NOW = 2_000_000_000.0
@@ -57,7 +57,7 @@ def test_no_more_are_looked_at_than_the_bound_and_those_in_use_are_among_them(po
 
 
 def test_a_digest_is_made_a_little_at_a_time_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.app.hot_keys.time", lambda: NOW)
+    monkeypatch.setattr("agent.features.cluster.hot_keys.time", lambda: NOW)
     store = CacheStore(50_000_000)
     digest = HotDigest()
     digest.tick(store)

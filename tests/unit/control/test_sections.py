@@ -1,9 +1,9 @@
 """What agents report fits, and is what the coordinator takes for it."""
 
-from agent.app.reports import SERVICES_MAX
 from agent.core.control.messages import SECTION_BYTES_MAX, encode
 from agent.core.control.picture import plain
 from agent.core.control.sections import ServiceFigures, misread
+from agent.features.control.reports import SERVICES_MAX
 from agent.proxy.counters import LATENCY_BOUNDS_S
 
 

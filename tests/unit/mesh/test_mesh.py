@@ -6,9 +6,6 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from agent.app.config import AgentIdentity, Settings
-from agent.app.load_probes import PROBES_A_SECOND, LoadProbes
-from agent.app.mesh import Mesh
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry
 from agent.core.cache.outbox import QUEUE_MAX
@@ -19,6 +16,9 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.table import RouteTable
 from agent.core.routing.zones import latency_class
+from agent.features.cluster.load_probes import PROBES_A_SECOND, LoadProbes
+from agent.features.cluster.mesh import Mesh
+from agent.framework.config import AgentIdentity, Settings
 from agent.proxy.sources import Sources
 from tests.harness.fabric_pair import FakeFabric, FakeNet
 
@@ -47,7 +47,7 @@ class Rig:
             settings=Settings(agent=AgentIdentity(id="a")),
             path=path,
             sources={"web": Sources(self.cluster, [])},
-            share=lambda: 0.5,
+            random=lambda: 0.5,
             application=None,
             loop_lag_s=0.0,
             draining=False,

@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.admin.catalogue import CATALOGUE, COUNTER, HISTOGRAM
+from agent.app.reference import CATALOGUE
 from agent.cli.monitoring.alerts import chapters
 from agent.cli.monitoring.budget import BURNS, Objective, burn_rate
 from agent.cli.monitoring.dashboards import DASHBOARDS, model, queries
 from agent.cli.monitoring.rules import RECORDED, rules, timed
+from agent.framework.metrics import COUNTER, HISTOGRAM
 
 ROOT = Path(__file__).resolve().parents[3]
 FILES = ROOT / "charts" / "pilotfish" / "files"

@@ -4,8 +4,8 @@ from typing import Any
 
 import msgspec
 
-from agent.app.config import PluginConfig
 from agent.core.http.head import parse_request_head
+from agent.framework.config import PluginConfig
 from agent.hooks import Plugin, RequestView
 from agent.hooks.testing import Recorder
 from agent.proxy.plugin_load import build_plugin

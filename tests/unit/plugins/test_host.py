@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from agent import hooks
-from agent.app.config import Settings
-from agent.app.wiring import Agent
+from agent.app.agent import Agent
 from agent.core.http.head import parse_response_head
+from agent.framework.config import Settings
 from agent.hooks import CacheStoreView, Plugin, RequestView, ResponseView, UpstreamResult
 from agent.proxy.plugin_record import BACKGROUND_MAX, EVENTS_MAX, FORGIVEN_AFTER, WORKERS, Backlog, Loaded
 from agent.proxy.plugins import PluginHost

@@ -148,7 +148,7 @@ def test_a_plugins_own_refusal_names_the_field(tmp_path: Path) -> None:
 
 
 def test_an_agent_without_plugins_does_not_load_what_looks_for_them() -> None:
-    code = "import sys, agent.app.agent_command; print('importlib.metadata' in sys.modules, 'jwt' in sys.modules)"
+    code = "import sys, agent.cli.commands.agent; print('importlib.metadata' in sys.modules, 'jwt' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=60)
     assert done.stdout.split() == ["False", "False"], done
 

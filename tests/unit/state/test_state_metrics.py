@@ -1,5 +1,7 @@
-from agent.admin.catalogue import CATALOGUE, Families
-from agent.admin.state_metrics import api_metrics, state_metrics
+from agent.app.reference import CATALOGUE
+from agent.features.api.metrics import api_metrics
+from agent.features.consensus.state_metrics import state_metrics
+from agent.framework.metrics import Families
 from tests.harness.state_rig import StateRig
 
 
@@ -10,7 +12,7 @@ def test_all_figures_are_there_and_are_those_of_the_state(rig: StateRig) -> None
     rig.json("POST", "/v1/locks/l", {"ttl": "10s"})
 
     def scrape() -> Families:
-        families = Families()
+        families = Families(CATALOGUE)
         api_metrics(families, rig.server)
         state_metrics(families, rig.api)
         return families

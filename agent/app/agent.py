@@ -1,0 +1,300 @@
+"""Introduces the parts of an agent to one another, swaps them at a reload, and takes them down in order."""
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Sequence
+from time import time
+from typing import Any
+
+from msgspec.structs import replace
+
+from agent.app.registry import FEATURES
+from agent.app.settings import fingerprint, redacted
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.config import Service
+from agent.core.routing.table import RouteTable
+from agent.core.security import on_loopback
+from agent.framework.addresses import endpoint_specs, listen_addresses, parse_address
+from agent.framework.config import Settings
+from agent.framework.context import AgentContext
+from agent.framework.feature import Feature, FeatureSet
+from agent.framework.spec import FeatureSpec, StopPhase
+from agent.proxy.accesslog import AccessLogger
+from agent.proxy.counters import ListenerCounters
+from agent.proxy.explain import told
+from agent.proxy.gate import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, Gate
+from agent.proxy.health import check_health, keep_resolved
+from agent.proxy.listener import Listener
+from agent.proxy.passthrough import Passthrough
+from agent.proxy.pool import Pool
+from agent.proxy.resolver import is_name
+from agent.proxy.sources import Sources
+from agent.runtime.log import Logger
+from agent.runtime.places import own_places
+
+TICK_S = 0.1
+
+
+class Agent(AgentContext):
+    """A running agent."""
+
+    def __init__(self, settings: Settings, log: Logger, specs: Sequence[FeatureSpec] = FEATURES) -> None:
+        super().__init__(settings, log, specs)
+        self.features = FeatureSet(self)
+        self.listeners: list[Listener] = []
+        self.drained = asyncio.Event()
+        self._ingress = RouteTable({})
+        self._background: dict[str, list[asyncio.Task[None]]] = {}
+
+    async def start(self) -> None:
+        """Start the proxy, then the features. Raises PluginError, ListenError or OSError."""
+        settings = self.settings
+        self.plugins.load(settings.plugins)
+        self.path.agent_id = self.agent_id
+        self.path.zone = settings.agent.zone
+        self._make_gates(settings)
+        self.path.passthrough = Passthrough(self.path, settings.agent.zone)
+        self.features.load(settings)
+        self.install(settings)
+        if settings.plugins:
+            from agent.proxy.aside import Asides
+
+            self.plugins.sender = Asides(self.path).send
+        self.plugins.start(self.agent_id)
+        own: set[tuple[str, int]] = set()
+        for listener in self.listeners:
+            await listener.open(self.loop)
+            own.update(own_places(listener.host, listener.port))
+            self.addresses.setdefault(KIND_NAMES[listener.gate.kind], []).append(listener.address())
+        for gate in self.gates:
+            gate.own_addresses = frozenset(own)
+        await self.features.start()
+        self.tasks.append(self.loop.create_task(self._tick()))
+
+    def started(self, admin_address: str) -> None:
+        """Finish start-up once the admin server listens."""
+        self.admin_address = admin_address
+        bound = [address.rpartition(":") for address in (admin_address, *self.management_addresses) if not address.startswith("unix:")]
+        self.path.local_ports = frozenset(int(port) for host, _, port in bound if on_loopback(host.strip("[]")))
+        for feature in self.features:
+            feature.started()
+
+    def _make_gates(self, settings: Settings) -> None:
+        listen = settings.listen
+        for kind, value in ((EGRESS, listen.egress), (INGRESS, listen.ingress), (TRANSPARENT, listen.transparent)):
+            addresses = listen_addresses(value)
+            if not addresses:
+                continue
+            counters = ListenerCounters(KIND_NAMES[kind])
+            gate = Gate(self.path, kind, self.path.table, counters)
+            self.path.listeners.append(counters)
+            self.gates.append(gate)
+            for address in addresses:
+                place = parse_address(address, 0)
+                assert place is not None, "validated"
+                self.listeners.append(Listener(gate, place[0], place[1], listen.reuse_port, listen.backlog))
+
+    # -- configuration
+
+    def install(self, settings: Settings) -> None:
+        """Apply validated settings, at start-up and at each reload."""
+        path = self.path
+        now = self.loop.time()
+        self._configure_logs(settings)
+        added = self.features.load(settings)
+        path.http = settings.http
+        path.client_timeouts = settings.timeouts
+        path.headers = settings.headers
+        path.why = settings.why
+        if path.recent.maxlen != settings.why.recent:
+            path.recent = deque(path.recent, settings.why.recent)
+        path.explain = told
+        path.unmatched_pass = settings.egress.unmatched == "pass"
+        path.passthrough.configure(settings.egress.passthrough, settings.egress.pin_connections)
+        path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
+        services = dict(settings.services)
+        clusters: dict[str, Cluster] = {}
+        for name, service in services.items():
+            clusters[name] = self._cluster(name, service, path.clusters.get(name), now)
+        if settings.application is not None:
+            name = "application"
+            clusters[name] = self._cluster(name, settings.application, path.clusters.get(name), now)
+            self.application = clusters[name]
+        for name, old in path.clusters.items():
+            if clusters.get(name) is not old:
+                kept = {endpoint.address for endpoint in clusters[name].endpoints} if name in clusters else set()
+                for endpoint in old.endpoints:
+                    if endpoint.address not in kept and isinstance(endpoint.pool, Pool):
+                        endpoint.pool.close()
+                if name not in clusters:
+                    self._stop_background(name)
+        for name in list(path.counters):
+            if name not in clusters and name != "passthrough":
+                del path.counters[name]  # the series of a service that is gone go with it
+        table = self.build_routes(services)
+        path.install(table, clusters, self.shard_uses(settings, clusters))
+        application = {"application": _catch_all(settings.application)} if settings.application is not None else {}
+        ingress = self._ingress = RouteTable(application, self._ingress)
+        for gate in self.gates:
+            gate.table = ingress if gate.kind == INGRESS else table
+        self.sources = {name: source for name, source in self.sources.items() if name in clusters}
+        self.settings = settings
+        for feature in self.features:
+            feature.reconfigure(settings)
+        path.tells = settings.why.recent > 0 or path.tracer is not None
+        if added:
+            self.tasks.append(self.loop.create_task(self._start_added(added)))
+
+    async def _start_added(self, features: list[Feature]) -> None:
+        """Start features that a reload enabled."""
+        for feature in features:
+            try:
+                await feature.start()
+            except OSError as error:
+                self.log.error("cannot start", error=str(error))
+            else:
+                feature.started()
+
+    def redacted_settings(self) -> dict[str, Any]:
+        return redacted(self.settings)
+
+    def settings_fingerprint(self) -> str:
+        return fingerprint(self.settings)
+
+    def _configure_logs(self, settings: Settings) -> None:
+        self.log.configure(settings.log.level, settings.log.format)
+        path = self.path
+        old = path.access_log
+        config = settings.log.access
+        if old is not None and old.config != config:
+            threading.Thread(target=old.close, daemon=True).start()  # it may wait for its disk
+            path.access_log = None
+        if config.path and path.access_log is None:
+            path.access_log = AccessLogger(config)
+
+    def _cluster(self, name: str, service: Service, old: Cluster | None, now: float) -> Cluster:
+        if old is not None and old.service == service:
+            return old
+        identity = self.settings.agent
+        cluster = Cluster(name, service, identity.zone, self.path.random_u32(), identity.region)
+        specs = endpoint_specs(service)
+        ready = [spec for spec in specs if spec.port == 0 or not is_name(spec.host)]
+        before = self.sources.get(name)
+        known = ready if len(ready) == len(specs) else before.fixed if before is not None else []
+        sources = self.sources[name] = Sources(cluster, known)
+        if service.discovered:
+            sources.announced = self.discovered_endpoints(name)
+        sources.install()
+        if old is not None:
+            cluster.inherit(old, now)
+            for endpoint in cluster.endpoints:
+                if isinstance(endpoint.pool, Pool):
+                    endpoint.pool.limits = self.path.pool_limits(cluster)
+        self._stop_background(name)
+        tasks = self._background.setdefault(name, [])
+        if len(ready) != len(specs):
+            tasks.append(self.loop.create_task(keep_resolved(cluster, specs, sources.take_fixed)))
+        if service.health.path or service.health.tcp:
+            tasks.append(self.loop.create_task(check_health(cluster, self.random)))
+        return cluster
+
+    def _stop_background(self, name: str) -> None:
+        for task in self._background.pop(name, []):
+            task.cancel()
+
+    # -- running
+
+    async def _tick(self) -> None:
+        last_second = 0
+        while True:
+            before = self.loop.time()
+            await asyncio.sleep(TICK_S)
+            now = self.loop.time()
+            self.path.set_wall()
+            self.loop_lag_s = max(now - before - TICK_S, 0.0)
+            self.loop_lag_max_s = max(self.loop_lag_max_s, self.loop_lag_s)
+            for cluster in self.path.clusters.values():
+                cluster.tick(now)
+                for event in cluster.drain_events():
+                    event.pop("at")
+                    self.log.info(event.pop("event"), **event)
+            for feature in self.features:
+                feature.tick(now)
+            self.path.store.sweep(time(), 50)
+            if int(now) != last_second:
+                last_second = int(now)
+                self._report_log_errors()
+                self.collector.look()
+                self.plugins.tick(now)
+
+    def _report_log_errors(self) -> None:
+        access = self.path.access_log
+        if access is not None and access.last_error:
+            self.log.warning("access log cannot be written", path=access.config.path, error=access.last_error, lines_lost=access.lost)
+            access.last_error = ""
+
+    def ready(self) -> tuple[bool, str]:
+        ok, why = self.ready_outbound()
+        if ok and self.application is not None and not any(endpoint.healthy for endpoint in self.application.endpoints):
+            return False, "the application fails its health checks"
+        return ok, why
+
+    def ready_outbound(self) -> tuple[bool, str]:
+        if self.path.draining:
+            return False, "draining"
+        waits = next(filter(None, (feature.not_ready() for feature in self.features)), "")
+        return (False, waits) if waits else (True, "ready")
+
+    def withdraw(self) -> float:
+        self.path.draining = True  # from here on every response says that it is its connection's last
+        return max((feature.withdraw() for feature in reversed(self.features)), default=0.0)
+
+    async def drain(self) -> None:
+        """Withdraw, hand over, stop accepting, and finish requests in flight within `drain.timeout`."""
+        if self.draining:
+            await self.drained.wait()
+            return
+        self.draining = True
+        config = self.settings.drain
+        self.log.info("draining", delay_s=config.delay, timeout_s=config.timeout, in_flight=self.path.in_flight)
+        withdraw_s = self.withdraw()
+        for feature in reversed(self.features):
+            await feature.hand_over()
+        await asyncio.sleep(max(config.delay, withdraw_s))
+        await asyncio.gather(*(listener.close() for listener in self.listeners))
+        now = self.loop.time()
+        deadline = now + config.timeout
+        idle_until = now + min(config.idle, config.timeout)
+        while self.path.connections and self.loop.time() < deadline:
+            if self.loop.time() >= idle_until:
+                for connection in list(self.path.connections):
+                    connection.begin_drain()
+            await asyncio.sleep(0.02)
+        for connection in list(self.path.connections):
+            connection.transport.abort()
+        for feature in reversed(self.features):
+            await feature.drain(deadline)
+        self.log.info("drained", cut=len(self.path.connections))
+        self.drained.set()
+
+    async def stop(self) -> None:
+        """End every task; to be called after `drain`."""
+        for phase in StopPhase:
+            if phase is StopPhase.TELEMETRY:
+                await self._stop_proxy()
+            await self.features.stop(phase)
+        self.collector.close()
+
+    async def _stop_proxy(self) -> None:
+        for task in self.tasks:
+            task.cancel()
+        for name in list(self._background):
+            self._stop_background(name)
+        await self.plugins.stop()
+        if self.path.access_log is not None:
+            self.path.access_log.close()
+
+
+def _catch_all(service: Service) -> Service:
+    return service if service.hosts else replace(service, hosts=("*",))

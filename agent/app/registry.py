@@ -1,0 +1,25 @@
+"""The list of features. Validation, lifecycle, admin routes, metrics, commands and generated docs all iterate over it."""
+
+from typing import Final
+
+from agent.framework.spec import FeatureSpec, resolve
+
+FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
+    resolve(f"agent.features.{name}.spec:SPEC")
+    for name in (
+        "tracing",
+        "cluster",
+        "consensus",
+        "prefetch",
+        "objects",
+        # Features that add application API routes or attach to Redis tiers go above this line.
+        "api",
+        "shared_cache",
+        "tiers",
+        "coordinator",
+        "control",
+        "shards",
+        "injector",
+    )
+)
+"""In start order."""

@@ -1,0 +1,139 @@
+"""``pilotfish agent``: run one agent until a signal ends it."""
+
+import argparse
+import asyncio
+import os
+import signal
+import sys
+import threading
+from pathlib import Path
+from typing import Final
+
+import uvloop
+
+from agent.app.agent import Agent
+from agent.app.config_env import conceal
+from agent.app.reload import Reloader
+from agent.app.settings import ConfigError, add_config, load_and_warn
+from agent.core.probes import ProbeConfig, probe_config
+from agent.core.units import quantity
+from agent.framework.addresses import listen_addresses
+from agent.framework.config import Settings
+from agent.proxy.listener import ListenError
+from agent.proxy.plugin_load import PluginError
+from agent.runtime.log import Logger
+from agent.runtime.sockets import open_files
+
+LEFT_S: Final = 2.0
+"""What plugins have left running is given so long once the agent is through."""
+FIRST_LOOK_S: Final = 0.05
+"""How often an agent looks for others that have not come yet: a container's first process is there for longer, whatever it runs."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add_config(parser)
+    parser.add_argument("--probes", metavar="JSON", type=probe_config, help="the application's Kubernetes probes; set by the injector")
+    parser.add_argument(
+        "--until-alone",
+        metavar="TIME",
+        help="end when no process of another user has been there for so long: in pods of Jobs that share them",
+    )
+
+
+def run(args: argparse.Namespace) -> int:
+    if args.config is None:
+        print("pilotfish agent: --config FILE is required", file=sys.stderr)
+        return 2
+    try:
+        settings = load_and_warn(Path(args.config), os.environ)
+    except ConfigError as error:
+        print(error, file=sys.stderr)
+        return 2
+    alone_s = quantity(args.until_alone, "duration") if args.until_alone else 0.0
+    if alone_s is None:
+        print(f"pilotfish agent: --until-alone: found {args.until_alone!r}, expected a length of time such as 3s", file=sys.stderr)
+        return 2
+    return serve(Path(args.config), settings, alone_s, args.probes)
+
+
+def serve(path: Path, settings: Settings, alone_s: float = 0.0, probes: ProbeConfig | None = None) -> int:
+    """Until a signal ends it, or it has been alone for so long; the exit code."""
+    log = Logger(settings.log.level, settings.log.format)
+
+    async def whole() -> int:
+        code = await _serve(path, settings, log, alone_s, probes)
+        if settings.plugins:
+            end_within(LEFT_S, code, log)
+        return code
+
+    return uvloop.run(whole())
+
+
+def end_within(seconds: float, code: int, log: Logger) -> None:
+    """End the process then, whatever plugins have left running: Python waits for ever for a thread that does not end, and for a task that
+    does not let itself be cancelled."""
+
+    def end() -> None:
+        threads = [thread.name for thread in threading.enumerate() if not thread.daemon and thread is not threading.main_thread()]
+        log.warning("plugins left work behind that does not end", threads=threads[:10])
+        os._exit(code)
+
+    timer = threading.Timer(seconds, end)
+    timer.daemon = True
+    timer.start()
+
+
+async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, probes: ProbeConfig | None) -> int:
+    from agent.admin.server import AdminServer
+    from agent.runtime.probes import ProbeServer
+
+    agent = Agent(settings, log)
+    files = open_files()
+    agent.path.crowd.clients_max = files // 2  # a client's request may take a connection to an upstream
+    if agent.path.crowd.clients_max < settings.http.connections_max:
+        log.warning("few open files", files_max=files, clients_max=agent.path.crowd.clients_max, wanted=settings.http.connections_max)
+    reloader = Reloader(path, agent, log)
+    admin = AdminServer(agent, agent.features, reloader.reload)
+    probe_server = ProbeServer(probes) if probes is not None else None
+    try:
+        if probe_server is not None:
+            await probe_server.start()
+        await agent.start()
+        await admin.start(settings.listen.admin, listen_addresses(settings.listen.health))
+        agent.started(admin.address)
+        agent.collector.settle()
+    except (PluginError, ListenError, OSError) as error:
+        log.error("cannot start", error=conceal(str(error)))
+        return 2
+    stop = agent.shutdown
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, reloader.request, "SIGHUP")
+    reloader.start()
+    log.info("ready", id=agent.agent_id, pid=os.getpid(), admin=admin.address, health=admin.health_addresses, **agent.addresses)
+    leaving = loop.create_task(_alone(alone_s, log, stop)) if alone_s else None
+    await stop.wait()
+    if leaving is not None:
+        leaving.cancel()
+    reloader.stop()
+    await agent.drain()
+    await agent.stop()
+    await admin.stop()
+    if probe_server is not None:
+        await probe_server.stop()
+    return 0
+
+
+async def _alone(alone_s: float, log: Logger, stop: asyncio.Event) -> None:
+    """Set `stop` when others have been there and gone."""
+    from agent.runtime.company import others_have_processes
+
+    loop = asyncio.get_running_loop()
+    last = None
+    while last is None or loop.time() - last < alone_s:
+        if others_have_processes(os.getuid()):
+            last = loop.time()
+        await asyncio.sleep(FIRST_LOOK_S if last is None else min(alone_s / 3, 1.0))
+    log.info("alone", seconds=alone_s)
+    stop.set()

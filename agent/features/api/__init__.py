@@ -1,0 +1,1 @@
+"""The HTTP API for applications, to which other features add routes."""

@@ -1,0 +1,1 @@
+"""Cluster membership, gossip and endpoint discovery."""

@@ -1,0 +1,179 @@
+"""The cluster, for operators: members, health, keys, pings, leaving, the stream of events, and all that the page shows."""
+
+import base64
+import binascii
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from aiohttp import web
+
+from agent.admin.api import AdminApi, RequestError, json_response
+from agent.features.cluster import views
+from agent.features.cluster.spec import CLUSTER, MESH, NO_CLUSTER
+from agent.framework.context import AgentContext
+from agent.proxy.purging import subject
+from agent.runtime.bodies import read_json
+from agent.runtime.events import EventRing
+
+if TYPE_CHECKING:
+    from agent.cluster.fabric import Fabric
+
+KEY_BYTES: Final = (16, 24, 32)
+EVENT_KINDS: Final = frozenset(("join", "update", "suspect", "refute", "fail", "leave", "reap", "conflict", "key"))
+
+
+class ClusterApi(AdminApi):
+    def __init__(self, agent: AgentContext) -> None:
+        super().__init__(agent)
+        self.ring: EventRing | None = None
+        self._unsubscribe: Callable[[], None] = lambda: None
+        self._mesh = agent.get(MESH)
+        if (fabric := agent.get(CLUSTER)) is not None:
+            self.ring = EventRing(int(self.agent.started_at * 1000), EVENT_KINDS, ("member", "detail"))
+            self._unsubscribe = fabric.subscribe(self.ring.add)
+
+    def close(self) -> None:
+        """End the streams, so that the server can stop."""
+        self._unsubscribe()
+        if self.ring is not None:
+            self.ring.close()
+
+    def _fabric(self) -> "Fabric":
+        fabric = self.agent.get(CLUSTER)
+        if fabric is None:
+            raise RequestError(404, NO_CLUSTER)
+        return fabric
+
+    async def snapshot(self, request: web.Request) -> web.StreamResponse:
+        found = self._fabric().snapshot()
+        return json_response(
+            {**found, "members": [views.member(row) for row in found["members"]], "counts": views.counts(found["members"])}
+        )
+
+    async def members(self, request: web.Request) -> web.StreamResponse:
+        return json_response([views.member(row) for row in self._fabric().snapshot()["members"]])
+
+    async def wan(self, request: web.Request) -> web.StreamResponse:
+        return json_response(await self._fabric().wan())
+
+    async def holders(self, request: web.Request) -> web.StreamResponse:
+        self._fabric()
+        service, url = request.query.get("service", ""), request.query.get("url", "")
+        try:
+            host, target = subject("url", url)
+        except ValueError as error:
+            raise RequestError(400, f"url: found {url!r}, expected http://host/path: {error}") from None
+        members, told_by = self._mesh.holders(service, host, target) if self._mesh is not None else ([], 0)
+        return json_response({"service": service, "url": url, "members": members, "told_by": told_by})
+
+    async def health(self, request: web.Request) -> web.StreamResponse:
+        found = self._fabric().snapshot()
+        own, rows = found["self"], found["members"]
+        return json_response(
+            {
+                "name": own["name"],
+                "health": own["health"],
+                "health_score": own["health_score"],
+                "trouble": own["trouble"],
+                "withheld": views.withheld(self._mesh),
+                "encrypted": own["encrypted"],
+                "counts": views.counts(rows),
+                "unwell": views.unwell(rows),
+            }
+        )
+
+    async def keys(self, request: web.Request) -> web.StreamResponse:
+        found = self._fabric().snapshot()
+        return json_response({"encrypted": found["self"]["encrypted"], "keys": found["keys"]})
+
+    async def change_keys(self, request: web.Request) -> web.StreamResponse:
+        fabric = self._fabric()
+        body = await _body(request, {"op", "key"})
+        op, key = body.get("op", ""), body.get("key", "")
+        if op not in ("list", "install", "use", "remove"):
+            raise RequestError(400, "op: expected one of list, install, use, remove")
+        if (op == "list") != (key == "") or (key and not _is_key(key)):
+            expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 octets"
+            raise RequestError(400, f"key: expected {expected}")  # what was found may be a key with a slip in it: it is not repeated
+        try:
+            return json_response(await fabric.change_keys(op, key))
+        except ValueError as error:
+            raise RequestError(400, f"{op}: {str(error).replace(key, '(key)') if key else error}") from None
+
+    async def leave(self, request: web.Request) -> web.StreamResponse:
+        await self._fabric().leave()
+        return json_response({"status": "left"})
+
+    async def remove(self, request: web.Request) -> web.StreamResponse:
+        fabric = self._fabric()
+        name = await _member(request)
+        try:
+            fabric.remove(name)
+        except LookupError:
+            raise RequestError(404, f"no member is called {name!r}") from None
+        except ValueError as error:
+            raise RequestError(409, str(error)) from None
+        return json_response({"member": name, "state": "left"})
+
+    async def ping(self, request: web.Request) -> web.StreamResponse:
+        fabric = self._fabric()
+        name = await _member(request)
+        try:
+            rtt_s = await fabric.ping(name)
+        except LookupError:
+            raise RequestError(404, f"no member is called {name!r}") from None
+        except TimeoutError:
+            raise RequestError(504, f"{name} does not answer; does it live, and is its clock within 30 s of this one's?") from None
+        return json_response({"member": name, "rtt_ms": round(rtt_s * 1000, 3)})
+
+    async def events(self, request: web.Request) -> web.StreamResponse:
+        self._fabric()
+        assert self.ring is not None, "started"
+        return await self.ring.stream(request)
+
+    async def mesh(self, request: web.Request) -> web.StreamResponse:
+        found = self._fabric().snapshot()
+        own, rows = found["self"], found["members"]
+        now = self.agent.loop.time()
+        clusters = [cluster.snapshot(now) for _, cluster in sorted(self.agent.path.clusters.items())]
+        shown = [views.member(row) for row in rows]
+        for row in shown:
+            if row["name"] == own["name"]:
+                row["cache"] = views.cache_use(self.agent.path)
+        return json_response(
+            {
+                "self": own,
+                "counts": views.counts(rows),
+                "members": shown,
+                "latency": views.latency(own["name"], rows),
+                "services": views.services(clusters, rows),
+            }
+        )
+
+
+def _is_key(text: str) -> bool:
+    try:
+        return len(base64.b64decode(text, validate=True)) in KEY_BYTES
+    except (binascii.Error, ValueError):
+        return False
+
+
+async def _member(request: web.Request) -> str:
+    name: str = (await _body(request, {"member"})).get("member", "")
+    if not name:
+        raise RequestError(400, "member: expected a member's name")
+    return name
+
+
+async def _body(request: web.Request, names: set[str]) -> dict[str, str]:
+    """The texts of a JSON object; raises RequestError."""
+    try:
+        body = await read_json(request)
+    except ValueError:
+        raise RequestError(400, "the body is not JSON") from None
+    if not isinstance(body, dict) or not body.keys() <= names:
+        raise RequestError(400, f"the body: expected a JSON object of {', '.join(sorted(names))}")
+    for name, value in body.items():
+        if not isinstance(value, str):
+            raise RequestError(400, f"{name}: expected text")
+    return body

@@ -1,0 +1,99 @@
+"""Introduces the cluster to the agent. Imported only where `cluster` is configured."""
+
+from agent.cluster.fabric import Fabric
+from agent.core.gossip.facts import CacheUse
+from agent.core.routing.endpoint import EndpointSpec
+from agent.features.cluster.mesh import Mesh
+from agent.features.cluster.metrics import cluster_metrics, mesh_metrics
+from agent.features.cluster.spec import CLUSTER, MESH
+from agent.framework.addresses import parse_address
+from agent.framework.config import Settings
+from agent.framework.context import AgentContext
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.proxy.config import Announcement
+from agent.proxy.counters import CLASSES, HIT, REVALIDATED, SHARED, STALE
+
+ANSWERED = (HIT, STALE, REVALIDATED, SHARED)
+
+
+class ClusterFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        assert settings.cluster is not None
+        agent = self.agent
+        self.mesh = agent.provide(MESH, Mesh(agent, settings.cluster.keep_endpoints))
+        self.node = agent.provide(CLUSTER, make_fabric(agent, settings))
+        self.mesh.attach(self.node)
+        self._second = 0
+        agent.discovered_endpoints = self.mesh.announced
+        agent.purge_broadcaster = self.mesh
+        agent.load_listeners.append(lambda load: self.mesh.report(load.ai, load.in_flight, load.queue, load.ttl_s))
+
+    def reconfigure(self, settings: Settings) -> None:
+        assert settings.cluster is not None
+        self.node.reconfigure(settings.cluster)
+        self.mesh.directory.keep_s = settings.cluster.keep_endpoints
+        self.mesh.install(announced_specs(settings))
+
+    async def start(self) -> None:
+        try:
+            await self.node.start()
+        except OSError as error:
+            raise OSError(f"cluster.{error}") from None
+
+    def started(self) -> None:
+        self.node.admin_at(self.agent.admin_address)
+
+    def tick(self, now: float) -> None:
+        if int(now) != self._second:
+            self._second = int(now)
+            self.mesh.tick(now)
+
+    def collect(self, families: Families) -> None:
+        mesh_metrics(families, self.mesh)
+        cluster_metrics(families, self.node)
+
+    def status(self) -> dict[str, object]:
+        return {"clustered": True}
+
+    def withdraw(self) -> float:
+        return self.mesh.withdraw()
+
+    async def stop(self) -> None:
+        await self.node.stop()
+        self.mesh.stop()
+
+
+def make_fabric(agent: AgentContext, settings: Settings) -> Fabric:
+    """The agent's part in its cluster, not started yet."""
+    assert settings.cluster is not None
+    fabric = Fabric(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)
+    if settings.cluster.wan is not None:
+        from agent.cluster.gateway import Gateway  # only gateways load it
+
+        fabric.gateway = Gateway(fabric, settings.cluster.wan)
+    fabric.cache_use = lambda: _cache_use(agent)
+    return fabric
+
+
+def _cache_use(agent: AgentContext) -> CacheUse:
+    hits = asked = 0
+    for name, counters in agent.path.counters.items():
+        cluster = agent.path.clusters.get(name)
+        if cluster is not None and cluster.service.cache.enabled:
+            for index, series in enumerate(counters.table):
+                if series is not None:
+                    asked += series.count
+                    hits += series.count if index // CLASSES in ANSWERED else 0
+    store = agent.path.store
+    return CacheUse(store.count, store.used_bytes, hits, asked)
+
+
+def announced_specs(settings: Settings) -> list[tuple[Announcement, EndpointSpec]]:
+    """What (valid) settings announce, with the address made ready."""
+    found = []
+    for one in settings.announce:
+        place = parse_address(one.address)
+        if place is not None:
+            found.append((one, EndpointSpec(place[0], place[1], one.weight, one.zone)))
+    return found

@@ -1,0 +1,173 @@
+"""The cluster's figures at a scrape."""
+
+from typing import TYPE_CHECKING, Final
+
+from agent.framework.metrics import COUNTER, GAUGE, Families, MetricDefinitions
+from agent.proxy.purging import KINDS
+
+if TYPE_CHECKING:
+    from agent.cluster.fabric import Fabric
+    from agent.cluster.gateway import Gateway
+    from agent.features.cluster.mesh import Mesh
+
+
+PREFIX = "pilotfish_cluster_"
+METRICS: Final[MetricDefinitions] = {
+    "pilotfish_mesh_endpoints": (GAUGE, ("service",), "Endpoints that members announce"),
+    "pilotfish_mesh_endpoints_kept": (GAUGE, (), "Of them, those of members that failed, kept while no peer is alive"),
+    "pilotfish_mesh_endpoints_refused": (COUNTER, (), "Announcements that no request can be sent to: no IP address, no weight"),
+    "pilotfish_mesh_isolated": (GAUGE, (), "1 while no peer is alive and some have failed: decisions are local"),
+    "pilotfish_mesh_announced": (GAUGE, ("service", "endpoint"), "1 where the local application is healthy and announced"),
+    "pilotfish_mesh_advice_taken": (COUNTER, (), "Endpoints put under caution on peers' word"),
+    "pilotfish_mesh_invalidations_sent": (COUNTER, ("kind",), "Invalidations told to every agent"),
+    "pilotfish_mesh_invalidations_received": (COUNTER, ("kind",), "Other agents' invalidations applied here"),
+    "pilotfish_mesh_invalidations_coalesced": (COUNTER, (), "Those that one that had not gone yet stood for"),
+    "pilotfish_mesh_invalidations_widened": (COUNTER, (), "Soft purges of a whole service in place of more URLs than may wait"),
+    "pilotfish_mesh_load_probes": (
+        COUNTER,
+        ("result",),
+        "Members asked how busy they are, since what they had said was old: sent, answered",
+    ),
+    "pilotfish_mesh_hot_keys": (GAUGE, (), "Keys in the digest of what the cache has that is asked for most, which other members get"),
+    "pilotfish_mesh_stale_marks": (COUNTER, (), "Times that everything older was marked stale, since invalidations were lost"),
+    "pilotfish_cluster_members": (GAUGE, ("state",), "Members by state, this one among them: alive, suspect, dead, left"),
+    "pilotfish_cluster_wan_members": (GAUGE, ("state",), "On a gateway: gateways of all regions by state, this one among them"),
+    "pilotfish_cluster_wan_packets": (COUNTER, ("direction",), "On a gateway: datagrams from and to other gateways"),
+    "pilotfish_cluster_wan_bytes": (COUNTER, ("direction",), "On a gateway: bytes of datagrams and streams from and to other gateways"),
+    "pilotfish_cluster_wan_invalidations": (
+        COUNTER,
+        ("event",),
+        "On a gateway: invalidations across regions: as pilotfish_cluster_invalidations; made_up: one side had missed them",
+    ),
+    "pilotfish_cluster_health_score": (GAUGE, (), "Local health multiplier: 0 well, to 7; probes wait 1 + this times as long"),
+    "pilotfish_cluster_probe_rtt_seconds": (GAUGE, ("quantile",), "Smoothed round trips of probes: 0.5, 0.99 and 1 of the members"),
+    "pilotfish_cluster_probes": (
+        COUNTER,
+        ("result",),
+        "Probes: sent, indirect (not answered directly in time), stream (answered by it alone), failed",
+    ),
+    "pilotfish_cluster_events": (COUNTER, ("kind",), "Joins, suspicions, failures and what else members went through"),
+    "pilotfish_cluster_suspicions": (COUNTER, (), "Members that this one, or who told it, began to suspect"),
+    "pilotfish_cluster_refutations": (COUNTER, (), "Accusations of this member that it answered"),
+    "pilotfish_cluster_packets": (COUNTER, ("direction",), "Datagrams in and out"),
+    "pilotfish_cluster_bytes": (COUNTER, ("direction",), "Bytes of datagrams and streams in and out"),
+    "pilotfish_cluster_streams": (COUNTER, ("direction",), "Streams in and out"),
+    "pilotfish_cluster_stream_failures": (COUNTER, (), "Streams to others that gave no answer"),
+    "pilotfish_cluster_dropped": (COUNTER, ("reason",), "What came and was not taken, by reason"),
+    "pilotfish_cluster_foreign": (COUNTER, (), "User messages of other programs, such as Serf's"),
+    "pilotfish_cluster_send_errors": (COUNTER, (), "Datagrams that the kernel did not take"),
+    "pilotfish_cluster_queue": (GAUGE, ("queue",), "What waits: broadcasts about members and of users, packets not yet read"),
+    "pilotfish_cluster_clock_skew_seconds": (GAUGE, (), "The furthest that a peer's clock was ahead of ours in the last minute"),
+    "pilotfish_cluster_clocks_refused": (COUNTER, (), "Stamps that were too far ahead to be believed"),
+    "pilotfish_cluster_lost_time_seconds": (COUNTER, (), "Time that membership's timers lost to a busy or stopped process"),
+    "pilotfish_cluster_throttled_share": (GAUGE, (), "Share of the last second that the cgroup was throttled"),
+    "pilotfish_cluster_nodes": (GAUGE, (), "Members whose gossiped state is held"),
+    "pilotfish_cluster_origins": (
+        GAUGE,
+        (),
+        "Origins of invalidations in the vector of what has been seen; who is gone is pruned",
+    ),
+    "pilotfish_cluster_invalidations": (
+        COUNTER,
+        ("event",),
+        "issued here, applied for others, duplicates, repaired after a gap, lost, pruned (origins); marked_stale: all before was",
+    ),
+    "pilotfish_cluster_discovery_failures": (COUNTER, ("source",), "Times that a source of members did not answer"),
+    "pilotfish_cluster_faults": (COUNTER, (), "Inputs on which the cluster's code failed: each is a bug"),
+    "pilotfish_cluster_trouble": (
+        GAUGE,
+        (),
+        "1 while something keeps this agent from being a member as others are; its log and /cluster/health say what",
+    ),
+}
+
+
+def cluster_metrics(families: Families, fabric: "Fabric") -> None:
+    figures = fabric.figures
+    gossip = figures.gossip()
+    counters = fabric.swim.counters
+    for state, count in figures.states().items():
+        families.add(PREFIX + "members", (state,), count)
+    families.add(PREFIX + "health_score", (), fabric.swim.health)
+    round_trips = figures.round_trips()
+    gateway = fabric.gateway
+    if gateway is not None and gateway.wan is not None:
+        _wan(families, gateway)
+    for quantile in (0.5, 0.99, 1.0) if round_trips else ():
+        families.add(
+            PREFIX + "probe_rtt_seconds", (f"{quantile:g}",), round_trips[min(int(quantile * len(round_trips)), len(round_trips) - 1)]
+        )
+    for result, count in (
+        ("sent", counters.probes),
+        ("indirect", counters.probes_indirect),
+        ("stream", counters.probes_stream),
+        ("failed", counters.probes_failed),
+    ):
+        families.add(PREFIX + "probes", (result,), count)
+    for kind, count in sorted(fabric.events.counts.items()):
+        families.add(PREFIX + "events", (kind,), count)
+    for unit in ("packets", "bytes", "streams"):
+        for direction in ("in", "out"):
+            families.add(PREFIX + unit, (direction,), gossip[f"{unit}_{direction}"])
+    for reason, count in sorted(figures.dropped().items()):
+        families.add(PREFIX + "dropped", (reason,), count)
+    for queue in ("members", "users"):
+        families.add(PREFIX + "queue", (queue,), gossip[f"queued_{queue}"])
+    families.add(PREFIX + "queue", ("packets",), gossip["waiting_packets"])
+    for event, total in figures.invalidations().items():
+        families.add(PREFIX + "invalidations", (event,), total)
+    for source, looked in fabric.discovery.looked.items():
+        families.add(PREFIX + "discovery_failures", (source,), looked.failures)
+    for name, value in (
+        ("suspicions", counters.suspicions),
+        ("refutations", counters.refutations),
+        ("stream_failures", gossip["stream_failures"]),
+        ("foreign", gossip["foreign"]),
+        ("send_errors", fabric.inlet.send_errors),
+        ("clock_skew_seconds", gossip["clock_skew_s"]),
+        ("clocks_refused", gossip["clocks_refused"]),
+        ("lost_time_seconds", counters.lag_s),
+        ("throttled_share", gossip["throttled_share"]),
+        ("nodes", gossip["nodes"]),
+        ("origins", gossip["origins"]),
+        ("faults", gossip["faults"]),
+        ("trouble", fabric.standing.trouble != ""),
+    ):
+        families.add(PREFIX + name, (), value)
+
+
+def _wan(families: Families, gateway: "Gateway") -> None:
+    wan = gateway.wan
+    assert wan is not None
+    gossip = wan.figures.gossip()
+    for state, count in wan.figures.states().items():
+        families.add(PREFIX + "wan_members", (state,), count)
+    for unit in ("packets", "bytes"):
+        for direction in ("in", "out"):
+            families.add(f"{PREFIX}wan_{unit}", (direction,), gossip[f"{unit}_{direction}"])
+    for event, total in {**wan.figures.invalidations(), "made_up": gateway.bridge.made_up}.items():
+        families.add(PREFIX + "wan_invalidations", (event,), total)
+
+
+def mesh_metrics(families: Families, mesh: "Mesh") -> None:
+    for name, specs in mesh.directory.endpoints().items():
+        if name in mesh.agent.path.clusters:
+            families.add("pilotfish_mesh_endpoints", (name,), len(specs))
+    for announcement, out in mesh.announcer.rows():
+        families.add("pilotfish_mesh_announced", (announcement.service, announcement.address), float(out))
+    for kind in KINDS:
+        families.add("pilotfish_mesh_invalidations_sent", (kind,), mesh.sent.get(kind, 0))
+        families.add("pilotfish_mesh_invalidations_received", (kind,), mesh.received.get(kind, 0))
+    for result, count in (("sent", mesh.probes.sent), ("answered", mesh.probes.answered)):
+        families.add("pilotfish_mesh_load_probes", (result,), count)
+    for metric, value in (
+        ("pilotfish_mesh_endpoints_kept", mesh.directory.kept),
+        ("pilotfish_mesh_endpoints_refused", mesh.refused),
+        ("pilotfish_mesh_isolated", float(mesh.directory.isolated)),
+        ("pilotfish_mesh_advice_taken", mesh.advice.given),
+        ("pilotfish_mesh_invalidations_coalesced", mesh.outbox.coalesced),
+        ("pilotfish_mesh_invalidations_widened", mesh.outbox.widened),
+        ("pilotfish_mesh_hot_keys", mesh.hot.value.keys if mesh.hot.value is not None else 0),
+        ("pilotfish_mesh_stale_marks", mesh.stale_marks),
+    ):
+        families.add(metric, (), value)

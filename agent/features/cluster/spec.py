@@ -1,0 +1,53 @@
+"""Registers the `cluster` feature."""
+
+from typing import TYPE_CHECKING
+
+from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
+
+if TYPE_CHECKING:
+    from agent.cluster.fabric import Fabric
+    from agent.features.cluster.mesh import Mesh
+
+CLUSTER: "ServiceKey[Fabric]" = ServiceKey("cluster")
+MESH: "ServiceKey[Mesh]" = ServiceKey("mesh")
+"""Both are published in `setup`."""
+NO_CLUSTER = (
+    "no cluster is configured: set cluster.bind and cluster.seeds (docs/configuration.md) and start the agent again; "
+    "one agent alone needs none"
+)
+
+SPEC = FeatureSpec(
+    name="cluster",
+    enabled=lambda settings: settings.cluster is not None or bool(settings.announce),  # validation rejects `announce` alone
+    factory="agent.features.cluster.feature:ClusterFeature",
+    stop_phase=StopPhase.CONNECTIONS,
+    validate="agent.features.cluster.validation:validate",
+    sections=("cluster",),
+    reloadable=("cluster.keys", "cluster.tags", "cluster.keep_endpoints"),
+    env={
+        "PILOTFISH_CLUSTER_BIND": ("cluster", "bind"),
+        "PILOTFISH_CLUSTER_ADVERTISE": ("cluster", "advertise"),
+        "PILOTFISH_CLUSTER_SEEDS": ("cluster", "seeds"),
+        "PILOTFISH_CLUSTER_WAN_BIND": ("cluster.wan", "bind"),
+    },
+    secrets=("cluster.keys.*",),
+    admin="agent.features.cluster.admin:ClusterApi",
+    routes={
+        "GET /cluster": "snapshot",
+        "GET /cluster/members": "members",
+        "GET /cluster/wan": "wan",
+        "GET /cluster/holders": "holders",
+        "GET /cluster/health": "health",
+        "GET /cluster/keys": "keys",
+        "GET /cluster/events": "events",
+        "GET /cluster/mesh": "mesh",
+        "POST /cluster/keys": "change_keys",
+        "POST /cluster/leave": "leave",
+        "POST /cluster/remove": "remove",
+        "POST /cluster/ping": "ping",
+    },
+    status={"clustered": False},
+    openapi="agent.features.cluster.openapi",
+    metrics="agent.features.cluster.metrics:METRICS",
+    commands={"cluster": ("agent.cli.commands.cluster", "manage cluster membership: members, health, keys, leave, remove, ping, events")},
+)

@@ -1,0 +1,1 @@
+"""Consensus groups and the replicated state API."""

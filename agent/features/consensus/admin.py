@@ -1,0 +1,144 @@
+"""Consensus, for operators: how the group stands, its members, and orders to whoever leads it."""
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from aiohttp import web
+
+from agent.admin.api import AdminApi, RequestError, json_response
+from agent.features.consensus.spec import CONSENSUS, HIERARCHY
+from agent.runtime.bodies import read_json
+
+if TYPE_CHECKING:
+    from agent.cluster.consensus.service import Consensus
+    from agent.cluster.hierarchy.service import Hierarchy
+
+NO_CONSENSUS: Final = "no consensus is configured: set consensus (docs/consensus.md) and start the agent again"
+NO_HIERARCHY: Final = "no global group is configured: set consensus.hierarchy (docs/hierarchy.md) and start the agent again"
+MODES: Final = ("ordered", "fast", "byzantine", "auto")
+
+
+class ConsensusApi(AdminApi):
+    def _consensus(self) -> "Consensus":
+        consensus = self.agent.get(CONSENSUS)
+        if consensus is None:
+            raise RequestError(404, NO_CONSENSUS)
+        return consensus
+
+    async def status(self, request: web.Request) -> web.StreamResponse:
+        found = self._consensus().status()
+        hierarchy = self.agent.get(HIERARCHY)
+        return json_response({**found, "global": hierarchy.status() if hierarchy is not None else None})
+
+    async def members(self, request: web.Request) -> web.StreamResponse:
+        return json_response(self._consensus().status()["members"])
+
+    async def change_member(self, request: web.Request) -> web.StreamResponse:
+        consensus = self._consensus()
+        what = request.path.rpartition("/")[2]
+        name = await _name(request, "agent")
+        if not name and what != "transfer":
+            raise RequestError(400, "agent: expected an agent's name")
+        try:
+            await consensus.orders.give(what, name)
+        except consensus.orders.Error as error:
+            raise RequestError(409, str(error)) from None
+        except TimeoutError:
+            raise RequestError(504, "the leader has not answered in time; what came of it shows `pilotfish consensus members`") from None
+        return json_response({"status": "accepted", "order": what, "agent": name})
+
+    def _hierarchy(self) -> "Hierarchy":
+        self._consensus()
+        hierarchy = self.agent.get(HIERARCHY)
+        if hierarchy is None:
+            raise RequestError(404, NO_HIERARCHY)
+        return hierarchy
+
+    async def regions(self, request: web.Request) -> web.StreamResponse:
+        """The group of all regions."""
+        return json_response(self._hierarchy().status())
+
+    async def change_region(self, request: web.Request) -> web.StreamResponse:
+        hierarchy = self._hierarchy()
+        what = request.path.rpartition("/")[2]
+        region = await _name(request, "region")
+        if not region and what in ("add", "remove"):
+            raise RequestError(400, "region: expected a region's name")
+        try:
+            await hierarchy.orders.give(what, region)
+        except hierarchy.orders.Error as error:
+            raise RequestError(409, str(error)) from None
+        except TimeoutError:
+            raise RequestError(
+                504, "the leading region has not answered in time; what came of it shows `pilotfish consensus regions`"
+            ) from None
+        return json_response({"status": "accepted", "order": what, "region": region})
+
+    async def snapshot(self, request: web.Request) -> web.StreamResponse:
+        consensus = self._consensus()
+        try:
+            index = await consensus.orders.snapshot()
+        except consensus.orders.Error as error:
+            raise RequestError(409, str(error)) from None
+        except TimeoutError:
+            raise RequestError(504, "the snapshot is still being written") from None
+        return json_response({"index": index})
+
+    async def mode(self, request: web.Request) -> web.StreamResponse:
+        """Which protocol decides, and why; with what the leader's rules want, where the mode is theirs to choose."""
+        consensus = self._consensus()
+        found = consensus.modes.status()
+        if found["rules"] is not None and not consensus.leads and found["mode"] != "byzantine":
+            try:
+                found["rules"] = msgspec.json.decode(await consensus.orders.give("rules", ""))
+            except (consensus.orders.Error, TimeoutError, msgspec.MsgspecError):
+                found["rules"] = None
+        return json_response(found)
+
+    async def set_mode(self, request: web.Request) -> web.StreamResponse:
+        consensus = self._consensus()
+        mode, pinned = await _mode(request)
+        try:
+            await consensus.orders.give("mode", mode, pinned=pinned)
+        except consensus.orders.Error as error:
+            raise RequestError(409, str(error)) from None
+        except TimeoutError:
+            raise RequestError(504, "the group has not answered in time; what came of it shows `pilotfish consensus mode`") from None
+        return json_response(
+            {"status": "accepted", "order": "mode", "mode": mode, "pinned": pinned, "consent": consensus.modes.status()["consent"]}
+        )
+
+    async def limits(self, request: web.Request) -> web.StreamResponse:
+        """Of the replicated state; with a body: set some first."""
+        from agent.features.consensus import limits
+
+        consensus = self._consensus()
+        bounds = limits.parse(await request.read()) if request.method == "POST" else {}
+        return json_response(await limits.update(consensus, bounds))
+
+
+async def _name(request: web.Request, field: str) -> str:
+    """Whom a body `{"<field>": "name"}` names. Raises RequestError."""
+    try:
+        body = await read_json(request) if request.can_read_body else {}
+    except ValueError:
+        raise RequestError(400, "the body is not JSON") from None
+    if not isinstance(body, dict) or not body.keys() <= {field} or not isinstance(body.get(field, ""), str):
+        raise RequestError(400, f'the body: expected {{"{field}": "a name"}}')
+    return str(body.get(field, ""))
+
+
+async def _mode(request: web.Request) -> tuple[str, bool]:
+    """What a body `{"mode": "fast", "pinned": true}` wants. Raises RequestError."""
+    try:
+        body = await read_json(request)
+    except ValueError:
+        raise RequestError(400, "the body is not JSON") from None
+    if not isinstance(body, dict) or not body.keys() <= {"mode", "pinned"} or not isinstance(body.get("pinned", False), bool):
+        raise RequestError(400, 'the body: expected {"mode": one of them, "pinned": true or false}')
+    mode, pinned = body.get("mode"), body.get("pinned", False)
+    if mode not in MODES:
+        raise RequestError(400, f"mode: expected one of {', '.join(MODES)}")
+    if mode == "auto" and pinned:
+        raise RequestError(400, "pinned: auto is what a pinned mode is not")
+    return mode, pinned

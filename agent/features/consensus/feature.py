@@ -1,0 +1,143 @@
+"""Introduces consensus to the agent. Imported only where `consensus` is configured."""
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from agent.cluster.board import FabricBoard
+from agent.cluster.consensus.service import Consensus
+from agent.cluster.identity import WILDCARDS, advertised
+from agent.core.machine.machine import BUILT_IN
+from agent.core.machine.registry import Registry
+from agent.core.swim.members import place_of
+from agent.core.swim.messages import Place
+from agent.features.api.spec import API
+from agent.features.cluster.spec import CLUSTER
+from agent.features.consensus.global_metrics import global_metrics
+from agent.features.consensus.group_metrics import consensus_metrics
+from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY, STATE
+from agent.features.consensus.state_metrics import state_metrics
+from agent.framework.context import AgentContext
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.runtime.discovery import parse_place
+from agent.runtime.transport.tls import MutualTls, TlsFiles
+from agent.state.api import StateApi
+
+if TYPE_CHECKING:
+    from agent.cluster.consensus.config import ConsensusConfig
+    from agent.cluster.fabric import Fabric
+    from agent.runtime.api.server import ApiServer
+
+SWITCH_S: Final = 0.0005
+"""The log's writer gets the interpreter's lock back from a busy loop within this, where Python's own 5 ms would be most of a commit:
+64 clients' writes a second rose by a third (docs/decisions/0024-consensus-host.md)."""
+
+
+class ConsensusFeature(Feature):
+    async def start(self) -> None:
+        agent = self.agent
+        assert agent.settings.consensus is not None
+        self.consensus, self.state = await start_consensus(agent, agent.settings.consensus, agent.require(CLUSTER), agent.require(API))
+        self.hierarchy = agent.get(HIERARCHY)
+        agent.provide(CONSENSUS, self.consensus)
+        agent.provide(STATE, self.state)
+
+    async def abort(self) -> None:
+        await self.stop()
+
+    def collect(self, families: Families) -> None:
+        state_metrics(families, self.state)
+        consensus_metrics(families, self.consensus)
+        if self.hierarchy is not None:
+            global_metrics(families, self.hierarchy)
+
+    async def hand_over(self) -> None:
+        if self.hierarchy is not None:
+            await self.hierarchy.hand_over()
+        await self.consensus.hand_over()
+
+    async def stop(self) -> None:
+        if self.hierarchy is not None:
+            await self.hierarchy.stop()
+        await self.consensus.stop()
+
+
+async def start_consensus(
+    agent: AgentContext, config: "ConsensusConfig", fabric: "Fabric", server: "ApiServer"
+) -> tuple[Consensus, StateApi]:
+    """This agent's part in its group, on its way, and what applications see of it. Raises OSError where it cannot listen."""
+    cluster = fabric.config
+    tls = None
+    if cluster.tls is not None:
+        files = TlsFiles(cluster.tls.certificate, cluster.tls.key, cluster.tls.authorities)
+        tls = fabric.tls or MutualTls(files, cluster.tls.trust_domain, cluster.tls.paths)
+    place, own_place = places(fabric, config.bind, config.advertise)
+    board = FabricBoard(fabric)
+    wide = config.hierarchy
+    own = config
+    registry: Registry | None = None
+    if wide is not None:
+        from agent.core.hierarchy.part import global_part
+
+        own = replace(config, group=f"{config.group}-{fabric.region}")
+        registry = Registry((*BUILT_IN, global_part()))
+
+    def keys() -> tuple[bytes, ...]:
+        return fabric.keys.ring.keys if fabric.keys.ring is not None else ()
+
+    consensus = Consensus(
+        own,
+        cluster.name,
+        agent.agent_id,
+        board,
+        agent.log,
+        own_place,
+        keys,
+        tls,
+        registry,
+        tell=lambda kind, text: fabric.events.tell(kind, fabric.name, text),
+    )
+    if config.model:
+        from agent.core.modes.adviser import Adviser, parse
+
+        consensus.modes.chooser.adviser = Adviser(parse(Path(config.model).read_bytes()), round(config.timing.election * 1000))
+    if config.data:
+        sys.setswitchinterval(SWITCH_S)
+    try:
+        await consensus.start(place)
+    except OSError as error:
+        raise OSError(f"consensus.bind: {error}") from None
+    state_api = StateApi(consensus, server, agent.agent_id)
+    if wide is not None:
+        from agent.cluster.hierarchy.service import Hierarchy
+
+        place, own_place = places(fabric, wide.bind, wide.advertise)
+        hierarchy = Hierarchy(consensus, wide, config.group, cluster.name, fabric.region, board, own_place, keys, tls)
+        try:
+            await hierarchy.start(place)
+        except OSError as error:
+            await consensus.stop()
+            raise OSError(f"consensus.hierarchy.bind: {error}") from None
+        agent.provide(HIERARCHY, hierarchy)
+        agent.provide(GLOBAL_STATE, StateApi(hierarchy, server, agent.agent_id, "global"))
+    return consensus, state_api
+
+
+def places(fabric: "Fabric", bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
+    """Where to listen, and what others are told of it once the port is known."""
+    host, _, port = bind.rpartition(":")
+    bound = host.strip("[]")
+
+    def own_place(listening: int) -> Place:
+        if advertise:
+            return advertised(advertise, (bound, listening))
+        if bound not in WILDCARDS:
+            return bound, listening
+        told = fabric.swim.member(fabric.name)
+        return (place_of(told.address, told.port)[0] if told is not None else advertised("", (bound, listening))[0]), listening
+
+    return (parse_place(bind, 0) if port != "0" else (bound, 0)), own_place

@@ -1,0 +1,42 @@
+"""The bounds of the replicated state, for operators. Imported only where somebody asks for them."""
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from agent.admin.api import RequestError
+from agent.core.machine.commands import Count, SetLimits
+from agent.core.machine.config import Limits
+from agent.core.machine.envelope import encode_command
+
+if TYPE_CHECKING:
+    from agent.cluster.consensus.service import Consensus
+
+_DECODER: Final = msgspec.json.Decoder(dict[str, Count])
+
+
+def parse(body: bytes) -> dict[str, int]:
+    """Limits by name. Raises RequestError."""
+    try:
+        found = _DECODER.decode(body or b"{}")
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise RequestError(400, f"the body: {error}; expected limits by name, as numbers") from None
+    unknown = sorted(found.keys() - set(Limits.__struct_fields__))
+    if unknown:
+        raise RequestError(400, f"limit {unknown[0]!r}: expected one of {', '.join(Limits.__struct_fields__)}")
+    return found
+
+
+async def update(consensus: "Consensus", bounds: dict[str, int]) -> dict[str, int]:
+    """Set these for the whole group, and tell all of them as they are then. What is there already stays. Raises RequestError."""
+    if consensus.client_only:
+        raise RequestError(409, "this agent holds no state: ask one that does")
+    try:
+        if bounds:
+            await consensus.propose(encode_command(SetLimits(bounds)), safe=True)  # twice is once
+        await consensus.wait_read()
+    except consensus.Failed as error:
+        raise RequestError(504 if error.reason in ("timeout", "unknown") else 409, f"the group did not answer: {error.reason}") from None
+    assert consensus.machine is not None
+    told: dict[str, int] = msgspec.structs.asdict(consensus.machine.shared.limits)
+    return told

@@ -1,0 +1,83 @@
+"""Introduces the agent to its coordinator. Imported only where `control` is configured."""
+
+from pathlib import Path
+from random import shuffle
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from agent import __version__
+from agent.cluster.board import FabricBoard
+from agent.control.control import Control, Identity
+from agent.control.shelf import Shelf
+from agent.core.control.sections import Said
+from agent.core.swim.messages import Place
+from agent.features.cluster.spec import CLUSTER, MESH
+from agent.features.control.metrics import control_metrics
+from agent.features.control.reports import Reports
+from agent.features.control.spec import CONTROL
+from agent.features.control.traffic_shifts import TrafficShifts
+from agent.framework.config import Settings
+from agent.framework.context import AgentContext, LoadReport
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.framework.stream_security import secured
+from agent.runtime.discovery import parse_place
+from agent.runtime.vitals import Vitals
+
+if TYPE_CHECKING:
+    from agent.control.config import ControlConfig
+
+
+class ControlFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        assert settings.control is not None
+        agent = self.agent
+        self.control = agent.provide(CONTROL, make_control(agent, settings.control))
+        agent.build_routes = TrafficShifts(agent, self.control.follow).table
+        agent.load_listeners.append(self._on_load)
+
+    def _on_load(self, load: LoadReport) -> None:
+        standard = {"ai": load.ai, "in_flight": load.in_flight, "queue": load.queue}
+        metrics = {name: float(value) for name, value in standard.items() if value is not None}
+        self.control.said = Said(metrics={**metrics, **load.metrics}, until=monotonic() + load.ttl_s)
+
+    def started(self) -> None:
+        agent = self.agent
+        self.control.orders["drain"] = lambda arguments: agent.shutdown.set()
+        self.control.start({**{kind: bound[0] for kind, bound in agent.addresses.items() if bound}, "admin": agent.admin_address})
+
+    def collect(self, families: Families) -> None:
+        control_metrics(families, self.control)
+
+    def status(self) -> dict[str, object]:
+        return {"control": self.control.shown()}
+
+    async def hand_over(self) -> None:
+        self.control.tell()  # report the draining state without waiting for the next interval
+
+    async def stop(self) -> None:
+        await self.control.stop("drained")
+
+
+def make_control(agent: AgentContext, config: "ControlConfig") -> Control:
+    """The agent's end of the stream, to be started once the agent's addresses are known. Raises OSError where a file cannot be read."""
+    node = agent.get(CLUSTER)
+    keys, tls = secured(config.security, node)
+    board = FabricBoard(node) if node is not None else None
+    named = [parse_place(text, 1) for text in config.coordinators]
+    shuffle(named)  # not everybody at the first one
+
+    def places() -> list[Place]:
+        return named or (board.chairs() if board is not None else [])
+
+    def interval_s() -> float:
+        return agent.settings.control.interval if agent.settings.control is not None else config.interval
+
+    identity = Identity(agent.agent_id, agent.settings.agent.region, agent.settings.agent.zone, __version__, round(agent.started_at, 3))
+    shelf = Shelf(Path(config.directory), agent.log) if config.directory else None
+    control = Control(identity, places, interval_s, agent.log, keys, tls, shelf=shelf)
+    mesh = agent.get(MESH)
+    reports = Reports(agent, Vitals().read if mesh is None else lambda: mesh.meter.vitals.last)
+    for section in ("vitals", "services", "replica", "cache", "config", "state"):
+        control.report(section, getattr(reports, section))
+    return control

@@ -1,0 +1,143 @@
+"""What an agent tells its coordinator of itself, from what it counts anyway: read every few seconds, and never on the data path."""
+
+from collections.abc import Callable
+from time import monotonic, perf_counter
+from typing import Final
+
+from agent.core.control.sections import CacheFigures, Configuration, ReplicaFigures, ServiceFigures, State, Vitals
+from agent.core.routing.cluster import Cluster
+from agent.features.control.spec import CONTROL
+from agent.framework.config import Settings
+from agent.framework.context import AgentContext
+from agent.framework.load import waiting
+from agent.proxy.counters import BYPASS, CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL, MISS, PASS, REVALIDATED, SHARED, STALE, ServiceCounters
+
+SERVICES_MAX: Final = 128
+"""What fits a section, whatever their names and figures are."""
+ANSWERED: Final = frozenset((HIT, STALE, REVALIDATED, SHARED))
+NOT_ASKED: Final = frozenset((PASS, BYPASS, LOCAL))
+SERVER_ERROR: Final = 5
+APPLICATION: Final = "application"
+"""What the counters call the ingress's service."""
+
+
+class _Totals:
+    """Of one service since the agent's start."""
+
+    __slots__ = ("answered", "asked", "errors", "latency", "own", "requests")
+
+    def __init__(self, counters: ServiceCounters | None = None) -> None:
+        self.requests = self.errors = self.asked = self.answered = self.own = 0
+        self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
+        for index, series in enumerate(counters.table if counters is not None else ()):
+            if series is None or not series.count:
+                continue
+            outcome = index // CLASSES
+            self.requests += series.count
+            self.errors += series.count if index % CLASSES == SERVER_ERROR else 0
+            self.asked += series.count if outcome in ANSWERED or outcome == MISS else 0
+            self.answered += series.count if outcome in ANSWERED else 0
+            self.own += series.count if outcome == LOCAL and index % CLASSES != SERVER_ERROR else 0
+            for place, count in enumerate(series.buckets):
+                self.latency[place] += count
+
+
+class Reports:
+    """Each method is a section. `load`: shares of processor and memory in use."""
+
+    def __init__(self, agent: AgentContext, load: Callable[[], tuple[float, float]]) -> None:
+        self._agent = agent
+        self._load = load
+        self._before: dict[str, _Totals] = {}
+        self._application: ServiceFigures | None = None
+        """At the last report, where its requests come through the ingress."""
+        self._read_at = perf_counter()
+        self._settings: Settings | None = None
+        self._hash = ""
+
+    def vitals(self) -> Vitals:
+        agent = self._agent
+        cpu, memory = self._load()
+        lag_ms = round(agent.loop_lag_s * 1000.0, 1)
+        return Vitals(cpu=round(cpu, 2), memory=round(memory, 2), loop_lag_ms=lag_ms, connections=len(agent.path.connections))
+
+    def services(self) -> dict[str, ServiceFigures]:
+        path = self._agent.path
+        now = perf_counter()
+        passed_s, self._read_at = max(now - self._read_at, 0.001), now
+        totals = {name: _Totals(path.counters.get(name)) for name in path.clusters}  # also of services that had no request yet
+        before, self._before = self._before, totals
+        busiest = sorted(totals, key=lambda name: (-totals[name].requests, name))[:SERVICES_MAX]
+        figures = {
+            name: _figures(totals[name], before.get(name) or _Totals(), passed_s, path.clusters[name], path.counters.get(name))
+            for name in sorted(busiest)
+        }
+        self._application = figures.get(APPLICATION)
+        return figures
+
+    def replica(self) -> ReplicaFigures:
+        """To be read after `services`."""
+        agent, settings = self._agent, self._agent.settings
+        service = settings.control.service if settings.control is not None else ""
+        cpu, memory = self._load()
+        metrics = {"cpu": round(cpu, 2), "memory": round(memory, 2)}
+        found = self._application
+        if agent.application is not None:
+            metrics.update(requests=0.0, in_flight=0.0, queue=0.0)
+        if found is not None:
+            metrics.update(requests=found.requests_per_s, in_flight=float(found.in_flight), queue=float(found.queue))
+            metrics.update({f"{name}_s": ms / 1000 for name, ms in (("p50", found.p50_ms), ("p99", found.p99_ms)) if ms is not None})
+        if (control := agent.get(CONTROL)) is not None and control.said.until > monotonic():
+            metrics.update(control.said.metrics)
+        return ReplicaFigures(service=service or next((one.service for one in settings.announce), ""), metrics=metrics)
+
+    def cache(self) -> CacheFigures:
+        store = self._agent.path.store
+        return CacheFigures(entries=store.count, used_bytes=store.used_bytes, size_bytes=store.size_bytes)
+
+    def config(self) -> Configuration:
+        agent = self._agent
+        if agent.settings is not self._settings:
+            self._settings = agent.settings
+            self._hash = agent.settings_fingerprint()
+        return Configuration(hash=self._hash, generation=agent.reload["generation"], result=agent.reload["result"])
+
+    def state(self) -> State:
+        ready, why = self._agent.ready()
+        return State(ready=ready, draining=self._agent.draining, why="" if ready else why)
+
+
+def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceFigures:
+    window = [new - old for new, old in zip(now.latency, before.latency, strict=True)]
+    asked = now.asked - before.asked
+    return ServiceFigures(
+        requests_per_s=_rounded((now.requests - before.requests) / passed_s),
+        errors_per_s=_rounded((now.errors - before.errors) / passed_s),
+        p50_ms=_quantile_ms(window, 0.5),
+        p99_ms=_quantile_ms(window, 0.99),
+        hit_ratio=round((now.answered - before.answered) / asked, 3) if asked else None,
+        in_flight=counters.in_flight if counters is not None else 0,
+        queue=sum(map(waiting, cluster.endpoints)),
+        endpoints=len(cluster.endpoints),
+        endpoints_up=sum(endpoint.usable for endpoint in cluster.endpoints),
+        requests=now.requests,
+        answered=now.answered,
+        own=now.own,
+        errors=now.errors,
+        latency=tuple(now.latency),
+    )
+
+
+def _rounded(value: float) -> float:
+    """To three digits."""
+    return float(f"{value:.3g}")
+
+
+def _quantile_ms(window: list[int], share: float) -> float | None:
+    total = sum(window)
+    seen = 0
+    for place, count in enumerate(window):
+        seen += count
+        if total and seen >= share * total:
+            return round(LATENCY_BOUNDS_S[place] * 1000.0, 3) if place < len(LATENCY_BOUNDS_S) else None
+    return None

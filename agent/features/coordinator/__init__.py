@@ -1,0 +1,1 @@
+"""A coordinator replica inside the agent process."""

@@ -1,0 +1,158 @@
+"""Introduces the coordinator to the agent beside which it runs. Imported only where `coordinator` is configured."""
+
+from collections.abc import Callable, Iterable
+from time import monotonic, time
+from typing import TYPE_CHECKING, Any
+
+from agent.cluster.board import FabricBoard
+from agent.cluster.identity import advertised
+from agent.coordinator.agents import AgentsPart
+from agent.coordinator.audit import Audit
+from agent.coordinator.config import CoordinatorConfig
+from agent.coordinator.console.part import ConsolePart
+from agent.coordinator.fleet import Fleet
+from agent.coordinator.part import Context, Part
+from agent.coordinator.rollouts.part import RolloutsPart
+from agent.coordinator.scaling.part import ScalingPart
+from agent.coordinator.service import Coordinator
+from agent.coordinator.shards.part import ShardsPart
+from agent.coordinator.stream import AgentStream
+from agent.core.control.lease import Timings
+from agent.features.api.spec import API
+from agent.features.cluster.spec import CLUSTER
+from agent.features.coordinator.metrics import coordinator_metrics, stream_metrics
+from agent.features.coordinator.spec import COORDINATOR
+from agent.framework.config import Settings
+from agent.framework.context import AgentContext
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.framework.spec import FeatureSpec, resolve
+from agent.framework.stream_security import secured
+from agent.proxy.counters import LATENCY_BOUNDS_S
+from agent.runtime.build import describe
+from agent.runtime.log import Logger
+
+if TYPE_CHECKING:
+    from agent.coordinator.config import CoordinatorAgents, CoordinatorStore
+    from agent.coordinator.store.face import Store
+
+
+class CoordinatorFeature(Feature):
+    def reconfigure(self, settings: Settings) -> None:
+        assert settings.coordinator is not None
+        if (coordinator := self.agent.get(COORDINATOR)) is not None:
+            coordinator.reconfigure(settings.coordinator)
+
+    async def start(self) -> None:
+        agent = self.agent
+        assert agent.settings.coordinator is not None
+        self.coordinator = agent.provide(COORDINATOR, await start_coordinator(agent, agent.settings.coordinator))
+        agent.management_addresses.append(self.coordinator.api.address)
+
+    def collect(self, families: Families) -> None:
+        stream_metrics(families, self.coordinator)
+        coordinator_metrics(families, self.coordinator)
+
+    async def stop(self) -> None:
+        await self.coordinator.stop()
+
+
+def feature_parts(specs: Iterable[FeatureSpec]) -> list[Callable[[Context], Part]]:
+    """The parts that other features register."""
+    return [resolve(reference) for spec in specs for reference in spec.coordinator_parts]
+
+
+async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> Coordinator:
+    """A replica on its way. Raises OSError where it cannot listen, or read a file that it needs."""
+    api = agent.get(API)
+    store = make_store(config.store, api.address if api is not None else "")
+    fleet = Fleet(config.agents_max, Timings(config.agents.heartbeat), name=agent.agent_id)
+    context = Context(
+        fleet=fleet,
+        store=store,
+        audit=Audit(store, agent.agent_id, time),
+        log=agent.log,
+        config=config,
+        identity=agent.agent_id,
+        now=monotonic,
+        wall=time,
+    )
+    stream = await start_stream(agent, config.agents, fleet)
+    coordinator = Coordinator(context, [*parts(config), *feature_parts(agent.specs)], describe(), stream)
+    try:
+        await coordinator.start()
+    except OSError as error:
+        await stream.stop()
+        raise OSError(f"coordinator.listen: {error}") from None
+    agent.addresses["coordinator"] = [coordinator.api.address]
+    return coordinator
+
+
+async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: Fleet) -> AgentStream:
+    """Where agents report, and the cluster's members told of it. Raises OSError."""
+    node = agent.get(CLUSTER)
+    keys, tls = secured(config.security, node)
+    stream = AgentStream(fleet, agent.agent_id, agent.log, keys, tls)
+    host, _, port = config.bind.rpartition(":")
+    try:
+        await stream.start((host.strip("[]"), int(port)))
+        told = advertised(config.advertise, stream.transport.place)
+    except OSError as error:
+        await stream.stop()
+        raise OSError(f"coordinator.agents: {error}") from None
+    stream.address = f"[{told[0]}]:{told[1]}" if ":" in told[0] else f"{told[0]}:{told[1]}"
+    if node is not None:
+        board = FabricBoard(node)
+        stream.announce = lambda leads: board.tell_chair(told, leads)
+    agent.addresses["agents"] = [stream.address]
+    return stream
+
+
+def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
+    """What decides in this coordinator."""
+    return [
+        AgentsPart,
+        ShardsPart,
+        ScalingPart,
+        lambda context: RolloutsPart(context, LATENCY_BOUNDS_S),
+        lambda context: ConsolePart(context, LATENCY_BOUNDS_S),
+    ]
+
+
+def make_store(config: "CoordinatorStore", own_api: str) -> "Store":
+    """own_api: where this process's own replicated state is asked. Raises OSError."""
+    if config.kind == "etcd":
+        from agent.coordinator.store.etcd import EtcdStore
+
+        return EtcdStore(config)
+    if config.kind == "group":
+        from agent.coordinator.store.group import GroupStore
+
+        return GroupStore(config.endpoints or (own_api,), config.prefix, config.timeout)
+    from agent.coordinator.store.memory import MemoryStore
+
+    return MemoryStore(terms_after=int(time()))
+
+
+def document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
+    """The OpenAPI document of a coordinator with all its parts."""
+    config = CoordinatorConfig()
+    store = make_store(config.store, "")
+    context = Context(Fleet(1), store, Audit(store, "", time), Logger("error"), config, "", monotonic, time)
+    return Coordinator(context, [*parts(config), *feature_parts(specs)], "").document
+
+
+def endpoints(specs: Iterable[FeatureSpec]) -> str:
+    """docs/coordinator-api.md, made of the routes that a coordinator has."""
+    lines = [
+        "# The coordinator's API",
+        "",
+        "Every endpoint at `coordinator.listen`, and the least role that it needs ([roles](coordinator.md#who-may-do-what)). Generated by",
+        "`pilotfish config endpoints`. `GET /v1/openapi.json` is the whole description for machines.",
+        "",
+        "| method | path | role | |",
+        "|---|---|---|---|",
+    ]
+    for path, methods in document(specs)["paths"].items():
+        lines += [f"| `{method.upper()}` | `{path}` | {told['x-role']} | {told['summary']} |" for method, told in methods.items()]
+    return "\n".join(lines) + "\n"

@@ -1,0 +1,42 @@
+"""What the injector did with the pods that it was shown."""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client.core import Metric
+from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.registry import Collector, CollectorRegistry
+
+from agent.framework.metrics import Families, MetricDefinitions
+
+if TYPE_CHECKING:
+    from agent.injector.server import Figures
+
+PREFIX: Final = "pilotfish_injector_"
+METRICS: Final[MetricDefinitions] = {
+    PREFIX + "reviews": (
+        "counter",
+        ("outcome",),
+        "Pods that the injector was shown: injected, left (as they were), refused, admitted (though badly annotated), bad (no review)",
+    ),
+    PREFIX + "certificate_expiry_seconds": ("gauge", (), "When the injector's certificate expires, in seconds since 1970"),
+    PREFIX + "certificate_failures": ("counter", (), "Times that a new certificate of the injector could not be read"),
+}
+
+
+def render_injector(figures: "Figures") -> tuple[bytes, str]:
+    """Prometheus' text, and its type. figures: of `agent.injector.server`."""
+
+    class Injector(Collector):
+        def collect(self) -> Iterable[Metric]:
+            families = Families(METRICS)
+            for outcome, count in figures.reviews.items():
+                families.add(PREFIX + "reviews", (outcome,), count)
+            if figures.certificate is not None:
+                families.add(PREFIX + "certificate_expiry_seconds", (), figures.certificate.expires)
+                families.add(PREFIX + "certificate_failures", (), figures.certificate.reload_failures)
+            return families.metrics()
+
+    registry = CollectorRegistry()
+    registry.register(Injector())
+    return generate_latest(registry), CONTENT_TYPE_LATEST

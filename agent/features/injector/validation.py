@@ -1,0 +1,16 @@
+"""Validates the `injector` section against the rest of the configuration."""
+
+from agent.framework.addresses import parse_address
+from agent.framework.config import Settings
+from agent.injector.wishes import contradictions as injector_problems
+
+
+def validate(settings: Settings) -> list[tuple[str, str]]:
+    config = settings.injector
+    assert config is not None
+    found = [(f"injector.defaults.{field}", message) for field, message in injector_problems(config.defaults)]
+    if parse_address(config.listen, 0) is None or config.listen.startswith("unix:"):
+        found.append(("injector.listen", f"found {config.listen!r}, expected host:port or [v6]:port"))
+    if not config.ip_families:
+        found.append(("injector.ip_families", "found none, expected ipv4, ipv6 or both"))
+    return found

@@ -1,0 +1,94 @@
+"""Introduces the object cache to what keeps it in step with others': the tiers, the mesh, the consensus group, other regions."""
+
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING
+
+from agent.core.objects.guards import Guards
+from agent.features.cluster.spec import CLUSTER, MESH
+from agent.features.consensus.spec import STATE
+from agent.features.tiers.spec import TIERS
+from agent.framework.context import AgentContext
+from agent.objects.coherence import Coherence, Watch
+from agent.objects.far import FarFigures, Listener, Speaker
+from agent.objects.service import ObjectService
+
+if TYPE_CHECKING:
+    from agent.core.objects.config import ObjectsConfig
+    from agent.runtime.redis.tier import RedisTier
+
+
+def start_coherence(agent: AgentContext, config: "ObjectsConfig", service: ObjectService, region: str, origin: str) -> Coherence:
+    """To be called before the tiers start: their connections ask for word of changes as they are made."""
+    mesh, fabric, state = agent.get(MESH), agent.get(CLUSTER), agent.get(STATE)
+    tiers = agent.get(TIERS) or []
+
+    def tell(kind: str, host: bytes, value: bytes) -> None:
+        if fabric is not None:
+            fabric.invalidate(kind, host, value, True)
+
+    coherence = Coherence(service, tell if fabric is not None and config.coherence.gossip else None)
+    if mesh is not None:
+        mesh.on_objects = coherence.heard
+        mesh.on_objects_missed = coherence.missed
+    if state is not None:
+        from agent.features.objects.version_oracle import ConsensusOracle
+
+        service.version_oracle = ConsensusOracle(state)
+    if tiers:
+        coherence.watch([_watch(agent, config, coherence, tier) for tier in tiers])
+    by_name = {tier.name: tier for tier in tiers}
+    if config.coherence.regions and "l3" in by_name:
+        _join_regions(agent, config, coherence, by_name, region, origin)
+    return coherence
+
+
+def _watch(agent: AgentContext, config: "ObjectsConfig", coherence: Coherence, tier: "RedisTier") -> Watch:
+    from agent.runtime.redis.tracking import Tracker
+
+    tracker = Tracker(Guards(config.coherence.horizon), config.coherence.beat, lambda names: coherence.changed(watch, names))
+    tracker.told = lambda text: agent.log.warning("tier tells of no changes", tier=tier.name, why=text)
+    watch = Watch(tier.name, tracker, lambda key: tier.names.record(*key), tier.names.key)
+    tier.client.track(tracker)
+    return watch
+
+
+def _join_regions(
+    agent: AgentContext, config: "ObjectsConfig", coherence: Coherence, tiers: "dict[str, RedisTier]", region: str, origin: str
+) -> None:
+    from agent.runtime.redis.sweep import sweep
+
+    l3 = tiers["l3"]
+    figures = coherence.far = FarFigures()
+
+    def told(event: str) -> None:
+        if event == "gap":
+            agent.log.warning("regions' writes may have been missed: L2 is swept of what they share", region=region, place=figures.place)
+        else:
+            agent.log.info("reads other regions' writes", region=region)
+
+    figures.told = told
+    coherence.speaker = Speaker(region, l3.client, l3.names.stream, config.coherence.stream_entries, figures)
+    l2 = tiers.get("l2")
+    if l2 is None:
+        return  # every agent's reads are of L3 itself, which tells of changes
+    near = l2
+
+    async def sweep_near() -> None:
+        await sweep(near, lambda key: coherence.swept(key.namespace))
+
+    coherence.listener = Listener(
+        region,
+        origin,
+        l2.client,
+        l3.client,
+        l2.names.far,
+        l3.names.stream,
+        coherence.speaker,
+        config.coherence.region_horizon,
+        config.coherence.beat,
+        partial(coherence.carry_out, l2),
+        sweep_near,
+        Random(),
+        figures,
+    )

@@ -1,0 +1,83 @@
+"""Introduces the cache of objects to the agent. Imported only where `objects` is configured."""
+
+import os
+from random import SystemRandom
+from typing import TYPE_CHECKING, Final
+
+from agent.features.api.spec import API
+from agent.features.objects.coherence import start_coherence
+from agent.features.objects.coherence_metrics import coherence_metrics, coherence_row
+from agent.features.objects.hot_keys import start_hot
+from agent.features.objects.metrics import object_metrics, object_row
+from agent.features.objects.spec import OBJECTS
+from agent.features.tiers.spec import TIERS
+from agent.framework.context import AgentContext
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.objects.api import ObjectsApi
+from agent.objects.service import ObjectService
+
+if TYPE_CHECKING:
+    from agent.core.objects.config import ObjectsConfig
+    from agent.objects.coherence import Coherence
+    from agent.runtime.api.server import ApiServer
+
+ORIGIN_BYTES: Final = 48
+REGION_BYTES: Final = 64
+DRAIN_S_MIN: Final = 1.0
+"""Queued writes get at least this long to reach a tier, even if connections used up the drain timeout."""
+
+
+class ObjectsFeature(Feature):
+    async def start(self) -> None:
+        agent = self.agent
+        assert agent.settings.objects is not None
+        self.service, self.coherence = start_objects(agent, agent.settings.objects, agent.require(API))
+        agent.provide(OBJECTS, self.service)
+
+    def started(self) -> None:
+        self.coherence.start()  # needs running tiers
+
+    def collect(self, families: Families) -> None:
+        object_metrics(families, self.service)
+        coherence_metrics(families, self.coherence)
+
+    def status(self) -> dict[str, object]:
+        return {"objects": object_row(self.service), "coherence": coherence_row(self.coherence)}
+
+    async def drain(self, deadline: float) -> None:
+        left = await self.service.drain(max(deadline - self.agent.loop.time(), DRAIN_S_MIN))
+        if left:
+            self.agent.log.warning("writes of objects that the tiers did not take are lost", writes=left)
+
+    async def stop(self) -> None:
+        await self.coherence.close()
+        await self.service.stop()
+
+
+def start_objects(agent: AgentContext, config: "ObjectsConfig", server: "ApiServer") -> tuple[ObjectService, "Coherence"]:
+    """The service over the agent's tiers, and its operations at the API."""
+    region, writer = _fitting(agent.settings.agent.region, REGION_BYTES), origin(agent.agent_id)
+    tiers = agent.get(TIERS)
+    service = ObjectService(config, tiers or [], region, writer)
+    coherence = start_coherence(agent, config, service, region, writer)
+    if config.hot.keys:
+        start_hot(agent, config.hot, service)
+    if config.ahead is not None:
+        from agent.objects.ahead import Ahead
+
+        ahead = service.ahead = Ahead(service, config.ahead, SystemRandom().randrange)
+        service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
+        service.endings.append(ahead.stop)
+    ObjectsApi(service, server)
+    service.start()
+    return service, coherence
+
+
+def origin(agent_id: str) -> str:
+    """Who writes: this agent in this life. Stamps of an earlier one, whose clock is forgotten, are another's."""
+    return f"{_fitting(agent_id, ORIGIN_BYTES)}.{os.urandom(4).hex()}"
+
+
+def _fitting(text: str, octets: int) -> str:
+    return text.encode("utf-8", "replace")[:octets].decode("utf-8", "ignore")

@@ -1,0 +1,44 @@
+"""Introduces hot objects to the mesh: what this agent says of its own, and what it hears of others'."""
+
+from typing import TYPE_CHECKING, Final
+
+from agent.cluster.questions import objects_asked
+from agent.features.cluster.spec import CLUSTER
+from agent.features.tiers.spec import TIERS
+from agent.framework.context import AgentContext
+from agent.objects.hot import HotObjects
+
+if TYPE_CHECKING:
+    from agent.cluster.fabric import Fabric
+    from agent.core.objects.config import HotConfig
+    from agent.objects.service import ObjectService
+
+LOOK_S: Final = 1.0
+LOOK_MEMBERS_A_SECOND: Final = 500
+"""What members say is read so often; each is some ten microseconds."""
+
+
+def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService") -> HotObjects:
+    """Counts the service's reads, and treats what is hot, until the service stops."""
+    hot = HotObjects(service, config, agent.random)
+    service.observers.append(lambda namespace, key, layer, size, cost_ms: hot.observe(namespace, key, layer))
+    fabric = agent.get(CLUSTER)
+    if fabric is not None:
+        fabric.publisher.objects_asked = hot.told
+        _listen(agent, fabric, hot)
+    if tiers := agent.get(TIERS):
+        hot.tier_name = tiers[0].names.record
+    service.hot = hot.shown
+    service.endings.append(hot.stop)
+    hot.start()
+    return hot
+
+
+def _listen(agent: AgentContext, fabric: "Fabric", hot: HotObjects) -> None:
+    def look() -> None:
+        if hot.stopped:
+            return
+        hot.hear(objects_asked(fabric))
+        agent.loop.call_later(max(LOOK_S, len(fabric.peers.live) / LOOK_MEMBERS_A_SECOND), look)
+
+    agent.loop.call_later(LOOK_S, look)

@@ -1,0 +1,65 @@
+"""What fetching ahead did, and the rows that its rankers are trained on."""
+
+import asyncio
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from agent.admin.api import AdminApi, error_response
+from agent.features.objects.spec import OBJECTS
+from agent.features.prefetch.metrics import OBJECTS_LABEL
+from agent.features.prefetch.spec import PREFETCHER
+
+MODEL_BYTES_MAX: Final = 4 * 1024 * 1024
+ROWS_AT_ONCE: Final = 250
+"""Half a millisecond."""
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class PrefetchApi(AdminApi):
+    async def stats(self, request: web.Request) -> web.StreamResponse:
+        prefetcher = self.agent.get(PREFETCHER)
+        found = prefetcher.shown() if prefetcher is not None else {}
+        if (objects := self.agent.get(OBJECTS)) is not None and objects.ahead is not None:
+            found[OBJECTS_LABEL] = objects.ahead.shown()
+        return web.json_response(found)
+
+    async def samples(self, request: web.Request) -> web.StreamResponse:
+        from agent.core.prefetch.samples import FEATURES
+
+        service = request.query.get("service", "")
+        prefetcher = self.agent.get(PREFETCHER)
+        if prefetcher is None or service not in prefetcher.services:
+            known = ", ".join(sorted(prefetcher.services)) if prefetcher is not None else ""
+            return error_response(f"service: found {service!r}, expected one that fetches ahead ({known or 'there is none'})")
+        # A piece at a time: ten thousand rows at once would hold up every request for a tenth of a second.
+        answer = web.StreamResponse(headers={"Content-Type": "application/json; charset=utf-8"})
+        await answer.prepare(request)
+        await answer.write(_encode({"service": service, "features": FEATURES})[:-1] + b',"rows":[')
+        rows, between = prefetcher.samples(service), b""
+        for at in range(0, len(rows), ROWS_AT_ONCE):
+            await answer.write(between + _encode(rows[at : at + ROWS_AT_ONCE])[1:-1])
+            between = b","
+            await asyncio.sleep(0)
+        await answer.write(b"]}")
+        return answer
+
+    async def model(self, request: web.Request) -> web.StreamResponse:
+        from agent.core.prefetch.model import ModelError, parse
+
+        service = request.query.get("service", "")
+        prefetcher = self.agent.get(PREFETCHER)
+        if prefetcher is None or service not in prefetcher.services:
+            return error_response(f"service: found {service!r}, expected one that fetches ahead")
+        octets = bytearray()
+        async for piece in request.content.iter_any():
+            octets += piece
+            if len(octets) > MODEL_BYTES_MAX:
+                return error_response(f"body: found more than {MODEL_BYTES_MAX} octets, expected a ranker")
+        try:
+            forest = parse(bytes(octets)) if bytes(octets).strip() not in (b"", b"null") else None
+        except ModelError as error:
+            return error_response(f"body: no ranker: {error}")
+        prefetcher.trained(service, forest)
+        return web.json_response({"service": service, "ranker": prefetcher.services[service].ranker})

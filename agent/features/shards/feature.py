@@ -1,0 +1,28 @@
+"""Follows shard maps, and hands shards over before the agent leaves."""
+
+from agent.features.shards.metrics import shard_metrics
+from agent.features.shards.service import Sharding
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+
+
+class ShardsFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        self.sharding = Sharding(self.agent)
+        self.agent.shard_uses = self.sharding.uses
+
+    def reconfigure(self, settings: Settings) -> None:
+        self.sharding.place()
+
+    def tick(self, now: float) -> None:
+        self.sharding.tick(now)
+
+    def not_ready(self) -> str:
+        return self.sharding.waiting
+
+    def collect(self, families: Families) -> None:
+        shard_metrics(families, self.sharding)
+
+    async def hand_over(self) -> None:
+        await self.sharding.hand_over()

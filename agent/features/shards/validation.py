@@ -1,0 +1,34 @@
+"""Which services take part in shard sets. What that needs is loaded with the first that does."""
+
+from agent.core.routing.keys import key_problem
+from agent.core.units import PLAIN_NAME
+from agent.framework.config import Settings
+
+
+def validate(settings: Settings) -> list[tuple[str, str]]:
+    """What contradicts itself: (path in the file, what was found and expected)."""
+    found: list[tuple[str, str]] = []
+    for name, service in [
+        *((f"services.{name}", service) for name, service in settings.services.items()),
+        ("application", settings.application),
+    ]:
+        if service is None or service.shards is None:
+            continue
+        if settings.control is None:
+            found.append((f"{name}.shards", "is set, but `control` is not: maps of shards come from a coordinator"))
+        if not service.shards.key:
+            found.append((f"{name}.shards.key", "found none, expected at least one place"))
+        for index, place in enumerate(service.shards.key):
+            problem = key_problem(place)
+            if problem:
+                found.append((f"{name}.shards.key[{index}]", problem))
+        if PLAIN_NAME.fullmatch(service.shards.set) is None:
+            found.append((f"{name}.shards.set", f"found {service.shards.set!r}, expected up to 64 letters, digits, ., _ and -"))
+        if name == "application" and (service.cache.enabled or any(route.cache for route in service.routes)):
+            found.append(
+                (
+                    "application.cache",
+                    "is on together with shards: an owner that lost a shard must not answer for it. Cache where requests come from",
+                )
+            )
+    return found

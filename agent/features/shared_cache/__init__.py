@@ -1,0 +1,1 @@
+"""Cache sharing through peers and Redis tiers."""

@@ -1,0 +1,51 @@
+"""The cache that agents have together, for operators: who shares what, who is home to a key, and the figures at a scrape."""
+
+from typing import TYPE_CHECKING, Any
+
+from aiohttp import web
+
+from agent.admin.api import AdminApi, RequestError
+from agent.features.cluster.spec import CLUSTER, NO_CLUSTER
+from agent.features.shared_cache.spec import SHARED_CACHE
+from agent.proxy.purging import subject
+
+if TYPE_CHECKING:
+    from agent.features.shared_cache.service import SharedCache
+
+
+class SharedCacheApi(AdminApi):
+    async def cache(self, request: web.Request) -> web.Response:
+        if self.agent.get(CLUSTER) is None:
+            raise RequestError(404, NO_CLUSTER)
+        service, url = request.query.get("service", ""), request.query.get("url", "")
+        cache = self.agent.get(SHARED_CACHE)
+        try:
+            if url:
+                subject("url", url)
+            if cache is None:
+                return web.json_response({"spaces": {}, "peers": {}, "owner": "", "warm": None})
+            return web.json_response(_describe(cache, service, url))
+        except ValueError as error:
+            raise RequestError(400, f"url: expected http://host/path: {error}") from None
+
+
+def _describe(sharing: "SharedCache", service: str, url: str) -> dict[str, Any]:
+    """What `GET /cluster/cache` answers. Raises ValueError where the URL is none."""
+    fleet = sharing.fleet
+    found: dict[str, Any] = {"spaces": {}, "peers": {}, "owner": "", "warm": sharing.warm}
+    if fleet is None:
+        return found
+    for space in sorted(fleet.spaces):
+        ring = fleet.ring(space)
+        if ring is not None:
+            shares = {name: round(share, 4) for name, share in ring.shares().items()}
+            found["spaces"][space] = {"members": list(ring.members), "view": f"{ring.view:012x}", "shares": shares}
+    found["peers"] = {
+        name: {"address": f"{place[0]}:{place[1]}", "connected": fleet.channel.transport.connected(name), "breaker": state}
+        for name, place in sorted(fleet.places.items())
+        for state in [("closed", "open", "half-open")[fleet.channel.states().get(name, 0)]]
+    }
+    if url:
+        host, target = subject("url", url)
+        found["owner"] = fleet.owner(f"http.{service}", sharing.key_of(service, host, target))
+    return found

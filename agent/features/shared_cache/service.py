@@ -1,0 +1,172 @@
+"""Introduces what this agent has cached to other agents and to the tiers. Imported only where one of the two is configured."""
+
+import asyncio
+import random
+from typing import TYPE_CHECKING, Any, Final
+
+from agent.cluster.config import ClusterWarm
+from agent.cluster.fleet.home import Space
+from agent.cluster.fleet.service import Fleet
+from agent.cluster.identity import WILDCARDS, advertised
+from agent.core.cache.config import CachePolicy
+from agent.core.cache.rules import key_of
+from agent.core.gossip.bloom import may_hold
+from agent.core.gossip.facts import HotKeys
+from agent.core.swim.members import place_of
+from agent.core.swim.messages import Place
+from agent.features.objects.spec import OBJECTS
+from agent.features.shared_cache.warmup import CacheWarmer
+from agent.features.tiers.spec import TIERS
+from agent.framework.config import Settings
+from agent.framework.context import AgentContext
+from agent.proxy.beyond.hotlist import PLACE, HotList
+from agent.proxy.beyond.service import Beyond
+from agent.runtime.discovery import parse_place
+
+if TYPE_CHECKING:
+    from agent.cluster.fabric import Fabric
+    from agent.runtime.redis.face import Tier
+
+DIGEST_MEMBERS_MAX: Final = 64
+"""In a larger fleet the digests of hot keys are not looked through at a miss."""
+FLUSH_S: Final = 2.0
+"""What waits to be written to tiers gets so long at the end."""
+
+
+class SharedCache:
+    """The parts, and when they begin and end."""
+
+    def __init__(self, agent: AgentContext, settings: Settings, fabric: "Fabric | None") -> None:
+        self._agent = agent
+        self._fabric = fabric
+        self.peers = settings.cluster.peers if settings.cluster is not None else None
+        self.tiers: list[Tier] = list(agent.get(TIERS) or ())
+        self._objects = agent.get(OBJECTS)
+        self.fleet = (
+            Fleet(self.peers, fabric, self._own_place, random.SystemRandom()) if self.peers is not None and fabric is not None else None
+        )
+        origin = f"{agent.agent_id[:48]}~{random.SystemRandom().getrandbits(40):x}"
+        self.beyond = Beyond(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
+        if self.beyond.remote is not None and self.peers is not None:
+            self.beyond.remote.lease_ms = int(self.peers.lease * 1000)
+        region = settings.agent.region
+        self._hot_list = (
+            HotList(self.beyond.copies, self.tiers[0], region, origin, self.beyond.services, self._lists) if self.tiers else None
+        )
+        self._listing: asyncio.Task[None] | None = None
+        self._warming: CacheWarmer | None = None
+
+    async def start(self) -> None:
+        """Raises OSError where it cannot listen."""
+        self.install()
+        if self.fleet is not None and self.peers is not None:
+            bind = self.peers.bind
+            host, _, port = bind.rpartition(":")
+            try:
+                await self.fleet.start(parse_place(bind, 0) if port != "0" else (host.strip("[]"), 0))
+            except OSError as error:
+                raise OSError(f"cluster.peers.bind: {error}") from None
+        warm = self.peers.warm if self.peers is not None else ClusterWarm()
+        if warm.enabled and (self.beyond.services() or (self.fleet is not None and self.fleet.spaces)):
+            self._warming = CacheWarmer(self.fleet, warm, self._agent.log, self._hopes_for_peers, self._hot_list)
+            self._warming.start()
+        if self._hot_list is not None:
+            self._listing = asyncio.get_running_loop().create_task(self._hot_list.run())
+
+    def install(self) -> None:
+        """The configuration has changed, or is there for the first time."""
+        shelves = self.beyond.shelves()
+        self._agent.path.beyond = self.beyond if shelves else None
+        if self.fleet is not None and self.peers is not None:
+            spaces: dict[str, Space] = dict(shelves)
+            objects = self._objects
+            if objects is not None:
+                from agent.objects.peer_store import ObjectShelf
+                from agent.objects.peers import SPACE, PeerTier
+
+                shelf = spaces[SPACE] = ObjectShelf(objects)
+                objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), shelf.came)
+            self.fleet.share(spaces)
+
+    @property
+    def warm(self) -> dict[str, Any] | None:
+        """How the warm start went, or goes; None where there is none."""
+        warming = self._warming
+        if warming is None:
+            return None
+        return {
+            "outcome": warming.outcome,
+            "things": warming.things,
+            "bytes": warming.bytes,
+            "peers": warming.peers,
+            "seconds": round(warming.seconds, 3),
+        }
+
+    def key_of(self, service: str, host: bytes, target: bytes) -> bytes:
+        """The primary key of a URL."""
+        cluster = self._agent.path.clusters.get(service)
+        return key_of(service, host.lower(), target, cluster.service.cache if cluster is not None else CachePolicy())
+
+    @property
+    def warming(self) -> str:
+        """Why the agent is not ready yet; empty: not for this."""
+        return self._warming.reason if self._warming is not None else ""
+
+    def withdraw(self) -> None:
+        """The agent is about to leave."""
+        if self.fleet is not None:
+            self.fleet.withdraw()
+
+    async def stop(self) -> None:
+        if self._warming is not None:
+            await self._warming.stop()
+        if self._listing is not None:
+            self._listing.cancel()
+            await asyncio.gather(self._listing, return_exceptions=True)
+        if self._hot_list is not None and self._agent.path.beyond is not None:
+            await self._hot_list.write_all()  # the last to go leaves it to the first to come
+        self._agent.path.beyond = None
+        if self._objects is not None and self._objects.peers is not None:
+            self._objects.peers.stop()
+        if self.beyond.remote is not None:
+            await self.beyond.remote.flush(FLUSH_S)
+        await self.beyond.stop()
+        if self.fleet is not None:
+            await self.fleet.stop()
+
+    # -- what the parts ask
+
+    def _own_place(self, listening: int) -> Place:
+        fabric, peers = self._fabric, self.peers
+        assert fabric is not None and peers is not None
+        bound = peers.bind.rpartition(":")[0].strip("[]")
+        if peers.advertise:
+            return advertised(peers.advertise, (bound, listening))
+        if bound not in WILDCARDS:
+            return bound, listening
+        told = fabric.swim.member(fabric.name)
+        return (place_of(told.address, told.port)[0] if told is not None else advertised("", (bound, listening))[0]), listening
+
+    def _lists(self, service: str) -> bool:
+        """Whether the list of a service's hottest is ours to write: of those that share it, one does."""
+        return self.fleet is None or self.fleet.owner(f"http.{service}", PLACE) in ("", self.fleet.name)
+
+    def _holders(self, key: bytes) -> list[str]:
+        fabric, fleet = self._fabric, self.fleet
+        if fabric is None or fleet is None or len(fabric.peers.live) > DIGEST_MEMBERS_MAX:
+            return []
+        found = []
+        for name in fleet.places:
+            hot = fabric.fact_of(name, "hot")
+            if isinstance(hot, HotKeys) and may_hold(hot, key):
+                found.append(name)
+        return found
+
+    def _hopes_for_peers(self) -> bool:
+        """Whether there may be others at all."""
+        fabric = self._fabric
+        if fabric is None or self.fleet is None:
+            return False
+        config = fabric.config
+        found = config.discovery
+        return bool(config.seeds or found.dns or found.srv or found.file or found.mdns)

@@ -1,0 +1,138 @@
+"""A new agent fetches what its peers are asked for most, or were, before it says that it is ready."""
+
+import asyncio
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from agent.cluster.fleet.channel import AskError
+from agent.runtime.log import Logger
+from agent.runtime.redis.face import TierError
+
+if TYPE_CHECKING:
+    from agent.cluster.config import ClusterWarm
+    from agent.cluster.fleet.service import Fleet
+    from agent.proxy.beyond.hotlist import HotList
+
+LOOK_S: Final = 0.05
+PEERS_MAX: Final = 3
+"""Peers that are asked: the hottest keys of one are mostly those of the others."""
+
+
+class CacheWarmer:
+    """`reason` says why the agent waits, and is empty once it does not any more."""
+
+    def __init__(
+        self, fleet: "Fleet | None", config: "ClusterWarm", log: Logger, hopes: Callable[[], bool], hot_list: "HotList | None" = None
+    ) -> None:
+        """fleet: None where agents do not ask each other; hopes: whether there may be peers at all; hot_list: where to look if none is
+        there."""
+        self._fleet = fleet
+        self._config = config
+        self._log = log
+        self._hopes = hopes
+        self._hot_list = hot_list
+        self.things = 0
+        self.bytes = 0
+        self.peers: list[str] = []
+        self.seconds = 0.0
+        self.outcome = ""
+        """done, alone, timeout, full or fault, once it is over."""
+        self.reason = "warming up: looking for peers" if hopes() else "warming up: looking into l2" if hot_list is not None else ""
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._run())
+
+    async def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self) -> None:
+        began = time.monotonic()
+        try:
+            async with asyncio.timeout(self._config.timeout):
+                self.outcome = await self._warm()
+        except TimeoutError:
+            self.outcome = "timeout"
+        except Exception:
+            self.outcome = "fault"
+            self._log.error("warm_fault", text=traceback.format_exc(limit=-4))
+        finally:
+            self.reason = ""
+            self.seconds = time.monotonic() - began
+        self._log.info("warm", outcome=self.outcome, things=self.things, bytes=self.bytes, peers=self.peers, took_s=round(self.seconds, 3))
+
+    async def _warm(self) -> str:
+        """From one peer after another, a page of each space in turn, so that none uses up what there is for all."""
+        fleet = self._fleet
+        if fleet is None or not self._hopes() or not await self._peers_come(fleet):
+            return await self._from_tier()
+        for rank in range(PEERS_MAX):
+            peers = ((space, fleet.others(space)[rank : rank + 1]) for space in sorted(fleet.spaces))
+            wanted = deque((space, found[0], b"") for space, found in peers if found)
+            while wanted:
+                space, peer, start = wanted.popleft()
+                try:
+                    page, start, shift_s = await fleet.hottest(peer, space, start)
+                except AskError:
+                    continue
+                if not self._keep(fleet, peer, space, page, shift_s):
+                    return "full"
+                if start:
+                    wanted.append((space, peer, start))
+        return "done"
+
+    async def _peers_come(self, fleet: "Fleet") -> bool:
+        until = time.monotonic() + self._config.peers_timeout
+        while not any(fleet.others(space) for space in fleet.spaces):
+            if time.monotonic() >= until:
+                return False
+            await asyncio.sleep(LOOK_S)
+        return True
+
+    async def _from_tier(self) -> str:
+        """Nobody is there to be asked: what the last ones to be there wrote down."""
+        hot_list = self._hot_list
+        if hot_list is None:
+            return "alone"
+        self.reason = "warming up: looking into l2"
+        until = time.monotonic() + self._config.peers_timeout
+        while True:
+            try:
+                full = not await self._listed(hot_list)
+                break
+            except TierError:
+                if self.things or time.monotonic() >= until:
+                    return "done" if self.things else "alone"
+                await asyncio.sleep(LOOK_S)  # it may not be connected yet
+        if self.things:
+            self.peers.append("l2")
+        return "full" if full else "done" if self.things else "alone"
+
+    async def _listed(self, hot_list: "HotList") -> bool:
+        """False: no more fits. Raises TierError."""
+        for service in sorted(hot_list.services()):
+            if not await hot_list.fetch(service, self._config.size - self.bytes, self._took):
+                return False
+        return True
+
+    def _took(self, octets: int) -> None:
+        self.things += 1
+        self.bytes += octets
+
+    def _keep(self, fleet: "Fleet", peer: str, space: str, page: list[tuple[bytes, bytes]], shift_s: float) -> bool:
+        """False: no more fits."""
+        shelf = fleet.spaces.get(space)
+        if peer not in self.peers and page:
+            self.peers.append(peer)
+        for key, body in page:
+            if self.bytes + len(body) > self._config.size:
+                return False
+            if shelf is not None and shelf.take(key, body, shift_s):
+                self._took(len(body))
+        self.reason = f"warming up: {self.things} things, {self.bytes} bytes so far, from {', '.join(self.peers)}"
+        return True

@@ -1,0 +1,73 @@
+"""The tiers on Redis. Imported only where one is configured, and with it all of Redis."""
+
+from agent.features.tiers.metrics import tier_metrics, tier_rows
+from agent.features.tiers.spec import TIERS
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.runtime.log import Logger
+from agent.runtime.redis.breaker import STATE_NAMES
+from agent.runtime.redis.config import TiersConfig
+from agent.runtime.redis.face import TierError
+from agent.runtime.redis.node import Node
+from agent.runtime.redis.tier import RedisTier
+
+
+class TiersFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        self.tiers = self.agent.provide(TIERS, make_tiers(settings.tiers, self.agent.log))
+
+    async def start(self) -> None:
+        for tier in self.tiers:
+            tier.start()
+
+    def collect(self, families: Families) -> None:
+        tier_metrics(families, self.tiers)
+
+    def status(self) -> dict[str, object]:
+        return {"tiers": tier_rows(self.tiers)}
+
+    async def stop(self) -> None:
+        for tier in self.tiers:
+            await tier.close()
+
+
+def make_tiers(config: TiersConfig, log: Logger) -> list[RedisTier]:
+    """Those that are configured, the near one first; not started. What their nodes go through is logged, and
+    that nobody tells which they are."""
+    tiers = []
+    for name in ("l2", "l3"):
+        one = getattr(config, name)
+        if one is not None:
+            tier = RedisTier(name, one)
+            journal = _TierLogger(name, log)
+            tier.client.roster.changed = journal.changed
+            tier.client.roster.asked = journal.asked
+            tiers.append(tier)
+    return tiers
+
+
+class _TierLogger:
+    """Says once what a breaker did, however often it is asked."""
+
+    def __init__(self, tier: str, log: Logger) -> None:
+        self._tier = tier
+        self._log = log
+        self._said: dict[tuple[str, str], int] = {}
+
+    def changed(self, node: Node) -> None:
+        for calls, breaker in (("reads", node.reads), ("writes", node.writes)):
+            key = (node.name, calls)
+            if self._said.get(key, 0) == breaker.state:
+                continue
+            self._said[key] = breaker.state
+            write = self._log.info if breaker.why is None else self._log.warning
+            why = node.refused or breaker.why or ""
+            write("tier breaker " + STATE_NAMES[breaker.state], tier=self._tier, node=node.name, calls=calls, why=why)
+
+    def asked(self, trouble: TierError | None) -> None:
+        """The Sentinels or the cluster do not say who is primary (None: they do again)."""
+        if trouble is None:
+            self._log.info("tier primary known", tier=self._tier)
+        else:
+            self._log.warning("tier primary unknown", tier=self._tier, why=str(trouble))

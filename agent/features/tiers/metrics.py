@@ -1,0 +1,87 @@
+"""The figures of tiers on Redis: for a scrape, and for `/status`."""
+
+from typing import TYPE_CHECKING, Any, Final
+
+from agent.framework.metrics import Families, MetricDefinitions
+
+if TYPE_CHECKING:
+    from agent.runtime.redis.node import Node
+    from agent.runtime.redis.tier import RedisTier
+
+PREFIX: Final = "pilotfish_tier_"
+_NODE: Final = ("tier", "node")
+_BREAKER: Final = ("tier", "node", "calls")
+
+METRICS: Final[MetricDefinitions] = {
+    PREFIX + "available": ("gauge", ("tier",), "1 where some node of the tier may be asked"),
+    PREFIX + "nodes": ("gauge", ("tier",), "Primaries that serve it, as far as is known"),
+    PREFIX + "operations": (
+        "counter",
+        ("tier", "operation", "outcome"),
+        "Keys asked for and records put, by operation (get, lease, put, delete, tag) and outcome",
+    ),
+    PREFIX + "errors": (
+        "counter",
+        ("tier", "reason"),
+        "Of them, those that failed: open (refused by the breaker), busy (by in_flight_max), timeout, gone, full, read_only, ...",
+    ),
+    PREFIX + "duration_seconds": ("histogram", ("tier",), "How long answers took, where there was one"),
+    PREFIX + "in_flight": ("gauge", ("tier",), "Calls under way"),
+    PREFIX + "connections": ("gauge", _NODE, "Open connections"),
+    PREFIX + "connections_made": ("counter", _NODE, "Connections made so far"),
+    PREFIX + "breaker_state": ("gauge", _BREAKER, "0 closed, 1 open, 2 half-open; calls: reads, writes"),
+    PREFIX + "breaker_opened": ("counter", _BREAKER, "Times that it opened"),
+    PREFIX + "redirections": ("counter", ("tier",), "MOVED and ASK of a cluster that were followed"),
+    PREFIX + "refreshes": ("counter", ("tier",), "Topologies learnt from the Sentinels or the cluster"),
+}
+_STATES: Final = ("closed", "open", "half-open")
+
+
+def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
+    for tier in tiers:
+        client, figures, name = tier.client, tier.figures, tier.name
+        for metric, value in (
+            ("available", float(tier.available)),
+            ("nodes", len(client.roster.serving)),
+            ("in_flight", client.in_flight),
+            ("redirections", client.redirected),
+            ("refreshes", client.roster.refreshed),
+        ):
+            families.add(PREFIX + metric, (name,), value)
+        for (operation, outcome), count in sorted(figures.operations.items()):
+            families.add(PREFIX + "operations", (name, operation, outcome), count)
+        for reason, count in sorted(figures.errors.items()):
+            families.add(PREFIX + "errors", (name, reason), count)
+        families.add_histogram(PREFIX + "duration_seconds", (name,), figures.latency.cumulative(), figures.latency.total)
+        for node in client.roster.serving:
+            families.add(PREFIX + "connections", (name, node.name), len(node.lanes))
+            families.add(PREFIX + "connections_made", (name, node.name), node.connected)
+            for calls, breaker in (("reads", node.reads), ("writes", node.writes)):
+                families.add(PREFIX + "breaker_state", (name, node.name, calls), breaker.state)
+                families.add(PREFIX + "breaker_opened", (name, node.name, calls), breaker.opened)
+
+
+def tier_rows(tiers: "list[RedisTier]") -> list[dict[str, Any]]:
+    """For `/status`."""
+    return [
+        {
+            "name": tier.name,
+            "mode": tier.config.mode,
+            "available": tier.available,
+            "writable": tier.writable,
+            "in_flight": tier.client.in_flight,
+            "trouble": str(tier.client.roster.trouble or ""),
+            "nodes": [_row(node) for node in tier.client.roster.serving],
+        }
+        for tier in tiers
+    ]
+
+
+def _row(node: "Node") -> dict[str, Any]:
+    return {
+        "address": node.name,
+        "reads": _STATES[node.reads.state],
+        "writes": _STATES[node.writes.state],
+        "why": node.reads.why or node.writes.why or "",
+        "connections": len(node.lanes),
+    }

@@ -1,0 +1,24 @@
+"""Registers the `tiers` feature."""
+
+from typing import TYPE_CHECKING
+
+from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
+
+if TYPE_CHECKING:
+    from agent.runtime.redis.tier import RedisTier
+
+TIERS: "ServiceKey[list[RedisTier]]" = ServiceKey("tiers")
+"""Nearest first. Published in `setup`, so that other features can attach before the tiers connect."""
+
+SPEC = FeatureSpec(
+    name="tiers",
+    enabled=lambda settings: settings.tiers.l2 is not None or settings.tiers.l3 is not None,
+    factory="agent.features.tiers.feature:TiersFeature",
+    stop_phase=StopPhase.CONNECTIONS,
+    validate="agent.features.tiers.validation:validate",
+    sections=("tiers",),
+    status={"tiers": []},
+    openapi="agent.features.tiers.openapi",
+    metrics="agent.features.tiers.metrics:METRICS",
+    commands={"redis": ("agent.cli.commands.redis.command", "manage Redis servers and cluster slots: status, check, plan, rebalance")},
+)

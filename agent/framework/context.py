@@ -1,0 +1,135 @@
+"""The agent as features and admin handlers see it."""
+
+import asyncio
+import os
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from time import time
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
+
+from agent.core.cache.store import CacheStore
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.config import Service
+from agent.core.routing.endpoint import EndpointSpec
+from agent.core.routing.table import RouteTable
+from agent.framework.config import Settings
+from agent.framework.spec import FeatureSpec, ServiceKey
+from agent.proxy.datapath import DataPath
+from agent.proxy.gate import Gate
+from agent.proxy.plugins import PluginHost
+from agent.proxy.shardset import ShardUse
+from agent.proxy.sources import Sources
+from agent.runtime.garbage import Collector
+from agent.runtime.log import Logger
+from agent.runtime.wheel import TimerWheel
+
+if TYPE_CHECKING:
+    from aiohttp.typedefs import Middleware
+
+    from agent.core.gossip.face import PurgeResult
+
+T = TypeVar("T")
+
+
+class LoadReport(NamedTuple):
+    """The body of `POST /load`. A value is None if the application omitted it."""
+
+    ai: float | None
+    in_flight: int | None
+    queue: int | None
+    metrics: dict[str, float]
+    ttl_s: float
+
+
+class PurgeBroadcaster(Protocol):
+    """Sends cache purges to other agents. Both methods raise ValueError if the purge cannot be encoded."""
+
+    def purge(self, kind: str, host: bytes, value: bytes, soft: bool) -> str: ...
+    async def purge_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str) -> "PurgeResult": ...
+
+
+class AgentContext(ABC):
+    """Shared state, extension points and the services that features publish. `agent.app.agent.Agent` adds the lifecycle."""
+
+    def __init__(self, settings: Settings, log: Logger, specs: Sequence[FeatureSpec]) -> None:
+        self.specs = specs
+        """All registered features, enabled or not."""
+        self.settings = settings
+        self.log = log
+        self.collector = Collector()
+        self.loop = asyncio.get_running_loop()
+        self.started_at = time()
+        self.agent_id = settings.agent.id or socket.gethostname()
+        self.plugins = PluginHost(log.warning, log.info)
+        store = CacheStore(settings.cache.size, settings.cache.policy, settings.cache.object_bytes_max)
+        self.path = DataPath(self.loop, TimerWheel(self.loop), store, self.plugins)
+        self.path.seed(int.from_bytes(os.urandom(8), "big"))
+        self.gates: list[Gate] = []
+        self.application: Cluster | None = None
+        """The local application behind the ingress listener."""
+        self.sources: dict[str, Sources] = {}
+        """Endpoint sources by service."""
+        self.addresses: dict[str, list[str]] = {}
+        """Bound addresses by listener name, logged in the `ready` event."""
+        self.admin_address = ""
+        self.management_addresses: list[str] = []
+        """Listeners that, if bound to loopback, remote clients must not reach through the proxy."""
+        self.draining = False
+        self.shutdown = asyncio.Event()
+        """Set it to make the process drain and exit."""
+        self.loop_lag_s = 0.0
+        self.loop_lag_max_s = 0.0
+        self.reload: dict[str, Any] = {"generation": 1, "result": "ok", "at": self.started_at, "problems": []}
+        self.reload["counts"] = dict.fromkeys(("ok", "unchanged", "refused", "invalid", "failed"), 0)
+        self.tasks: list[asyncio.Task[None]] = []
+        """Cancelled when the agent stops."""
+        self._services: dict[object, object] = {}
+
+        # Extension points, which features fill in `setup`.
+        self.discovered_endpoints: Callable[[str], list[EndpointSpec]] = lambda service: []
+        self.build_routes: Callable[[Mapping[str, Service]], RouteTable] = lambda services: RouteTable(dict(services), self.path.table)
+        self.shard_uses: Callable[[Settings, Mapping[str, Cluster]], dict[str, ShardUse]] = lambda settings, clusters: {}
+        self.purge_broadcaster: PurgeBroadcaster | None = None
+        self.load_listeners: list[Callable[[LoadReport], None]] = []
+        self.admin_middlewares: list[Middleware] = []
+
+    def provide(self, key: ServiceKey[T], service: T) -> T:
+        """Publish a service to other features, and return it."""
+        self._services[key] = service
+        return service
+
+    def get(self, key: ServiceKey[T]) -> T | None:
+        """A service, or None if no feature has published it."""
+        return cast("T | None", self._services.get(key))
+
+    def require(self, key: ServiceKey[T]) -> T:
+        """A service whose presence `FeatureSpec.requires` or config validation guarantees."""
+        service = self.get(key)
+        if service is None:
+            raise LookupError(f"service {key.name!r} is not available: its feature is disabled or comes later in the registry")
+        return service
+
+    def random(self) -> float:
+        """A random number in [0, 1)."""
+        return self.path.random_u32() / 4_294_967_296.0
+
+    @abstractmethod
+    def ready(self) -> tuple[bool, str]:
+        """Whether the agent and its application accept requests, and the reason."""
+
+    @abstractmethod
+    def ready_outbound(self) -> tuple[bool, str]:
+        """Like `ready`, ignoring the application's health."""
+
+    @abstractmethod
+    def withdraw(self) -> float:
+        """Announce that the agent is leaving, but keep serving. Returns the seconds that peers need to notice."""
+
+    @abstractmethod
+    def redacted_settings(self) -> dict[str, Any]:
+        """The running configuration with secrets masked."""
+
+    @abstractmethod
+    def settings_fingerprint(self) -> str:
+        """A hash of the configuration that ignores per-pod values."""

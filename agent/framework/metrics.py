@@ -1,0 +1,50 @@
+"""Metric definitions, and the families built from them at each scrape.
+
+Only defined metrics can be exported. Label values must be bounded: never use paths, hosts or clients.
+"""
+
+from typing import Any, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, InfoMetricFamily, Metric
+
+COUNTER: Final = "counter"
+GAUGE: Final = "gauge"
+HISTOGRAM: Final = "histogram"
+INFO: Final = "info"
+
+
+MetricDefinitions = dict[str, tuple[str, tuple[str, ...], str]]
+"""Metric name to (type, label names, help text)."""
+
+_FAMILIES: Final[dict[str, Any]] = {COUNTER: CounterMetricFamily, GAUGE: GaugeMetricFamily, HISTOGRAM: HistogramMetricFamily}
+
+
+class Families:
+    """The metrics of one scrape, under construction."""
+
+    def __init__(self, definitions: MetricDefinitions) -> None:
+        self._definitions = definitions
+        self._made: dict[str, Any] = {}
+
+    def _family(self, name: str) -> Any:
+        family = self._made.get(name)
+        if family is None:
+            kind, labels, meaning = self._definitions[name]
+            family = self._made[name] = _FAMILIES[kind](name, meaning, labels=labels)
+        return family
+
+    def add(self, name: str, labels: tuple[str, ...], value: float) -> None:
+        """One sample of a counter or gauge."""
+        self._family(name).add_metric(labels, value)
+
+    def add_histogram(self, name: str, labels: tuple[str, ...], buckets: list[Any], total: float) -> None:
+        """One histogram; `buckets` (bound, count, and if need be an exemplar) are cumulative, the last one's bound is +Inf."""
+        self._family(name).add_metric(labels, buckets, total)
+
+    def add_info(self, name: str, value: dict[str, str]) -> None:
+        """One sample whose labels are what it says."""
+        self._made[name] = InfoMetricFamily(name, self._definitions[name][2], value=value)
+
+    def metrics(self) -> list[Metric]:
+        """In definition order."""
+        return [self._made[name] for name in self._definitions if name in self._made]

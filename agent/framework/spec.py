@@ -1,0 +1,88 @@
+"""Declares a feature without importing its implementation.
+
+Every command imports every spec, so a spec refers to code by name (`"package.module:attribute"`), resolved on first use.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from enum import IntEnum, auto
+from importlib import import_module
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+if TYPE_CHECKING:
+    from agent.framework.config import Settings
+
+T = TypeVar("T")
+
+
+class ServiceKey(Generic[T]):
+    """Identifies a service in `AgentContext`. Unlike the service's class, a key costs nothing to import when its feature is disabled."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+
+class StopPhase(IntEnum):
+    """Features stop phase by phase, and in reverse registry order within a phase."""
+
+    LISTENERS = auto()
+    SERVICES = auto()
+    LOCAL_CACHES = auto()
+    SHARED_CACHES = auto()
+    CONNECTIONS = auto()
+    TELEMETRY = auto()
+    """After plugins and the access log have closed."""
+
+
+class FeatureSpec(NamedTuple):
+    """Everything a feature registers."""
+
+    name: str
+    enabled: Callable[["Settings"], bool]
+    """Also called with settings that have not been validated yet."""
+    requires: tuple[str, ...] = ()
+    """Features that this one switches on, such as `"api"`. They must work without a config section."""
+    factory: str = ""
+    """The `Feature` subclass."""
+    stop_phase: StopPhase = StopPhase.SERVICES
+
+    validate: str = ""
+    """A function from `Settings` to a list of (config path, message). Called only if the feature is enabled."""
+    sections: tuple[str, ...] = ()
+    """`Settings` fields whose changes need a restart."""
+    reloadable: tuple[str, ...] = ()
+    """Exceptions to `sections`, as `section.field`."""
+    env: Mapping[str, tuple[str, str]] = MappingProxyType({})
+    """Environment overrides: variable to (section, field). The section must be present in the file."""
+    secrets: tuple[str, ...] = ()
+    """Dotted config paths that `GET /config` masks. `*` matches every item of a list or map."""
+
+    admin: str = ""
+    """The `AdminApi` subclass."""
+    routes: Mapping[str, str] = MappingProxyType({})
+    """`"METHOD /path"` to the name of a method of `admin`. The routes exist even if the feature is disabled."""
+    status: Mapping[str, object] = MappingProxyType({})
+    """The feature's fields in `GET /status` while it is disabled."""
+    openapi: str = ""
+    """A module with any of `PATHS`, `COMPONENTS` and `STATUS` (schemas of the `/status` fields)."""
+    metrics: str = ""
+    """A `MetricDefinitions` dict."""
+    commands: Mapping[str, tuple[str, str]] = MappingProxyType({})
+    """Subcommand to (module, summary). The module has `add_arguments(parser)` and `run(args)`."""
+    coordinator_parts: tuple[str, ...] = ()
+    """`agent.coordinator.part.Part` subclasses. Every coordinator runs them, whether or not its own agent enables the feature."""
+
+
+def resolve(reference: str) -> Any:
+    """Import `module` or `module:attribute`."""
+    module, _, attribute = reference.partition(":")
+    return getattr(import_module(module), attribute) if attribute else import_module(module)
+
+
+def enabled_specs(specs: Iterable[FeatureSpec], settings: "Settings") -> list[FeatureSpec]:
+    """The features that the settings enable, directly or through `requires`, in registry order."""
+    by_name = {spec.name: spec for spec in specs}
+    names = {name for name, spec in by_name.items() if spec.enabled(settings)}
+    while missing := {required for name in names for required in by_name[name].requires} - names:
+        names |= missing
+    return [spec for name, spec in by_name.items() if name in names]
