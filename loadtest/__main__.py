@@ -5,7 +5,7 @@ import json
 import sys
 from pathlib import Path
 
-from loadtest import hitratio, micro, page, plot, profile, proxies, raft_micro, scenarios, soak, tables, traced
+from loadtest import hitratio, micro, overload, page, plot, profile, proxies, raft_micro, scenarios, soak, tables, traced
 from loadtest.compare import Results, compare
 from loadtest.consensus import command as consensus
 from loadtest.fleet import command as fleet
@@ -38,7 +38,7 @@ def parser() -> argparse.ArgumentParser:
     inside.add_argument("--out", type=Path, help="also write it into this folder")
     _build(inside)
     inside.set_defaults(run=lambda given: profile.main(given.scenario, given.seconds, not given.interpreted, given.agent_python, given.out))
-    for one in (consensus, fleet_stream, fleet, micro, traced):
+    for one in (consensus, fleet_stream, fleet, micro, overload, traced):
         one.add(commands)
     hitratio.add(commands)
     raft = commands.add_parser("raft", help="µs a command in the Raft core, in a leader and in a follower, for batches of 1 to 256")

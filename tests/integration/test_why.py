@@ -31,7 +31,7 @@ def test_a_miss_and_then_a_hit_are_explained_in_place_of_the_response() -> None:
             assert "does not begin with /never" in steps(story, "route")[0]["why_not"]
             assert steps(story, "lookup") == [{**steps(story, "lookup")[0], "verdict": "nothing stored", "section": "RFC 9111 4"}]
             admission = steps(story, "admission")[0]
-            assert (admission["breaker"], admission["in_flight"], admission["requests_max"]) == ("closed", 1, 4096)
+            assert (admission["breaker"], admission["in_flight"], admission["requests_max"]) == ("closed", 1, 1_048_576)
             tried = steps(story, "try")[0]
             assert tried["endpoint"] == upstream.address
             assert tried["compared"][0]["address"] == upstream.address
