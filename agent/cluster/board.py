@@ -1,21 +1,20 @@
 """Seats in consensus groups, doors between regions and coordinators' chairs, told and read through the cluster fabric."""
 
 import time
-from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from agent.cluster.consensus.seats import Seen
-from agent.cluster.doors import Known, known
-from agent.core.gossip.facts import Chair, Door, Seat, encode
+from agent.cluster.doors import Known, place_in
+from agent.cluster.fabric import Fabric
+from agent.core.gossip.facts import Chair, Door, Doors, Seat, encode
 from agent.core.swim.messages import DEAD, STATE_NAMES, Place
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
 
 
 class FabricBoard:
     """A `seats.Board`."""
 
-    def __init__(self, fabric: "Fabric") -> None:
+    def __init__(self, fabric: Fabric) -> None:
         self._fabric = fabric
         self._known: dict[str, dict[str, Seen]] = {}
         """By group: what was seen last of agents that may be gone by now."""
@@ -77,3 +76,21 @@ class FabricBoard:
         if node.state < DEAD and name not in fabric.peers.live:
             return "unknown", since_s
         return STATE_NAMES[node.state], since_s
+
+
+def known(lan: Fabric, group: str) -> Known:
+    """Other regions' doors, as this agent hears of them now."""
+    found: Known = {}
+    for name, profile in lan.peers.live.items():
+        for key, fact in lan.peers.facts(name).items():
+            if isinstance(fact, Door) and key == f"door:{group}":
+                if profile.region not in ("", lan.region):
+                    found.setdefault(profile.region, {})[name] = replace(fact, name=name)
+            elif isinstance(fact, Doors):
+                of, region = place_in(key)
+                if of == group and region not in ("", lan.region):
+                    found.setdefault(region, {}).update((door.name, door) for door in fact.doors)
+    if lan.gateway is not None:
+        for region, doors in lan.gateway.passage.far.get(group, {}).items():
+            found.setdefault(region, {}).update(doors)
+    return found

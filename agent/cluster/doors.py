@@ -5,14 +5,12 @@ is what a gateway is in: none can speak for another. Agents of several regions i
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
+from agent.cluster.state import ClusterState
 from agent.core.gossip.facts import Door, Doors, encode
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
 
 DOORS_MAX: Final = 8
 """Of a region, told to others; whoever leads it among them."""
@@ -29,14 +27,14 @@ def chosen(doors: Iterable[Door]) -> tuple[Door, ...]:
 class Passage:
     """What a gateway does for it."""
 
-    def __init__(self, lan: "Fabric") -> None:
+    def __init__(self, lan: ClusterState) -> None:
         self._lan = lan
         self.own: dict[str, Door] = {}
         """This agent's own, by group."""
         self.far: dict[str, Known] = {}
         """Other regions', by group."""
 
-    def look(self, wan: "Fabric") -> None:
+    def look(self, wan: ClusterState) -> None:
         """Each second: tell either side what the other says."""
         lan = self._lan
         out: dict[str, list[Door]] = {group: [replace(door, name=lan.name)] for group, door in self.own.items()}
@@ -67,21 +65,3 @@ def place_in(key: str) -> tuple[str, str]:
     """Group and region of a key of `Doors`; empty where it is none."""
     parts = key.split(":", 2)
     return (parts[1], parts[2]) if len(parts) == 3 and parts[0] == "doors" else ("", "")
-
-
-def known(lan: "Fabric", group: str) -> Known:
-    """Other regions' doors, as this agent hears of them now."""
-    found: Known = {}
-    for name, profile in lan.peers.live.items():
-        for key, fact in lan.peers.facts(name).items():
-            if isinstance(fact, Door) and key == f"door:{group}":
-                if profile.region not in ("", lan.region):
-                    found.setdefault(profile.region, {})[name] = replace(fact, name=name)
-            elif isinstance(fact, Doors):
-                of, region = place_in(key)
-                if of == group and region not in ("", lan.region):
-                    found.setdefault(region, {}).update((door.name, door) for door in fact.doors)
-    if lan.gateway is not None:
-        for region, doors in lan.gateway.passage.far.get(group, {}).items():
-            found.setdefault(region, {}).update(doors)
-    return found

@@ -9,34 +9,37 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from agent.cluster import carry, questions
+from agent.cluster import questions
 from agent.cluster.asks import Acting, Asks
 from agent.cluster.config import ClusterConfig
 from agent.cluster.events import Event, Events
 from agent.cluster.far import Regions, not_known, said, waited
 from agent.cluster.figures import Figures
-from agent.cluster.frame import Stamps
+from agent.cluster.frame import ANSWER, ASK, GOSSIP
 from agent.cluster.gossiper import Gossiper
-from agent.cluster.identity import address_octets, advertised, encode_profile, own_profile, place_to_bind
+from agent.cluster.identity import address_octets, advertised, decode_profile, encode_profile, own_profile, place_to_bind
 from agent.cluster.inlet import Inlet
 from agent.cluster.keyorders import KeyOrders
 from agent.cluster.keys import Keys
 from agent.cluster.peers import Endpoints, Peers
 from agent.cluster.publisher import Publisher
 from agent.cluster.purges import Purges
-from agent.cluster.snapshot import Row, row, snapshot
+from agent.cluster.snapshot import Row, health_json, member_json, row
 from agent.cluster.sources import sources
 from agent.cluster.standing import Standing
+from agent.cluster.state import ClusterState
 from agent.cluster.validate import blamed
-from agent.cluster.wellbeing import Crowd, Wellbeing
-from agent.core.gossip.across import renamed
+from agent.cluster.wellbeing import Crowd
+from agent.core.gossip import io as gossip
+from agent.core.gossip.across import renamed, shown
 from agent.core.gossip.contexts import decode_context, encode_context
 from agent.core.gossip.core import GossipConfig, GossipCore
 from agent.core.gossip.face import LocalFacts, PurgeResult, Reported
-from agent.core.gossip.facts import CacheUse, Fact, Judgements, Load, readable
+from agent.core.gossip.facts import CacheUse, Health, Judgements, Load
 from agent.core.gossip.invalidation import FENCE
-from agent.core.gossip.messages import Invalidation, Stream
+from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
 from agent.core.security import key_octets
+from agent.core.swim import io as swim
 from agent.core.swim.config import PRESETS
 from agent.core.swim.core import Swim
 from agent.core.swim.envelope import Envelope
@@ -50,7 +53,6 @@ from agent.runtime.discovery.joiner import Joiner
 from agent.runtime.driver import Driver
 from agent.runtime.garbage import give_back
 from agent.runtime.log import Logger
-from agent.runtime.throttle import Throttle
 from agent.runtime.transport.sockets import SocketTransport
 from agent.runtime.transport.tls import MutualTls, TlsFiles
 
@@ -62,19 +64,20 @@ LEAVE_SLACK_S: Final = 0.5
 TOGETHER_S: Final = 0.02
 """New endpoints that come within this time are told together."""
 DATAGRAM_BYTES: Final = 1400
+MOVES: Final = frozenset({"join", "suspect", "refute", "fail", "leave"})
+FRAME_BYTES_MAX: Final = 1024 * 1024
+"""A larger one would take the loop for too long at once. Positions of 5,000 nodes and 10,000 streams, and 256 KiB of deltas, fit."""
+LOG_LEVELS: Final = {"join": "info", "leave": "info", "suspect": "info", "fail": "warning", "conflict": "warning"}
+"""Events that the agent's log has."""
 INCARNATION_EPOCH: Final = 1_704_067_200
 """Incarnations of a life begin at its seconds since 2024: a restarted member is heard at once. One whose clock went back refutes."""
 
 
-class Fabric:
+class Fabric(ClusterState):
     """Made where `cluster` is configured. What others set before `start`: the callables below. Everything runs on the agent's loop."""
 
     def __init__(self, config: ClusterConfig, name: str, region: str, zone: str, log: Logger, keys: Keys | None = None) -> None:
-        self.config = config
-        self.name = name
-        self.region = region
-        self.zone = zone
-        self.log = log
+        super().__init__(config, name, region, zone, log, Peers(self._on_peers, _soon), Events(self._count_fault))
         self.on_endpoints: Callable[[Endpoints], None] = lambda endpoints: None
         """Service → its endpoints, as live members announce them; called when they change, at once when a member dies or leaves."""
         self.on_invalidation: Callable[[Invalidation], None] = lambda invalidation: None
@@ -88,16 +91,12 @@ class Fabric:
         """Asked each second, and at `publish`."""
         self.cache_use: Callable[[], CacheUse | None] = lambda: None
         self.figures = Figures(self)
-        self.events = Events(self._count_fault)
-        self.peers = Peers(self._on_peers, _soon)
         self.gateway: Gateway | None = None
         """Set before `start` where this agent speaks for its region to others."""
         self.act: Callable[[str, tuple[str, ...]], Acting] = not_known
         """Answers other questions than those about this member: a gateway's part."""
         self.regions = Regions(self)
         self._keys_given = keys
-        self.stamps = Stamps(lambda: int(time.time() * 1000))
-        self.wellbeing = Wellbeing(Throttle())
         self.standing = Standing(log)
         self.crowd = Crowd(give_back)
         self.since: dict[str, float] = {}
@@ -108,7 +107,6 @@ class Fabric:
         self._load = Load()
         self._leaving = False
         self._tasks: list[asyncio.Task[None]] = []
-        self.running = False
         self.tls: MutualTls | None = None
         """What proves streams between members, where certificates are configured."""
 
@@ -137,11 +135,11 @@ class Fabric:
         swim_config = replace(swim_config, packet_bytes=min(swim_config.packet_bytes, DATAGRAM_BYTES - self.envelope.overhead_bytes))
         now = time.monotonic()
         core = GossipCore(self.name, int(time.time() * 1000), GossipConfig(), chance, now)
-        self.gossiper = Gossiper(core, lambda effect: carry.gossip_effect(self, effect), log)
-        self.swim = Swim(swim_config, own, chance.random, now, encoded_size, lambda join: carry.state(self))
-        self.driver = Driver(self.swim, self.inlet, self.envelope, lambda effect: carry.member_effect(self, effect), log)
-        self.asks = Asks(self.name, lambda *what: carry.send_ask(self, *what), self._act)
-        self.key_orders = KeyOrders(self)
+        self.gossiper = Gossiper(core, self._on_gossip_effect, log)
+        self.swim = Swim(swim_config, own, chance.random, now, encoded_size, lambda join: self._push_pull_state())
+        self.driver = Driver(self.swim, self.inlet, self.envelope, self._on_member_effect, log)
+        self.asks = Asks(self.name, self._send_rpc, self._act)
+        self.key_orders = KeyOrders(self, self.regions)
         self.publisher = Publisher(self.gossiper.order, self._refuse)
         self.purges = Purges(self.gossiper.order, self._issued, self._context)
         self.joiner = Joiner(self.driver.join, lambda: questions.live_places(self), time.monotonic, chance.random)
@@ -216,27 +214,35 @@ class Fabric:
         now = time.monotonic()
         return [row(node, now - self.since.get(node.name, now), self.swim.rtt_s(node.name)) for node in self.swim.members()]
 
-    def facts_of(self, name: str) -> dict[str, Fact]:
-        """What a member, or this one, says of itself, by key; nothing where it is not there."""
-        state = self.gossiper.core.nodes.by_name.get(name)
-        if state is None or (name != self.name and name not in self.peers.live):
-            return {}
-        facts = {key: readable(key, value) for key, value in state.live()}
-        return {key: fact for key, fact in facts.items() if fact is not None}
-
-    def fact_of(self, name: str, key: str) -> Fact | None:
-        """One of these; None where it is not there."""
-        state = self.gossiper.core.nodes.by_name.get(name)
-        value = state.value(key) if state is not None and (name == self.name or name in self.peers.live) else None
-        return readable(key, value) if value is not None else None
-
     def holders(self, keys: tuple[bytes, ...]) -> tuple[list[str], int]:
         """Which members seem to have one of these keys of the cache among their hot ones, and how many say which theirs are."""
         return questions.holders(self, keys)
 
     def snapshot(self) -> dict[str, Any]:
         """All that the admin API shows."""
-        return snapshot(self)
+        rows = self.members()
+        own = next(each for each in rows if each.name == self.name)
+        health = self.facts_of(self.name).get("health")
+        return {
+            "self": {
+                "name": own.name,
+                "address": own.address,
+                "region": own.region,
+                "zone": own.zone,
+                "cluster": self.config.name,
+                "preset": self.config.preset,
+                "incarnation": own.incarnation,
+                "encrypted": self.keys.ring is not None,
+                "health_score": self.swim.health,
+                "health": health_json(health if isinstance(health, Health) else Health()),
+                "trouble": self.standing.trouble if self.running else "this agent has left the cluster, and hears nothing of it any more",
+            },
+            "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
+            "keys": self.keys.fingerprints(),
+            "gossip": self.figures.gossip(),
+            "invalidations": self.figures.invalidations(),
+            "wan": self.gateway.snapshot() if self.gateway is not None else None,
+        }
 
     async def wan(self) -> dict[str, Any]:
         """Other regions, and the gateways of all."""
@@ -286,7 +292,7 @@ class Fabric:
         """The same, and how many have it within the time. ValueError also for an `after` that is no context."""
         if not self.running:
             return PurgeResult(1, 1)
-        return await waited(self, kind, host, value, soft, wait_s, self._positions(after))
+        return await waited(self, self.regions, kind, host, value, soft, wait_s, self._positions(after))
 
     def _context(self, positions: tuple[Stream, ...]) -> str:
         """What a caller carries names streams as other regions do, where there are any."""
@@ -324,6 +330,105 @@ class Fabric:
         if what == "load":
             return (said(self._load),)
         return self.act(what, arguments)
+
+    # -- effects of the membership and gossip cores
+
+    def _push_pull_state(self) -> bytes:
+        """Our part of a push/pull."""
+        return self.stamps.close(GOSSIP, self.gossiper.core.push_pull(time.monotonic()))
+
+    def _send_rpc(self, name: str, is_answer: bool, octets: bytes) -> None:
+        """A question, or an answer, in a packet where it fits one."""
+        frame = self.stamps.close(ANSWER if is_answer else ASK, octets)
+        self.driver.feed(swim.SendUser(name, frame, reliable=len(frame) > PACKET_BYTES))
+
+    def _on_gossip_effect(self, effect: gossip.Effect) -> None:
+        """Carry out one effect of the gossip core."""
+        driver, stamps = self.driver, self.stamps
+        if isinstance(effect, gossip.SendPacket):
+            frame = stamps.close(GOSSIP, effect.payload)
+            for name in effect.to:
+                driver.feed(swim.SendUser(name, frame))
+        elif isinstance(effect, gossip.Broadcast):
+            driver.feed(swim.Broadcast(stamps.close(GOSSIP, effect.payload)))
+        elif isinstance(effect, gossip.SendStream):
+            driver.feed(swim.SendUser(effect.to, stamps.close(GOSSIP, effect.payload), reliable=True))
+        elif isinstance(effect, gossip.Changed):
+            self.peers.changed(effect.node, effect.key, effect.value, time.monotonic())
+        elif isinstance(effect, gossip.Forgot):
+            self.peers.forgot(effect.node)
+        elif isinstance(effect, gossip.Apply):
+            self.take_invalidation(effect.invalidation)
+        elif isinstance(effect, gossip.MarkStale):
+            self.figures.marked_stale += 1
+            self.log.info("cluster_marked_stale", origin=shown(effect.origin), reason=shown(effect.reason))
+            self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts)
+        elif isinstance(effect, gossip.PurgeAnswer):
+            self.purges.on_answer(effect)
+
+    def _on_member_effect(self, effect: swim.Effect) -> None:
+        """Take one effect of membership that is not the network's."""
+        if isinstance(effect, swim.Deliver):
+            self._deliver(f"{effect.source[0]}:{effect.source[1]}", effect.payload)
+        elif isinstance(effect, swim.MemberEvent):
+            self._on_event(effect)
+        elif isinstance(effect, swim.MergeState):
+            kind, body = self._opened("a push/pull", effect.payload)
+            if kind == GOSSIP:
+                self.gossiper.feed(gossip.PushPullIn(body, effect.join and effect.asked))
+        elif isinstance(effect, swim.JoinEnded):
+            self.joiner.on_ended(effect)
+
+    def _deliver(self, source: str, payload: bytes) -> None:
+        kind, body = self._opened(source, payload)
+        if kind == GOSSIP:
+            self.gossiper.feed(gossip.Received(body))
+        elif kind == ASK:
+            self.asks.on_ask(body, self.stamps.wall_ms())
+        elif kind == ANSWER:
+            self.asks.on_answer(body)
+
+    def _opened(self, source: str, payload: bytes) -> tuple[int, bytes]:
+        """Kind and body. Kind -1, which is counted: no frame, one that is too large, or a newer agent's."""
+        if len(payload) <= FRAME_BYTES_MAX:
+            try:
+                kind, body = self.stamps.open(payload, source)
+            except ValueError:
+                kind, body = -1, b""
+            if kind in (GOSSIP, ASK, ANSWER):
+                return kind, body
+        self.figures.bad_frames += 1
+        return -1, b""
+
+    def _on_event(self, event: swim.MemberEvent) -> None:
+        name, kind = event.member.name, event.kind
+        if kind in MOVES:
+            self.since[name] = time.monotonic()
+        if name == self.name:
+            if kind == "leave":
+                self.left.set()
+            elif kind == "conflict":
+                self.standing.on_claim(place_of(event.member.address, event.member.port), time.monotonic())
+        elif kind in ("join", "update", "refute"):
+            profile = decode_profile(event.member.meta)
+            if profile.gossip:
+                self.peers.up(name, profile)
+                self.gossiper.feed(gossip.MemberUp(name))
+            elif name in self.peers.live:  # another program has taken the name
+                self._gone(name)
+        elif kind in ("fail", "leave", "reap"):
+            self._gone(name)
+            if kind == "reap":
+                self.since.pop(name, None)
+        level = LOG_LEVELS.get(kind)
+        if level is not None:
+            self.log.write(level, f"member_{kind}", member=name, detail=event.detail)
+        self.events.tell(kind, name, event.detail)
+
+    def _gone(self, name: str) -> None:
+        """Its endpoints are out of use before anything else is done."""
+        self.peers.gone(name)
+        self.gossiper.feed(gossip.MemberGone(name))
 
     # -- each second
 
@@ -377,12 +482,6 @@ class Fabric:
         if self.gateway is not None:
             generation = self.gossiper.core.invalidations.own.generation
             self.gateway.on_lan_invalidation(Invalidation(self.name, generation, sequence, kind, soft, host, value))
-
-    def note_keys(self, why: str) -> None:
-        """The ring has changed."""
-        names = ", ".join(str(each["fingerprint"]) for each in self.keys.fingerprints())
-        self.log.info("cluster_keys", why=why, keys=names)
-        self.events.tell("key", self.name, f"{why}: {names}")
 
     def _refuse(self, text: str) -> None:
         self.figures.refused += 1

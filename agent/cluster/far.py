@@ -7,21 +7,17 @@ known, and it is named.
 
 import asyncio
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from agent.cluster.state import ClusterState
 from agent.core.gossip.across import inside, renamed
 from agent.core.gossip.face import PurgeResult, RegionResult
 from agent.core.gossip.facts import FarRegions, Load
-from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import Stream
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
-    from agent.cluster.gateway import Gateway
 
 ACROSS: Final = "across"
 """The question to a gateway of one's own region; its arguments are a question to all others."""
@@ -85,8 +81,8 @@ def heard(text: str, kind: type[T]) -> T:
 class Regions:
     """What an agent knows of other regions: what the gateways of its own tell it."""
 
-    def __init__(self, fabric: "Fabric") -> None:
-        self._fabric = fabric
+    def __init__(self, cluster: ClusterState) -> None:
+        self._cluster = cluster
         self._known: dict[str, float] = {}
         self.own = ""
         """What this region is called by others; empty while no gateway has said so."""
@@ -106,10 +102,10 @@ class Regions:
 
     def said(self) -> dict[str, FarRegions]:
         """Gateway of this region → what it says of others."""
-        fabric = self._fabric
-        found = fabric.peers.far_regions()
-        if fabric.gateway is not None and fabric.gateway.far is not None:
-            found[fabric.name] = fabric.gateway.far
+        cluster = self._cluster
+        found = cluster.peers.far_regions()
+        if cluster.gateway is not None and cluster.gateway.far is not None:
+            found[cluster.name] = cluster.gateway.far
         return found
 
     @property
@@ -123,15 +119,15 @@ class Regions:
 
     async def ask(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
         """Region → what one of its gateways answers; those that are missing do not answer."""
-        fabric = self._fabric
-        if fabric.gateway is not None:
-            return await fabric.gateway.answers.across(what, argument, wait_s)
+        cluster = self._cluster
+        if cluster.gateway is not None:
+            return await cluster.gateway.across(what, argument, wait_s)
         facts = self.said()
         most = max((len(fact.seconds) for fact in facts.values()), default=0)
-        gateway = await greeted(fabric, (name for name, fact in facts.items() if len(fact.seconds) == most), wait_s)
+        gateway = await greeted(cluster, (name for name, fact in facts.items() if len(fact.seconds) == most), wait_s)
         if not gateway:
             return {}
-        answers = await fabric.asks.ask((gateway,), fabric.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
+        answers = await cluster.asks.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
         found = answers.get(gateway)
         return dict(zip(found.values[::2], found.values[1::2], strict=False)) if found is not None else {}
 
@@ -147,70 +143,28 @@ class Regions:
 
     async def members(self, wait_s: float) -> list[dict[str, Any]] | None:
         """The gateways of all regions, as one of this region sees them. None: no gateway answers."""
-        fabric = self._fabric
-        if fabric.gateway is not None:
-            return fabric.gateway.members()
-        gateway = await greeted(fabric, self.said(), wait_s)
-        answers = await fabric.asks.ask((gateway,) if gateway else (), fabric.stamps.now(), WAN_MEMBERS, (), wait_s)
+        cluster = self._cluster
+        if cluster.gateway is not None:
+            return cluster.gateway.members()
+        gateway = await greeted(cluster, self.said(), wait_s)
+        answers = await cluster.asks.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
         return msgspec.json.decode(answers[gateway].values[0]) if gateway in answers and answers[gateway].values else None
 
     async def shown(self) -> dict[str, Any]:
         """For the admin API."""
         reached = self.round_trips()
         return {
-            "region": self._fabric.region,
-            "gateway": self._fabric.gateway is not None,
+            "region": self._cluster.region,
+            "gateway": self._cluster.gateway is not None,
             "regions": {name: round(reached[name] * 1000, 3) if name in reached else None for name in self.names},
             "members": await self.members(MEMBERS_WAIT_S),
         }
 
 
-async def greeted(fabric: "Fabric", names: Iterable[str], wait_s: float) -> str:
+async def greeted(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
     """The first of some members that answers; empty where none does."""
-    answers = await fabric.asks.ask(names, fabric.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
+    answers = await cluster.asks.ask(names, cluster.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
     return next(iter(answers), "")
-
-
-class GatewayAnswers:
-    """What a gateway does for its region, and for others'."""
-
-    def __init__(self, gateway: "Gateway") -> None:
-        self._gateway = gateway
-
-    async def act(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-        """A member of the region asks. Raises ValueError."""
-        if what == WAN_MEMBERS:
-            return (msgspec.json.encode(self._gateway.members()).decode(),)
-        found = await self.across(arguments[0], arguments[1], min(float(arguments[2]), 60.0))
-        return tuple(text for pair in found.items() for text in pair)
-
-    async def across(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
-        """Ask a gateway of every other region."""
-        by_region = self._gateway.by_region()
-        asked = [self._ask(names, what, argument, wait_s * SHARE_ACROSS) for names in by_region.values()]
-        return {region: text for region, text in zip(by_region, await asyncio.gather(*asked), strict=True) if text}
-
-    async def _ask(self, names: list[str], what: str, argument: str, wait_s: float) -> str:
-        wan = self._gateway.wan
-        assert wan is not None
-        name = await greeted(wan, names, wait_s)
-        answers = await wan.asks.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
-        found = answers.get(name)
-        return found.values[0] if found is not None and found.values else ""
-
-    async def act_far(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-        """Another region's gateway asks. Raises ValueError."""
-        lan = self._gateway.lan
-        if what == PURGE:
-            wish = msgspec.json.decode(arguments[0], type=FarPurge)
-            after = renamed(wish.context, lan.region, out=False)
-            result = await lan.purges.issue_and_wait(FENCE, b"", b"", True, wish.wait_s, after)
-            missing = (*result.missing, *result.early)[:NAMED_MAX]
-            return (said(RegionPurged(lan.region, result.acked, result.of, missing)),)
-        if what == KEYS:
-            order = msgspec.json.decode(arguments[0], type=FarKeys)
-            return (said(await lan.key_orders.give_here(order.operation, order.key)),)
-        return await not_known(what, arguments)
 
 
 async def not_known(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
@@ -219,18 +173,17 @@ async def not_known(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
 
 
 async def waited(
-    fabric: "Fabric", kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: tuple[Stream, ...]
+    cluster: ClusterState, regions: Regions, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: tuple[Stream, ...]
 ) -> PurgeResult:
     """Issue an invalidation and wait for the members of all regions."""
-    regions = fabric.regions
     asking: list[asyncio.Task[list[RegionPurged]]] = []
 
     def on_number(sequence: int) -> None:
         if regions.names and wait_s > 0.0:
-            own = Stream(fabric.name, fabric.gossiper.core.invalidations.own.generation, sequence)
+            own = Stream(cluster.name, cluster.gossiper.core.invalidations.own.generation, sequence)
             asking.append(asyncio.ensure_future(regions.purged(renamed((own, *after), regions.own, out=True), wait_s)))
 
-    here = await fabric.purges.issue_and_wait(kind, host, value, soft, wait_s, after, on_number)
+    here = await cluster.purges.issue_and_wait(kind, host, value, soft, wait_s, after, on_number)
     if not asking:
         return here
     there = {each.region: each for each in await asking[0]}

@@ -1,18 +1,14 @@
 """The cluster's counters, in one place for the metrics and the admin API."""
 
-from typing import TYPE_CHECKING
-
+from agent.cluster.state import ClusterState
 from agent.core.swim.messages import ALIVE, DEAD, LEFT, STATE_NAMES, SUSPECT
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
 
 
 class Figures:
     """Reads them where they are kept."""
 
-    def __init__(self, fabric: "Fabric") -> None:
-        self._fabric = fabric
+    def __init__(self, cluster: ClusterState) -> None:
+        self._cluster = cluster
         self.marked_stale = 0
         """Times that what is older than some moment had to be validated, for invalidations that were lost."""
         self.refused = 0
@@ -24,32 +20,32 @@ class Figures:
     def states(self) -> dict[str, int]:
         """Members by state, ourselves among them."""
         found = {STATE_NAMES[state]: 0 for state in (ALIVE, SUSPECT, DEAD, LEFT)}
-        for node in self._fabric.swim.members():
+        for node in self._cluster.swim.members():
             found[STATE_NAMES[node.state]] += 1
         return found
 
     def round_trips(self) -> list[float]:
         """Smoothed round trips to members that are there, seconds, sorted."""
-        swim = self._fabric.swim
+        swim = self._cluster.swim
         return sorted(rtt for node in swim.members() if node.state < DEAD and (rtt := swim.rtt_s(node.name)) > 0.0)
 
     def dropped(self) -> dict[str, int]:
         """Packets and streams that were not taken, by reason."""
-        fabric = self._fabric
+        cluster = self._cluster
         return {
-            **fabric.driver.links.dropped,
-            "shed": fabric.inlet.shed,
+            **cluster.driver.links.dropped,
+            "shed": cluster.inlet.shed,
             "bad_frame": self.bad_frames,
-            "bad_ask": fabric.asks.refused,
-            "unreadable": fabric.gossiper.core.unreadable + fabric.peers.unreadable,
+            "bad_ask": cluster.asks.refused,
+            "unreadable": cluster.gossiper.core.unreadable + cluster.peers.unreadable,
         }
 
     def gossip(self) -> dict[str, float]:
         """Traffic, probes, queues, clocks."""
-        fabric = self._fabric
-        links, counters = fabric.driver.links, fabric.swim.counters
-        queued_members, queued_users = fabric.swim.queued
-        streams_in, streams_out = fabric.driver.streams.open_now
+        cluster = self._cluster
+        links, counters = cluster.driver.links, cluster.swim.counters
+        queued_members, queued_users = cluster.swim.queued
+        streams_in, streams_out = cluster.driver.streams.open_now
         return {
             "packets_in": links.packets_in,
             "packets_out": links.packets_out,
@@ -65,22 +61,22 @@ class Figures:
             "suspicions": counters.suspicions,
             "refutations": counters.refutations,
             "lag_s": round(counters.lag_s, 3),
-            "throttled_share": round(fabric.wellbeing.throttled_share, 3),
+            "throttled_share": round(cluster.wellbeing.throttled_share, 3),
             "queued_members": queued_members,
             "queued_users": queued_users,
-            "waiting_packets": fabric.inlet.waiting,
+            "waiting_packets": cluster.inlet.waiting,
             "open_streams_in": streams_in,
             "open_streams_out": streams_out,
-            "clock_skew_s": fabric.stamps.skew_s,
-            "clocks_refused": fabric.stamps.clock.rejected,
-            "origins": len(self._fabric.gossiper.core.invalidations.streams),
-            "nodes": len(fabric.gossiper.core.nodes.by_name),
-            "faults": links.faults + fabric.gossiper.faults + self.faults,
+            "clock_skew_s": cluster.stamps.skew_s,
+            "clocks_refused": cluster.stamps.clock.rejected,
+            "origins": len(self._cluster.gossiper.core.invalidations.streams),
+            "nodes": len(cluster.gossiper.core.nodes.by_name),
+            "faults": links.faults + cluster.gossiper.faults + self.faults,
         }
 
     def invalidations(self) -> dict[str, float]:
         """Ours and others'."""
-        core = self._fabric.gossiper.core.invalidations
+        core = self._cluster.gossiper.core.invalidations
         return {
             "issued": core.own.highest,
             "applied": core.applied,

@@ -9,23 +9,26 @@ numbers (`agent.core.gossip.across`), so that whoever hears it twice knows, and 
 Doors: where other regions' consensus is heard (`agent.cluster.doors`), each second.
 """
 
+import asyncio
 import time
 from collections.abc import Iterable
 from typing import Any, Final
 from zlib import crc32
 
+import msgspec
 from msgspec.structs import replace
 
 from agent.cluster.config import ClusterDiscovery, ClusterWan
 from agent.cluster.doors import Passage
 from agent.cluster.fabric import Fabric
-from agent.cluster.far import GatewayAnswers
+from agent.cluster.far import KEYS, NAMED_MAX, PURGE, SHARE_ACROSS, WAN_MEMBERS, FarKeys, FarPurge, RegionPurged, greeted, not_known, said
 from agent.cluster.peers import Endpoints
 from agent.cluster.snapshot import row_shown
 from agent.cluster.validate import blamed
-from agent.core.gossip.across import Bridge, Carried
+from agent.core.gossip.across import Bridge, Carried, renamed
 from agent.core.gossip.face import AnnouncedEndpoint
 from agent.core.gossip.facts import Announced, Far, FarRegions, encode
+from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import Invalidation
 
 PARTS: Final = 8
@@ -50,7 +53,6 @@ class Gateway:
         self._own: tuple[Announced, ...] = ()
         self._across: list[AnnouncedEndpoint] = []
         self.bridge = Bridge(lan.region, lan.name)
-        self.answers = GatewayAnswers(self)
         self.passage = Passage(lan)
         self.far: FarRegions | None = None
         self._started_at = 0.0
@@ -73,8 +75,8 @@ class Gateway:
         wan.on_invalidation = self._on_invalidation
         wan.passes_fences = True
         # What is lost between gateways the region's members see themselves, by the numbers that they miss.
-        wan.act = self.answers.act_far
-        lan.act = self.answers.act
+        wan.act = self.act_far
+        lan.act = self.act
         with blamed("wan"):
             await wan.start()
         self.wan = wan
@@ -199,6 +201,55 @@ class Gateway:
         """The gateways of all regions, as this one sees them."""
         wan = self.wan
         return [] if wan is None else [row_shown(each) for each in sorted(wan.members(), key=lambda each: (each.region, each.name))]
+
+    def snapshot(self) -> dict[str, Any] | None:
+        """The WAN cluster as the admin API shows it, or None before it starts."""
+        wan = self.wan
+        if wan is None:
+            return None
+        return {
+            "name": wan.name,
+            "members": self.members(),
+            "gossip": wan.figures.gossip(),
+            "invalidations": {**wan.figures.invalidations(), "made_up": self.bridge.made_up},
+        }
+
+    # -- cross-region requests
+
+    async def act(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
+        """A member of the region asks. Raises ValueError."""
+        if what == WAN_MEMBERS:
+            return (msgspec.json.encode(self.members()).decode(),)
+        found = await self.across(arguments[0], arguments[1], min(float(arguments[2]), 60.0))
+        return tuple(text for pair in found.items() for text in pair)
+
+    async def across(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
+        """Ask a gateway of every other region."""
+        by_region = self.by_region()
+        asked = [self._ask(names, what, argument, wait_s * SHARE_ACROSS) for names in by_region.values()]
+        return {region: text for region, text in zip(by_region, await asyncio.gather(*asked), strict=True) if text}
+
+    async def _ask(self, names: list[str], what: str, argument: str, wait_s: float) -> str:
+        wan = self.wan
+        assert wan is not None
+        name = await greeted(wan, names, wait_s)
+        answers = await wan.asks.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
+        found = answers.get(name)
+        return found.values[0] if found is not None and found.values else ""
+
+    async def act_far(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
+        """Another region's gateway asks. Raises ValueError."""
+        lan = self.lan
+        if what == PURGE:
+            wish = msgspec.json.decode(arguments[0], type=FarPurge)
+            after = renamed(wish.context, lan.region, out=False)
+            result = await lan.purges.issue_and_wait(FENCE, b"", b"", True, wish.wait_s, after)
+            missing = (*result.missing, *result.early)[:NAMED_MAX]
+            return (said(RegionPurged(lan.region, result.acked, result.of, missing)),)
+        if what == KEYS:
+            order = msgspec.json.decode(arguments[0], type=FarKeys)
+            return (said(await lan.key_orders.give_here(order.operation, order.key)),)
+        return await not_known(what, arguments)
 
 
 def parts(region: str, endpoints: Iterable[Announced]) -> tuple[dict[str, bytes], int]:

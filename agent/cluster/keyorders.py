@@ -5,16 +5,14 @@ rings are named among the errors and not changed.
 """
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from agent.cluster.far import RegionKeys, far_name
+from agent.cluster.far import RegionKeys, Regions, far_name
 from agent.cluster.keys import fingerprint
+from agent.cluster.state import ClusterState
 from agent.core.security import key_octets
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import DEAD
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
 
 WAIT_S: Final = 5.0
 FAR_WAIT_S: Final = 8.0
@@ -25,19 +23,20 @@ FOREIGN: Final = "not an agent of ours: change its key ring there"
 
 
 class KeyOrders:
-    def __init__(self, fabric: "Fabric") -> None:
-        self._fabric = fabric
+    def __init__(self, cluster: ClusterState, regions: Regions) -> None:
+        self._regions = regions
+        self._cluster = cluster
 
     async def give(self, operation: str, key: str) -> dict[str, Any]:
         """Do it here, then ask everybody to, in other regions through the gateways. The order in which members do it does not matter:
         each step leaves all able to hear all. A region where no gateway answers is among the errors."""
-        fabric = self._fabric
+        cluster = self._cluster
         if operation in ("use", "remove"):
             await self._check(operation, key)
         here = await self.give_here(operation, key)
-        far = {each.region: each for each in await fabric.regions.keys(operation, key, FAR_WAIT_S)} if fabric.regions.names else {}
+        far = {each.region: each for each in await self._regions.keys(operation, key, FAR_WAIT_S)} if self._regions.names else {}
         errors = dict(here.errors)
-        for region in fabric.regions.names:
+        for region in self._regions.names:
             if region in far:
                 errors.update((far_name(region, name), text) for name, text in far[region].errors.items())
             else:
@@ -46,8 +45,8 @@ class KeyOrders:
         for each in far.values():
             holders.update(each.holders)
             sealing.update(each.sealing)
-        own = [str(each["fingerprint"]) for each in fabric.keys.fingerprints()]
-        regions = {here.region: here, **far} if fabric.regions.names else {}
+        own = [str(each["fingerprint"]) for each in cluster.keys.fingerprints()]
+        regions = {here.region: here, **far} if self._regions.names else {}
         return {
             "op": operation,
             "scope": "cluster" if here.of > 1 or regions else "local",
@@ -63,7 +62,7 @@ class KeyOrders:
 
     async def _check(self, operation: str, key: str) -> None:
         """Refuse what would leave members that answer unable to hear the others, or to be heard: they missed an earlier step."""
-        own = [str(each["fingerprint"]) for each in self._fabric.keys.fingerprints()]
+        own = [str(each["fingerprint"]) for each in self._cluster.keys.fingerprints()]
         name = key if key in own else fingerprint(key_octets(key))
         if name not in own or (operation == "remove" and name == own[0]):
             return  # it is refused here already
@@ -78,31 +77,31 @@ class KeyOrders:
 
     async def give_here(self, operation: str, key: str) -> RegionKeys:
         """In this region."""
-        fabric = self._fabric
+        cluster = self._cluster
         if operation not in OPERATIONS:
             raise ValueError(f"found {operation!r}, expected one of {', '.join(OPERATIONS)}")
         own = self.obey(operation, key)
-        names = sorted(fabric.peers.live)
-        answers = await fabric.asks.ask(names, fabric.stamps.now(), "keys", (operation, key), WAIT_S) if fabric.running else {}
+        names = sorted(cluster.peers.live)
+        answers = await cluster.asks.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
         errors = {name: answers[name].error if name in answers else UNHEARD for name in names}
         errors = {name: text for name, text in errors.items() if text}
         errors.update(
             (node.name, FOREIGN)
-            for node in fabric.swim.members()
-            if node.state < DEAD and node.name != fabric.name and node.name not in fabric.peers.live
+            for node in cluster.swim.members()
+            if node.state < DEAD and node.name != cluster.name and node.name not in cluster.peers.live
         )
         rings = [own, *(answer.values for answer in answers.values())]
         holders, sealing = Counter(name for ring in rings for name in ring), Counter(ring[0] for ring in rings if ring)
         acknowledged = 1 + sum(not answer.error for answer in answers.values())
-        return RegionKeys(fabric.region, acknowledged, 1 + len(names), errors, dict(holders), dict(sealing))
+        return RegionKeys(cluster.region, acknowledged, 1 + len(names), errors, dict(holders), dict(sealing))
 
     def obey(self, operation: str = "", key: str = "") -> tuple[str, ...]:
         """Do it here. The fingerprints of the ring, the primary first. ValueError: it is not possible."""
-        fabric = self._fabric
+        cluster = self._cluster
         if operation != "list":
             try:
-                done = fabric.keys.change(operation, key)
+                done = cluster.keys.change(operation, key)
             except KeyRingError as error:
                 raise ValueError(str(error)) from None
-            fabric.note_keys(done)
-        return tuple(str(each["fingerprint"]) for each in fabric.keys.fingerprints())
+            cluster.note_keys(done)
+        return tuple(str(each["fingerprint"]) for each in cluster.keys.fingerprints())

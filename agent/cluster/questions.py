@@ -1,9 +1,10 @@
 """What one member asks another about itself: whether it is there, and how busy it is."""
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from agent.cluster.far import heard
+from agent.cluster.state import ClusterState
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.facts import Asked, HotKeys, Load
 from agent.core.swim.io import Remove
@@ -11,18 +12,15 @@ from agent.core.swim.members import place_of
 from agent.core.swim.messages import DEAD, Place
 from agent.core.swim.serf import leave_intent
 
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
-
 PING_WAIT_S: Final = 2.0
 
 
-def holders(fabric: "Fabric", keys: tuple[bytes, ...]) -> tuple[list[str], int]:
+def holders(cluster: ClusterState, keys: tuple[bytes, ...]) -> tuple[list[str], int]:
     """The live members whose digest of hot keys has one of these (0.8 % of the others seem to), and how many have a digest at all."""
     found: list[str] = []
     told = 0
-    for name in sorted(fabric.peers.live):
-        hot = fabric.fact_of(name, "hot")
+    for name in sorted(cluster.peers.live):
+        hot = cluster.fact_of(name, "hot")
         if isinstance(hot, HotKeys):
             told += 1
             if any(may_hold(hot, key) for key in keys):
@@ -30,47 +28,47 @@ def holders(fabric: "Fabric", keys: tuple[bytes, ...]) -> tuple[list[str], int]:
     return found, told
 
 
-def objects_asked(fabric: "Fabric") -> list[dict[bytes, float]]:
+def objects_asked(cluster: ClusterState) -> list[dict[bytes, float]]:
     """What each other live member says of the objects that it is asked for most."""
-    facts = (fabric.fact_of(name, "asked") for name in fabric.peers.live)
+    facts = (cluster.fact_of(name, "asked") for name in cluster.peers.live)
     return [fact.rates for fact in facts if isinstance(fact, Asked)]
 
 
-def live_places(fabric: "Fabric") -> list[Place]:
+def live_places(cluster: ClusterState) -> list[Place]:
     """Where members are that are not known to be dead."""
-    return [place_of(node.address, node.port) for node in fabric.swim.members() if node.state < DEAD]
+    return [place_of(node.address, node.port) for node in cluster.swim.members() if node.state < DEAD]
 
 
-def remove(fabric: "Fabric", name: str) -> None:
+def remove(cluster: ClusterState, name: str) -> None:
     """A member that is dead does not come back. LookupError: no such member. ValueError: it is not dead."""
-    node = fabric.swim.member(name)
-    if node is None or not fabric.running:
+    node = cluster.swim.member(name)
+    if node is None or not cluster.running:
         raise LookupError(f"no member is called {name}")
     if node.state < DEAD:
         raise ValueError(f"{name} is there: `pilotfish cluster leave` at that agent has it leave")
-    fabric.driver.feed(leave_intent(name, int(time.time())))  # for members of another program
-    fabric.driver.feed(Remove(name))
+    cluster.driver.feed(leave_intent(name, int(time.time())))  # for members of another program
+    cluster.driver.feed(Remove(name))
 
 
-async def ping(fabric: "Fabric", name: str) -> float:
+async def ping(cluster: ClusterState, name: str) -> float:
     """Seconds to a member and back. LookupError: no such member. TimeoutError: no answer."""
-    node = fabric.swim.member(name)
-    if node is None or not fabric.running:
+    node = cluster.swim.member(name)
+    if node is None or not cluster.running:
         raise LookupError(f"no member is called {name}")
-    if name == fabric.name:
+    if name == cluster.name:
         return 0.0
-    if name not in fabric.peers.live and node.state < DEAD and fabric.swim.rtt_s(name) > 0.0:
-        return fabric.swim.rtt_s(name)  # a member of another program: what probing measured
+    if name not in cluster.peers.live and node.state < DEAD and cluster.swim.rtt_s(name) > 0.0:
+        return cluster.swim.rtt_s(name)  # a member of another program: what probing measured
     began = time.monotonic()
-    answers = await fabric.asks.ask((name,), fabric.stamps.now(), "echo", (), PING_WAIT_S)
+    answers = await cluster.asks.ask((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
     if name not in answers:
         raise TimeoutError(f"{name} has not answered within {PING_WAIT_S:g} s")
     return time.monotonic() - began
 
 
-async def load_of(fabric: "Fabric", name: str, wait_s: float) -> Load:
+async def load_of(cluster: ClusterState, name: str, wait_s: float) -> Load:
     """How busy a member is now. TimeoutError: no answer. ValueError: none that can be read."""
-    answers = await fabric.asks.ask((name,), fabric.stamps.now(), "load", (), wait_s) if fabric.running else {}
+    answers = await cluster.asks.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
     if name not in answers:
         raise TimeoutError(f"{name} has not answered within {wait_s:g} s")
     return heard("".join(answers[name].values[:1]), Load)

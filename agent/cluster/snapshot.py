@@ -1,6 +1,6 @@
 """The cluster as the admin API and its page show it: plain values, ready for JSON."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
@@ -8,10 +8,6 @@ from agent.cluster.identity import Profile, decode_profile
 from agent.core.gossip.facts import HEALTH_LEVELS, Announced, CacheUse, Fact, Health, HotKeys, Judgements, Load, RoundTrips
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import STATE_NAMES, NodeState
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
-    from agent.cluster.gateway import Gateway
 
 BREAKERS = ("closed", "open", "half-open")
 
@@ -56,33 +52,6 @@ def row(node: NodeState, since_s: float, rtt_s: float) -> Row:
     )
 
 
-def snapshot(fabric: "Fabric") -> dict[str, Any]:
-    """All of it."""
-    rows = fabric.members()
-    own = next(each for each in rows if each.name == fabric.name)
-    health = fabric.facts_of(fabric.name).get("health")
-    return {
-        "self": {
-            "name": own.name,
-            "address": own.address,
-            "region": own.region,
-            "zone": own.zone,
-            "cluster": fabric.config.name,
-            "preset": fabric.config.preset,
-            "incarnation": own.incarnation,
-            "encrypted": fabric.keys.ring is not None,
-            "health_score": fabric.swim.health,
-            "health": _health(health if isinstance(health, Health) else Health()),
-            "trouble": fabric.standing.trouble if fabric.running else "this agent has left the cluster, and hears nothing of it any more",
-        },
-        "members": [_member(each, fabric.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
-        "keys": fabric.keys.fingerprints(),
-        "gossip": fabric.figures.gossip(),
-        "invalidations": fabric.figures.invalidations(),
-        "wan": _wan(fabric.gateway, fabric.gateway.wan) if fabric.gateway is not None and fabric.gateway.wan is not None else None,
-    }
-
-
 def row_shown(row: Row) -> dict[str, Any]:
     """A gateway's."""
     return {
@@ -95,17 +64,7 @@ def row_shown(row: Row) -> dict[str, Any]:
     }
 
 
-def _wan(gateway: "Gateway", wan: "Fabric") -> dict[str, Any]:
-    """The gateways of all regions, as this one sees them."""
-    return {
-        "name": wan.name,
-        "members": gateway.members(),
-        "gossip": wan.figures.gossip(),
-        "invalidations": {**wan.figures.invalidations(), "made_up": gateway.bridge.made_up},
-    }
-
-
-def _member(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
+def member_json(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
     health, load, cache, peers, hot = (facts.get(key) for key in ("health", "load", "cache", "peers", "hot"))
     profile = row.profile
     return {
@@ -121,7 +80,7 @@ def _member(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
         "admin": profile.admin,
         "tags": profile.tags,
         "versions": {"agent": profile.version, "gossip": profile.gossip, "protocol": row.versions[2], "delegate": row.versions[5]},
-        "health": _health(health) if isinstance(health, Health) else None,
+        "health": health_json(health) if isinstance(health, Health) else None,
         "load": _load(load) if isinstance(load, Load) else None,
         "cache": (
             {"entries": cache.entries, "bytes": cache.size_bytes, "hits": cache.hits, "asked": cache.asked}
@@ -140,7 +99,7 @@ def _member(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
     }
 
 
-def _health(health: Health) -> dict[str, Any]:
+def health_json(health: Health) -> dict[str, Any]:
     return {"level": HEALTH_LEVELS[health.level], "reason": health.reason}
 
 

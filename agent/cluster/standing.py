@@ -1,13 +1,11 @@
 """What keeps this agent from being a member as others are, in words for whoever operates it."""
 
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from agent.cluster.state import ClusterState
 from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
-
-if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
 
 CLAIMED_S: Final = 60.0
 """Another's claim to our name counts so long; while both are there it is heard again much sooner."""
@@ -30,38 +28,38 @@ class Standing:
         """Another member has our name."""
         self._claimed, self._claimed_at = place, now
 
-    def look(self, fabric: "Fabric", now: float) -> None:
+    def look(self, cluster: ClusterState, now: float) -> None:
         """Each second."""
-        before, self.trouble = self.trouble, self._found(fabric, now)
+        before, self.trouble = self.trouble, self._found(cluster, now)
         if self.trouble and not before:
-            self._log.warning("cluster_trouble", member=fabric.name, text=self.trouble)
+            self._log.warning("cluster_trouble", member=cluster.name, text=self.trouble)
 
-    def _found(self, fabric: "Fabric", now: float) -> str:
-        apart = _apart(fabric)
+    def _found(self, cluster: ClusterState, now: float) -> str:
+        apart = _apart(cluster)
         self._apart_for = self._apart_for + 1 if apart else 0
-        if fabric.keys.last_error:
-            return f"cluster.keyring_file cannot be used, and the keys stay as they were: {fabric.keys.last_error}"
+        if cluster.keys.last_error:
+            return f"cluster.keyring_file cannot be used, and the keys stay as they were: {cluster.keys.last_error}"
         if now - self._claimed_at < CLAIMED_S:
-            return f"another agent is called {fabric.name} too, at {_text(self._claimed)}: the others hear one of them alone (agent.id)"
+            return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the others hear one of them alone (agent.id)"
         if self._apart_for >= APART_S:
-            text = f"the gateway {apart} is of region {fabric.region} too, and unknown in this one"
+            text = f"the gateway {apart} is of region {cluster.region} too, and unknown in this one"
             return f"{text}: each region needs an agent.region of its own"
-        if fabric.swim.live_count > 1:
+        if cluster.swim.live_count > 1:
             return ""
-        refused = fabric.joiner.refused()
+        refused = cluster.joiner.refused()
         if refused is not None:
             return f"nobody lets this agent in; {_text(refused[0])}: {refused[1]}"
-        failing = (f"{name}: {looked.last_error}" for name, looked in fabric.discovery.looked.items() if looked.failures_in_a_row)
+        failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.looked.items() if looked.failures_in_a_row)
         return next((f"no other agent is found; {each}" for each in failing), "")
 
 
-def _apart(fabric: "Fabric") -> str:
+def _apart(cluster: ClusterState) -> str:
     """A gateway that says it is of our region, and never was a member here; empty where there is none."""
-    wan = fabric.gateway.wan if fabric.gateway is not None else None
+    wan = cluster.gateway.wan if cluster.gateway is not None else None
     if wan is None:
         return ""
-    ours = (name for name, profile in wan.peers.live.items() if profile.region == fabric.region)
-    return next((name for name in ours if fabric.swim.member(name.removesuffix(f".{fabric.region}")) is None), "")
+    ours = (name for name, profile in wan.peers.live.items() if profile.region == cluster.region)
+    return next((name for name in ours if cluster.swim.member(name.removesuffix(f".{cluster.region}")) is None), "")
 
 
 def _text(place: Place) -> str:

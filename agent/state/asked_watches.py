@@ -2,15 +2,13 @@
 
 import json
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from agent.runtime.api.call import Call
 from agent.runtime.api.wire import JSON, to_json
+from agent.state.context import StateContext
 from agent.state.questions import Told
 from agent.state.sse import EventStream, is_of_another
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
 
 POLL_S: Final = 0.2
 EVENTS_MAX: Final = 1000
@@ -25,7 +23,7 @@ class Feed:
 
     def __init__(
         self,
-        api: "StateApi",
+        api: StateContext,
         call: Call,
         after: int,
         began: Callable[[int], None],
@@ -102,7 +100,7 @@ class Feed:
         self._again(0.0 if events or document["more"] else POLL_S)
 
 
-def stream(api: "StateApi", call: Call, after: int) -> None:
+def stream(api: StateContext, call: Call, after: int) -> None:
     """A watch as server-sent events."""
     feeds: list[Feed] = []
 
@@ -136,7 +134,7 @@ def stream(api: "StateApi", call: Call, after: int) -> None:
     call.become(EventStream(api, begin, end))
 
 
-def hold(api: "StateApi", call: Call, after: int, wait_s: float) -> None:
+def hold(api: StateContext, call: Call, after: int, wait_s: float) -> None:
     """A question for events that is answered when there are some, or when the wait is over."""
 
     def end(document: dict[str, Any], status: int = 200) -> None:

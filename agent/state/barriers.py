@@ -1,6 +1,6 @@
 """Handlers of double barriers."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -14,14 +14,13 @@ from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import duration
 from agent.runtime.api.texts import octets_json
 from agent.state.bodies import BarrierBody
+from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
 from agent.state.holds import POLL_S, RELEASE_S, WAIT_S_MAX, lease_of, still_wanted
 from agent.state.kv import counted
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.waits import Wait
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
+from agent.state.writes import Heard
 
 WAIT_S: Final = 30.0
 INSIDE_TOLD_MAX: Final = 100
@@ -31,7 +30,7 @@ _BARRIER: Final = msgspec.json.Decoder(BarrierBody)
 class Entry:
     """One that enters, from its command until the barrier opens."""
 
-    def __init__(self, api: "StateApi", call: Call, body: BarrierBody, wait_s: float) -> None:
+    def __init__(self, api: StateContext, call: Call, body: BarrierBody, wait_s: float) -> None:
         self.api = api
         self.call = call
         self.owner = body.owner
@@ -113,7 +112,7 @@ class Entry:
             self.api.waits.drop(self.wait)
         self._say_leave(_unheard)
 
-    def _say_leave(self, heard: Any) -> None:
+    def _say_leave(self, heard: Heard) -> None:
         try:
             self.api.writes.say(encode_command(c.BarrierLeave(self.call.plan.name, self.lease, self.owner)), heard, RELEASE_S)
         except ApiError:
@@ -124,7 +123,7 @@ def _unheard(reason: str, outcome: Outcome | None) -> None:
     pass
 
 
-def enter(api: "StateApi", call: Call) -> None:
+def enter(api: StateContext, call: Call) -> None:
     body = call.read_body(_BARRIER)
     wait_s = duration("wait", body.wait, WAIT_S_MAX) if body.wait is not None else WAIT_S
     lease, ttl_ms = lease_of(call, body)
@@ -136,7 +135,7 @@ def enter(api: "StateApi", call: Call) -> None:
     api.writes.submit(call, command, Entry(api, call, body, wait_s).on_outcome)
 
 
-def leave(api: "StateApi", call: Call) -> None:
+def leave(api: StateContext, call: Call) -> None:
     body = call.read_body(_BARRIER)
     wait_s = duration("wait", body.wait, WAIT_S_MAX) if body.wait is not None else WAIT_S
     lease, _ = lease_of(call, body)
@@ -169,7 +168,7 @@ def leave(api: "StateApi", call: Call) -> None:
     api.writes.submit(call, c.BarrierLeave(name, lease, body.owner), done)
 
 
-def one(api: "StateApi", call: Call) -> None:
+def one(api: StateContext, call: Call) -> None:
     api.reads.add(call, _one)
 
 

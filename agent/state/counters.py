@@ -1,6 +1,6 @@
 """Handlers of counters."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec import UNSET
@@ -12,16 +12,14 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 from agent.runtime.api.texts import octets_json
 from agent.state.bodies import CounterBody
+from agent.state.context import StateContext
 from agent.state.outcomes import answer_outcome
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
 
 _COUNTER: Final = msgspec.json.Decoder(CounterBody)
 SIGNED_MAX: Final = (1 << 63) - 1
 
 
-def add(api: "StateApi", call: Call) -> None:
+def add(api: StateContext, call: Call) -> None:
     body = call.read_body(_COUNTER)
     plan = call.plan
     delta = 1
@@ -44,7 +42,7 @@ def _added(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"value": outcome.value} if outcome.value is not None else {}, outcome)
 
 
-def get(api: "StateApi", call: Call) -> None:
+def get(api: StateContext, call: Call) -> None:
     api.reads.add(call, _got)
 
 
@@ -53,7 +51,7 @@ def _got(machine: Machine, call: Call) -> None:
     call.answer({**octets_json("name", name), "value": machine.counters.table.get(name, 0)}, machine.revision)
 
 
-def delete(api: "StateApi", call: Call) -> None:
+def delete(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.CounterDelete(call.plan.name), _deleted)
 
 

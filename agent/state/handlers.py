@@ -1,17 +1,14 @@
 """All operations of the API. `openapi.py` describes them; a test holds one against the other."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from agent.runtime.api.call import Call
 from agent.runtime.api.router import ALL, ONE, Handler, Router
 from agent.state import barriers, counters, holds, kv, leases, txn, value, watches
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
+from agent.state.context import StateContext
 
 
-def status(api: "StateApi", call: Call) -> None:
+def status(api: StateContext, call: Call) -> None:
     """What this agent knows; asks nobody."""
     machine = api.service.machine
     document = dict(api.service.status())
@@ -21,7 +18,7 @@ def status(api: "StateApi", call: Call) -> None:
     call.answer(document)
 
 
-def register(router: Router, api: "StateApi", scope: str) -> None:
+def register(router: Router, api: StateContext, scope: str) -> None:
     """Have the server's router send these to the API, for this scope."""
     add = partial(_add, router, api, scope)
     add("GET", "kv", ALL, kv.page)
@@ -59,5 +56,5 @@ def register(router: Router, api: "StateApi", scope: str) -> None:
     add("GET", "status", ALL, status)
 
 
-def _add(router: Router, api: "StateApi", scope: str, method: str, resource: str, shape: str, handler: Handler, **how: bool) -> None:
+def _add(router: Router, api: StateContext, scope: str, method: str, resource: str, shape: str, handler: Handler, **how: bool) -> None:
     router.add(method, resource, shape, handler, api, scope=scope, **how)

@@ -1,7 +1,7 @@
 """Handlers of locks and elections: held or waited for, for as long as a lease lasts."""
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
@@ -16,15 +16,14 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import duration
 from agent.runtime.api.texts import octets_json
-from agent.state.bodies import HoldBody
+from agent.state.bodies import BarrierBody, HoldBody
+from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
 from agent.state.kv import counted, ttl_of
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.questions import Told
 from agent.state.waits import Wait
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
+from agent.state.writes import Heard
 
 WAIT_S_MAX: Final = 3_600.0
 WAITERS_TOLD_MAX: Final = 100
@@ -36,7 +35,7 @@ KEEPS: Final = 3
 _HOLD: Final = msgspec.json.Decoder(HoldBody)
 
 
-def lease_of(call: Call, body: Any) -> tuple[int, int]:
+def lease_of(call: Call, body: HoldBody | BarrierBody) -> tuple[int, int]:
     """By which lease something is held, or the time to live of one that is to be made: (lease, ttl in ms). Raises ApiError (400)."""
     lease = counted("lease", body.lease)
     if lease and body.ttl is not None:
@@ -52,7 +51,7 @@ def lease_of(call: Call, body: Any) -> tuple[int, int]:
 class Hold:
     """One wish to hold a seat, from the command until the client has its answer."""
 
-    def __init__(self, api: "StateApi", call: Call, kind: str, body: HoldBody, wait_s: float) -> None:
+    def __init__(self, api: StateContext, call: Call, kind: str, body: HoldBody, wait_s: float) -> None:
         self.api = api
         self.call = call
         self.kind = kind
@@ -114,7 +113,7 @@ class Hold:
             self._say_keep(lambda reason, outcome: None)
             self._keep_later()
 
-    def _say_keep(self, heard: Any) -> None:
+    def _say_keep(self, heard: Heard) -> None:
         try:
             self.api.writes.say(encode_command(c.LeaseKeep(self.lease)), heard, RELEASE_S)
         except ApiError:
@@ -226,7 +225,7 @@ class Hold:
     def _give_up(self) -> None:
         self._say_release(lambda reason, outcome: None)
 
-    def _say_release(self, heard: Any) -> None:
+    def _say_release(self, heard: Heard) -> None:
         name = self.call.plan.name
         command: Struct = c.LockRelease(name, self.lease, self.body.owner)
         if self.kind == ELECTIONS:
@@ -237,14 +236,14 @@ class Hold:
             heard("busy", None)
 
 
-def acquire(api: "StateApi", call: Call) -> None:
+def acquire(api: StateContext, call: Call) -> None:
     body = call.read_body(_HOLD)
     wait_s = duration("wait", body.wait, WAIT_S_MAX) if body.wait is not None else 0.0
     lease, ttl_ms = lease_of(call, body)
     Hold(api, call, LOCKS, body, wait_s).submit(lease, ttl_ms)
 
 
-def campaign(api: "StateApi", call: Call) -> None:
+def campaign(api: StateContext, call: Call) -> None:
     body = call.read_body(_HOLD)
     wait_s = duration("wait", body.wait, WAIT_S_MAX) if body.wait is not None else 0.0
     lease, ttl_ms = lease_of(call, body)
@@ -263,7 +262,7 @@ def _who(call: Call) -> HoldBody:
     return HoldBody(lease=plan.number("lease", 0), owner=plan.text("owner"), token=plan.number("token", 0))
 
 
-def release(api: "StateApi", call: Call) -> None:
+def release(api: StateContext, call: Call) -> None:
     body = _who(call)
     lease = counted("lease", body.lease) or (0 if body.token else call.plan.sender.session)
     if not lease and not body.token:
@@ -275,7 +274,7 @@ def _let_go(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"released": True, "held": outcome.value}, outcome)
 
 
-def resign(api: "StateApi", call: Call) -> None:
+def resign(api: StateContext, call: Call) -> None:
     body = _who(call)
     lease, _ = lease_of(call, body)
     api.writes.submit(call, c.Resign(call.plan.name, lease, body.owner), _resigned)
@@ -285,7 +284,7 @@ def _resigned(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"resigned": True, "led": outcome.value}, outcome)
 
 
-def proclaim(api: "StateApi", call: Call) -> None:
+def proclaim(api: StateContext, call: Call) -> None:
     body = call.read_body(_HOLD)
     lease, _ = lease_of(call, body)
     value = octets("value", body.value, body.value_base64)
@@ -316,9 +315,9 @@ def election_json(machine: Machine, name: bytes) -> dict[str, Any]:
     return {**octets_json("name", name), "leader": holder_json(seat), "candidates": len(seat.waiting) if seat else 0}
 
 
-def one_lock(api: "StateApi", call: Call) -> None:
+def one_lock(api: StateContext, call: Call) -> None:
     api.reads.add(call, lambda machine, call: call.answer(lock_json(machine, call.plan.name), machine.revision))
 
 
-def one_election(api: "StateApi", call: Call) -> None:
+def one_election(api: StateContext, call: Call) -> None:
     api.reads.add(call, lambda machine, call: call.answer(election_json(machine, call.plan.name), machine.revision))

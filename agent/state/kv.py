@@ -1,7 +1,7 @@
 """Handlers of the key-value store: one key as octets, ranges, compare-and-set."""
 
 import base64
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -15,11 +15,10 @@ from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import Plan, duration, whole
 from agent.runtime.api.texts import from_base64
 from agent.state.bodies import CasBody, Condition
+from agent.state.context import StateContext
 from agent.state.outcomes import answer_outcome, value_of
+from agent.state.service import ReadContext
 from agent.state.texts import record_json
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
 
 LIMIT: Final = 100
 LIMIT_MAX: Final = 1_000
@@ -31,7 +30,7 @@ WRITE_PARAMETERS: Final = frozenset(
 )
 
 
-def put(api: "StateApi", call: Call) -> None:
+def put(api: StateContext, call: Call) -> None:
     plan = call.plan
     parameters = plan.parameters
     if not parameters and not plan.sender.conditional:
@@ -48,7 +47,7 @@ def _put_done(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"revision": outcome.revision, "version": version}, outcome, fields=fields)
 
 
-def delete(api: "StateApi", call: Call) -> None:
+def delete(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.Delete(call.plan.name, _checks(call.plan)), _deleted)
 
 
@@ -56,7 +55,7 @@ def _deleted(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"revision": outcome.revision, "deleted": outcome.value}, outcome)
 
 
-def cas(api: "StateApi", call: Call) -> None:
+def cas(api: StateContext, call: Call) -> None:
     body = call.read_body(_CAS)
     condition = body.condition or Condition()
     checks: list[c.Check] = []
@@ -142,7 +141,7 @@ def bounds(plan: Plan) -> tuple[bytes, bytes]:
     return parameters.get("start", b""), parameters.get("end", b"")
 
 
-def page(api: Any, call: Call) -> None:
+def page(api: ReadContext, call: Call) -> None:
     """`api`: see `value.get`."""
     bounds(call.plan)
     call.plan.number("limit", LIMIT, LIMIT_MAX)
@@ -183,7 +182,7 @@ def _paged(machine: Machine, call: Call) -> None:
     call.answer(document, revision)
 
 
-def delete_range(api: "StateApi", call: Call) -> None:
+def delete_range(api: StateContext, call: Call) -> None:
     plan = call.plan
     if not plan.parameters.keys() & {"prefix", "start", "end"}:
         raise bad("prefix", "nothing", "prefix, or start and end (an empty prefix is everything)")

@@ -1,7 +1,7 @@
 """Handlers of leases and sessions."""
 
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -14,11 +14,9 @@ from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import whole
 from agent.runtime.api.texts import octets_json
 from agent.state.bodies import LeaseBody, SessionBody
+from agent.state.context import StateContext
 from agent.state.kv import ttl_of
 from agent.state.outcomes import answer_outcome
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
 
 LEASE_TTL: Final = "10s"
 SESSION_TTL: Final = "60s"
@@ -35,7 +33,7 @@ def _id(call: Call, what: str) -> int:
 # -- leases
 
 
-def grant(api: "StateApi", call: Call) -> None:
+def grant(api: StateContext, call: Call) -> None:
     ttl = call.read_body(_LEASE).ttl
     ttl_ms = ttl_of(LEASE_TTL if ttl is None else ttl)
 
@@ -45,7 +43,7 @@ def grant(api: "StateApi", call: Call) -> None:
     api.writes.submit(call, c.LeaseGrant(ttl_ms), done)
 
 
-def keep(api: "StateApi", call: Call) -> None:
+def keep(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.LeaseKeep(_id(call, "lease")), _kept)
 
 
@@ -54,7 +52,7 @@ def _kept(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"ttl_s": outcome.value / 1000}, outcome)
 
 
-def revoke(api: "StateApi", call: Call) -> None:
+def revoke(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.LeaseRevoke(_id(call, "lease")), _revoked)
 
 
@@ -62,7 +60,7 @@ def _revoked(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"revoked": True, "deleted": outcome.value, "revision": outcome.revision}, outcome)
 
 
-def one_lease(api: "StateApi", call: Call) -> None:
+def one_lease(api: StateContext, call: Call) -> None:
     _id(call, "lease")
     api.reads.add(call, _lease)
 
@@ -83,7 +81,7 @@ def _told(machine: Machine, lease: Lease) -> dict[str, Any]:
     return {"lease": lease.id, "ttl_s": lease.ttl_ms / 1000, "left_s": left_ms / 1000}
 
 
-def all_leases(api: "StateApi", call: Call) -> None:
+def all_leases(api: StateContext, call: Call) -> None:
     api.reads.add(call, _leases)
 
 
@@ -99,7 +97,7 @@ def _leases(machine: Machine, call: Call) -> None:
 # -- sessions
 
 
-def open_session(api: "StateApi", call: Call) -> None:
+def open_session(api: StateContext, call: Call) -> None:
     body = call.read_body(_SESSION)
     ttl_ms = ttl_of(SESSION_TTL if body.ttl is None else body.ttl)
     if body.window < 1:
@@ -111,11 +109,11 @@ def open_session(api: "StateApi", call: Call) -> None:
     api.writes.submit(call, c.SessionOpen(ttl_ms, body.window), done)
 
 
-def keep_session(api: "StateApi", call: Call) -> None:
+def keep_session(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.SessionKeep(_id(call, "session"), call.plan.number("acked", 0)), _kept)
 
 
-def end_session(api: "StateApi", call: Call) -> None:
+def end_session(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.SessionEnd(_id(call, "session")), _ended)
 
 
@@ -123,7 +121,7 @@ def _ended(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"ended": True, "deleted": outcome.value, "revision": outcome.revision}, outcome)
 
 
-def one_session(api: "StateApi", call: Call) -> None:
+def one_session(api: StateContext, call: Call) -> None:
     _id(call, "session")
     api.reads.add(call, _session)
 

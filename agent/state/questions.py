@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec import Struct
@@ -113,14 +113,14 @@ class Questions:
         except msgspec.MsgspecError as found:
             raise ValueError(str(found)) from None
         route = self._routes.get(question.operation)
-        if route is None or machine is None:
+        if route is None or route.handler is None or machine is None:
             raise ValueError(f"{question.operation} cannot be asked for")
         head = RequestHead(1, [], 0, b"GET", b"/")
         sender = Sender(head)
         sender.json = question.json
         parameters = {name: value for name, value in question.parameters.items() if name not in _OWN}
         call = KeptCall(Plan(sender, "GET", route, question.name, parameters, 1.0))
-        api: Any = SimpleNamespace(reads=_Now(machine))
+        api = SimpleNamespace(reads=_Now(machine))
         try:
             route.handler(api, call)
         except ApiError as error:

@@ -6,6 +6,7 @@ from typing import Any, Literal, Protocol
 
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
+from agent.runtime.api.call import Call
 
 Consistency = Literal["linearizable", "lease", "stale"]
 
@@ -51,3 +52,15 @@ class Service(Protocol):
 
     def status(self) -> dict[str, Any]:
         """member, group, role, term, leader, leader_name, commit, applied, ready, reason."""
+
+
+class ReadScheduler(Protocol):
+    def add(self, call: Call, answer: Callable[[Machine, Call], None]) -> None:
+        """Call `answer` once the state machine is as fresh as the request demands."""
+
+
+class ReadContext(Protocol):
+    """What read-only handlers need, whether they serve a local client or another agent."""
+
+    @property
+    def reads(self) -> ReadScheduler: ...

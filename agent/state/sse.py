@@ -1,17 +1,15 @@
 """Server-sent events: a watch of keys, or of who leads an election."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from agent.core.machine.records import Event
 from agent.runtime.api.plan import Plan
 from agent.runtime.api.wire import date, to_json
 from agent.runtime.wheel import Alarm
+from agent.state.context import StateContext
 from agent.state.hub import Watch
 from agent.state.told import event_text
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
 
 RETRY_MS: Final = 2_000
 BEAT: Final = b": still here\n\n"
@@ -25,7 +23,7 @@ def is_of_another(plan: Plan, after: int, revision: int) -> bool:
 class EventStream:
     """A connection that carries events from here on. `on_begin` is called when its turn has come, `on_end` when it is over."""
 
-    def __init__(self, api: "StateApi", on_begin: Callable[["EventStream"], None], on_end: Callable[[], None]) -> None:
+    def __init__(self, api: StateContext, on_begin: Callable[["EventStream"], None], on_end: Callable[[], None]) -> None:
         self.alarm = Alarm(self.on_deadline)
         self.api = api
         self.transport: Any = None

@@ -1,6 +1,6 @@
 """Handler of transactions: compares, then one list of operations or the other, all in one revision."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -11,17 +11,15 @@ from agent.runtime.api.bodies import octets
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 from agent.state.bodies import NUMBERS, OPERATORS, CompareBody, OpBody, RangeOp, TxnBody
+from agent.state.context import StateContext
 from agent.state.kv import counted
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.texts import item_json
 
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
-
 _TXN: Final = msgspec.json.Decoder(TxnBody)
 
 
-def txn(api: "StateApi", call: Call) -> None:
+def txn(api: StateContext, call: Call) -> None:
     body = call.read_body(_TXN)
     compares = tuple(_compare(f"if[{at}]", one) for at, one in enumerate(body.compares))
     then = tuple(_operation(f"then[{at}]", one) for at, one in enumerate(body.then))

@@ -1,19 +1,19 @@
 """One key's value: the operation that is asked for most (`setup.py` compiles it)."""
 
-from typing import Any, Final
+from typing import Final
 
 from agent.core.machine.machine import Machine
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
+from agent.state.service import ReadContext
 from agent.state.texts import record_json
 
 MEMO_BYTES_MAX: Final = 1_024
 """An answer of so many octets is kept with its request's head: the next is the same until something is written, or the second is over."""
 
 
-def get(api: Any, call: Call) -> None:
-    """`api`: a StateApi, or what stands in for it where another agent asks (`questions.py`); compiled code would insist on the one."""
+def get(api: ReadContext, call: Call) -> None:
     api.reads.add(call, _got)
 
 

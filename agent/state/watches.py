@@ -1,6 +1,6 @@
 """Handlers of watches: as a stream, as a WebSocket, as a question that is held until there is an answer; and observers of elections."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from agent.core.machine.history import Compacted
 from agent.core.machine.machine import Machine
@@ -10,17 +10,16 @@ from agent.core.machine.seats import ELECTIONS
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import Plan, whole
+from agent.runtime.api.websocket import wants_websocket
 from agent.state import asked_watches
+from agent.state.context import StateContext
 from agent.state.holds import election_json
 from agent.state.hub import Watch, page
 from agent.state.kv import PAGE_BYTES
 from agent.state.sse import EventStream, is_of_another
 from agent.state.told import event_json
 from agent.state.waits import Wait
-from agent.state.websocket import Socket, wants_websocket
-
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
+from agent.state.websocket import Socket
 
 EVENTS: Final = 100
 EVENTS_MAX: Final = 1_000
@@ -50,12 +49,12 @@ def _after(plan: Plan) -> int:
     return plan.number("after", -1)
 
 
-def check_room(api: "StateApi") -> None:
+def check_room(api: StateContext) -> None:
     if api.hub.full:
         raise ApiError(503, "busy", f"this agent has its {api.config.watches_max} watches")
 
 
-def watch(api: "StateApi", call: Call) -> None:
+def watch(api: StateContext, call: Call) -> None:
     plan = call.plan
     start, end = watched(plan)
     after = _after(plan)
@@ -72,7 +71,7 @@ def watch(api: "StateApi", call: Call) -> None:
     api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(_NOWHERE, 0, start, end, after, values)))
 
 
-def _stream(api: "StateApi", machine: Machine, call: Call, watch: Watch) -> None:
+def _stream(api: StateContext, machine: Machine, call: Call, watch: Watch) -> None:
     check_room(api)
     if watch.cursor < 0:
         watch.cursor = machine.revision
@@ -98,7 +97,7 @@ class Poll:
 
     ready = True
 
-    def __init__(self, api: "StateApi", call: Call) -> None:
+    def __init__(self, api: StateContext, call: Call) -> None:
         self.api = api
         self.call = call
         self.timer: Any = None
@@ -129,7 +128,7 @@ class Poll:
 _NOWHERE: Final[Any] = None
 
 
-def events(api: "StateApi", call: Call) -> None:
+def events(api: StateContext, call: Call) -> None:
     plan = call.plan
     watched(plan)
     plan.number("limit", EVENTS, EVENTS_MAX)
@@ -143,7 +142,7 @@ def events(api: "StateApi", call: Call) -> None:
     api.reads.add(call, lambda machine, call: _events(api, machine, call))
 
 
-def _events(api: "StateApi", machine: Machine, call: Call) -> None:
+def _events(api: StateContext, machine: Machine, call: Call) -> None:
     plan = call.plan
     start, end = watched(plan)
     after = plan.number("after", 0)
@@ -196,14 +195,14 @@ def _gone(oldest: int, revision: int) -> ApiError:
 # -- who leads
 
 
-def observe(api: "StateApi", call: Call) -> None:
+def observe(api: StateContext, call: Call) -> None:
     check_room(api)
     if api.service.client_only:
         raise ApiError(503, "not_ready", "this agent has no copy of the state: observe at one that has, or ask for the election")
     api.reads.add(call, lambda machine, call: _observe(api, call))
 
 
-def _observe(api: "StateApi", call: Call) -> None:
+def _observe(api: StateContext, call: Call) -> None:
     name = call.plan.name
     waits = api.waits
     told: list[Any] = [None]

@@ -1,32 +1,25 @@
 """Watches over a WebSocket (RFC 6455): many on one connection, begun and cancelled by messages. Framing is wsproto's."""
 
-import base64
-import hashlib
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
-from agent.core.http.head import RequestHead
 from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
 from agent.runtime.api.bodies import octets
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.texts import from_base64
+from agent.runtime.api.websocket import WebSocket
 from agent.runtime.api.wire import to_json
 from agent.runtime.wheel import Alarm
 from agent.state.bodies import SocketBody, WatchBody
+from agent.state.context import StateContext
 from agent.state.errors import of_reason
 from agent.state.hub import Watch
 from agent.state.kv import counted
 from agent.state.told import event_json
 from agent.state.txn import range_of
 
-if TYPE_CHECKING:
-    from agent.state.api import StateApi
-
-_GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-"""RFC 6455 section 1.3."""
 MESSAGE_BYTES_MAX: Final = 65_536
 _MESSAGES: Final = msgspec.json.Decoder(SocketBody)
 
@@ -34,32 +27,17 @@ Query = tuple[bytes, bytes, int, bool]
 """From which key, to before which, after which revision (-1: from now on), with values."""
 
 
-def wants_websocket(head: RequestHead) -> bool:
-    return head.upgrade.lower() == b"websocket"
-
-
-class Socket:
+class Socket(WebSocket):
     """first: the watch that the request itself asked for (id 0)."""
 
-    def __init__(self, api: "StateApi", call: Call, first: Query | None) -> None:
+    def __init__(self, api: StateContext, call: Call, first: Query | None) -> None:
         """Raises ApiError where the request is no good handshake."""
+        super().__init__(call, MESSAGE_BYTES_MAX)
         self.alarm = Alarm(self.on_deadline)
-        from wsproto.connection import Connection, ConnectionType
-
-        head = call.plan.sender.head
-        key = head.get(b"sec-websocket-key") or b""
-        if call.plan.method != "GET" or head.get(b"sec-websocket-version") != b"13" or len(from_base64(key.decode("latin-1")) or b"") != 16:
-            raise ApiError(400, "bad_request", "no WebSocket handshake of version 13 (RFC 6455 section 4.2.1)")
-        self._accept = base64.b64encode(hashlib.sha1(key + _GUID, usedforsecurity=False).digest())
         self.api = api
         self.call = call
-        self.transport: Any = None
-        self.over = False
         self.watches: dict[int, Watch] = {}
         self._first = first
-        self._connection: Any = Connection(ConnectionType.SERVER)
-        self._message: list[str] = []
-        self._message_size = 0
         self._stalled = False
 
     @property
@@ -69,52 +47,16 @@ class Socket:
     # -- Stream
 
     def begin(self, transport: Any) -> None:
-        self.transport = transport
         transport.set_write_buffer_limits(high=self.api.config.watch_buffer)
-        transport.write(
-            b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %b\r\n\r\n"
-            % self._accept
-        )
+        super().begin(transport)
         self._next_beat()
         if self._first is not None:
             self._open(0, self._first)
 
-    def on_data(self, data: bytes) -> None:
-        from wsproto.utilities import RemoteProtocolError
+    def on_binary(self, fragment: bytes, last: bool) -> None:
+        self.close(1003, "messages are JSON text")
 
-        if self.over:
-            return
-        try:
-            self._connection.receive_data(data)
-            for event in self._connection.events():
-                self._on_event(event)
-                if self.over:
-                    return
-        except RemoteProtocolError as error:
-            self._close(1002, str(error)[:100])
-
-    def _on_event(self, event: Any) -> None:
-        from wsproto import events
-
-        if isinstance(event, events.TextMessage):
-            self._message.append(event.data)
-            self._message_size += len(event.data)
-            if self._message_size > MESSAGE_BYTES_MAX:
-                self._close(1009, "message too big")
-            elif event.message_finished:
-                text = "".join(self._message)
-                self._message.clear()
-                self._message_size = 0
-                self._on_message(text)
-        elif isinstance(event, events.Ping):
-            self.transport.write(self._connection.send(event.response()))
-        elif isinstance(event, events.CloseConnection):
-            self.transport.write(self._connection.send(event.response()))
-            self._finish()
-        elif isinstance(event, events.BytesMessage):
-            self._close(1003, "messages are JSON text")
-
-    def _on_message(self, text: str) -> None:
+    def on_text(self, text: str) -> None:
         try:
             body = _MESSAGES.decode(text)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -226,27 +168,16 @@ class Socket:
         """The agent stops."""
         for id in list(self.watches):
             self._say({"id": id, "closed": {"error": "stopped", "detail": "the agent stops; go on at another, or later"}})
-        self._close(1001, "the agent stops")
+        self.close(1001, "the agent stops")
 
     def _say(self, document: Any) -> None:
-        from wsproto.events import TextMessage
-
         if not self.over:
-            self.transport.write(self._connection.send(TextMessage(data=to_json(document).decode("utf-8"))))
+            self.send_text(to_json(document).decode("utf-8"))
             self._next_beat()
 
-    def _close(self, code: int, reason: str) -> None:
-        from wsproto.events import CloseConnection
-
-        if not self.over:
-            self.transport.write(self._connection.send(CloseConnection(code=code, reason=reason)))
-            self._finish()
-
-    def _finish(self) -> None:
-        if not self.over:
-            self._end()
-            self.transport.close()
-            self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.watch_stall)
+    def on_closing(self) -> None:
+        self._end()
+        self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.watch_stall)
 
     def _next_beat(self) -> None:
         if not self._stalled:

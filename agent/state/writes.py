@@ -7,7 +7,7 @@ span less than the session's window; what would go beyond it waits until the old
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Raw, Struct
 
@@ -207,5 +207,5 @@ class Writes:
             write.heard("stopped", None)
 
 
-def _ignore(reason: str, outcome: Any) -> None:
+def _ignore(reason: str, outcome: Outcome | None) -> None:
     pass

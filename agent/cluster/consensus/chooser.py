@@ -6,20 +6,18 @@ anything: each voter goes by what it has seen itself. All of it only where `cons
 """
 
 from statistics import median
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import asdict
 
 from agent.cluster.consensus.conflicts import Conflicts
+from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.life import Membership
 from agent.cluster.consensus.messages import Window
 from agent.core.modes import controller
 from agent.core.modes.adviser import Advice, Adviser
 from agent.core.modes.controller import Controller, Figures, Wish
 from agent.core.modes.epoch import BYZANTINE, NAMES
-
-if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
 
 LOOK_EACH_S: Final = 1.0
 LOOK_S: Final = 0.2
@@ -32,7 +30,7 @@ UNDER_WAY_MIN_S: Final = 0.002
 class Counts:
     """What has been counted since the start, as far as a window is made of it."""
 
-    def __init__(self, service: "Consensus", member: Membership, conflicts: Conflicts) -> None:
+    def __init__(self, service: GroupState, member: Membership, conflicts: Conflicts) -> None:
         transport, core = service.transport.counters, member.core.core
         suspicions = getattr(core, "suspicions", None)
         counters = getattr(core, "counters", None)
@@ -48,7 +46,7 @@ class Counts:
 class Chooser:
     """Of one agent. `wish`: what the rules wanted at the end of the last window; None: nothing other than what is."""
 
-    def __init__(self, service: "Consensus") -> None:
+    def __init__(self, service: GroupState) -> None:
         self._service = service
         self._rules = Controller()
         self.wish: Wish | None = None

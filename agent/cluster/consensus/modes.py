@@ -7,20 +7,18 @@ configuration or rules want another mode tells the others so, and it is proposed
 import time
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from agent.cluster.consensus.chooser import Chooser
 from agent.cluster.consensus.consents import Wanted
+from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.life import Membership
 from agent.cluster.consensus.messages import Consent, Window
 from agent.core.modes.cores import context_of
 from agent.core.modes.epoch import BYZANTINE, BYZANTINE_VOTERS, NAMES, Epoch, EpochState, Tuning, encode_epoch, without_key
 from agent.core.replica.io import Began
-
-if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
 
 AUTO: Final = "auto"
 AGAIN_S: Final = 1.0
@@ -37,7 +35,7 @@ Answer = Callable[[str], None]
 class Modes:
     """Of one agent's part in a group."""
 
-    def __init__(self, service: "Consensus") -> None:
+    def __init__(self, service: GroupState) -> None:
         self._service = service
         self._member: Membership | None = None
         self.chooser = Chooser(service)

@@ -1,21 +1,20 @@
 """What operators want of a group, done by whoever leads, from whichever agent they ask."""
 
 import asyncio
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
+from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.host import Host
 from agent.cluster.consensus.messages import Order, Ordered
+from agent.cluster.consensus.modes import Modes
 from agent.cluster.consensus.placement import peer_of
 from agent.cluster.consensus.seats import Seen
 from agent.core.gossip.facts import VOTER
 from agent.core.modes.epoch import BYZANTINE
 from agent.core.replica.log import Members
-
-if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 5.0
@@ -41,7 +40,8 @@ class Orders:
 
     Error = OrderError
 
-    def __init__(self, service: "Consensus") -> None:
+    def __init__(self, service: GroupState, modes: Modes) -> None:
+        self._modes = modes
         self._service = service
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
@@ -118,7 +118,7 @@ class Orders:
             future.set_result((problem, detail))
 
     def _obey(self, order: Order, answer: "Answer") -> None:
-        host, modes = self._service.host(), self._service.modes
+        host, modes = self._service.host(), self._modes
         what, name = order.what, order.name
         if what == "mode" and host is not None and host.mode == BYZANTINE:
             modes.order(name, order.pinned, answer)

@@ -1,13 +1,11 @@
 """What an agent tells the others of its place in the group, and what it makes of what they tell."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.seats import Seen, groups_of, leader_of
 from agent.core.gossip.facts import ABSENT, CLIENT, LEADER, LEARNER, VOTER, Seat
 from agent.core.swim.messages import Place
-
-if TYPE_CHECKING:
-    from agent.cluster.consensus.service import Consensus
 
 WANTS: Final = {"voter": VOTER, "learner": LEARNER, "client": CLIENT}
 CONNECTIONS_MAX: Final = 128
@@ -17,10 +15,8 @@ CONNECTIONS_MAX: Final = 128
 class Presence:
     """Of one agent's part in a group."""
 
-    def __init__(self, service: "Consensus") -> None:
+    def __init__(self, service: GroupState) -> None:
         self._service = service
-        self.leader_seat = ""
-        """Who says that it leads."""
         self.groups = 0
         """How many groups of the name are there: one, or something is very wrong."""
 
@@ -36,7 +32,7 @@ class Presence:
             service.tell("consensus", f"{len(groups)} groups of the name {service.config.group} are there")
         self.groups = len(groups)
         group_id = life.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
-        self.leader_seat = leader_of(seen, group_id) if group_id else ""
+        service.leader_seat = leader_of(seen, group_id) if group_id else ""
         if host is not None:
             for one in seen.values():
                 if one.seat.group_id == life.group_id and one.seat.member:

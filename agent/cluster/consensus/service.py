@@ -6,35 +6,32 @@ Nothing here is needed by the data path: when it is broken, or the group has no 
 import asyncio
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from math import inf
-from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Any, Final
 
-from agent.cluster.consensus import messages
+from agent.cluster.consensus import messages, report
 from agent.cluster.consensus.applier import account
 from agent.cluster.consensus.asking import Asking
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.cluster.consensus.forwarder import Done, Forwarder
-from agent.cluster.consensus.host import Host
-from agent.cluster.consensus.life import Life, Membership
+from agent.cluster.consensus.group_state import GroupState
+from agent.cluster.consensus.life import Membership
 from agent.cluster.consensus.modes import Modes
 from agent.cluster.consensus.orders import Orders
-from agent.cluster.consensus.post import Post
 from agent.cluster.consensus.presence import Presence
 from agent.cluster.consensus.reader import Consistency, Reader
-from agent.cluster.consensus.seats import Board, Seen
+from agent.cluster.consensus.seats import Board
 from agent.cluster.consensus.standing import StandingError
 from agent.cluster.consensus.steward import TICK_S, Steward
-from agent.core.machine.machine import Machine
+from agent.core.gossip.facts import SEAT_ROLES
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
-from agent.core.modes import messages as wire
+from agent.core.modes.epoch import NAMES
 from agent.core.replica.io import Changed, Storage
 from agent.core.swim.messages import Place
 from agent.core.wal.errors import WalCorrupt
 from agent.runtime.log import Logger
-from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.wal.folder import WalInUse
 
 if TYPE_CHECKING:
@@ -55,7 +52,7 @@ class ConsensusError(Exception):
         self.reason = reason
 
 
-class Consensus:
+class Consensus(GroupState):
     """One agent's part in a group. `own_place(port)`: the place that other agents are told, once it listens on that port.
 
     Reasons of what did not work: `busy`, `timeout` (nothing came of it), `unknown` (nobody knows what came of it), `read_only` (no disk
@@ -77,33 +74,18 @@ class Consensus:
         registry: Registry | None = None,
         tell: Callable[[str, str], None] = lambda kind, text: None,
     ) -> None:
-        self.config = config
-        self.name = name
-        self.log = log
-        self.board = board
-        self.life = Life(config, cluster, name, log, registry)
-        self.off = ""
-        """Why this agent takes no part; empty: it does, or is on its way."""
-        self.tell = tell
+        super().__init__(config, cluster, name, board, log, keys, tls, registry, tell)
         self._own_place = own_place
-        self.place: Place = ("", 0)
         self._loop = asyncio.get_running_loop()
-        chance = Random(SystemRandom().getrandbits(64))
-        self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, chance, keys, tls)
-        self.post = Post(config.group, self.transport, wire.encode, wire.decode)
         self.post.on_service = self._on_service
         self.forwarder = Forwarder(self)
         self.post.on_lost = self._on_lost
         self.reader = Reader(self.host)
         self.asking = Asking(self)
-        self.orders = Orders(self)
         self.modes = Modes(self)
+        self.orders = Orders(self, self.modes)
         self.steward: Steward | None = None
-        self.client_only = config.role == "client"
         self.presence = Presence(self)
-        self.leaving = False
-        """It is about to stop, and says so."""
-        self._seen: dict[str, Seen] = {}
         self._leader = 0
         self.watchers: list[Callable[[int], None]] = []
         """Called with the index at the end of each slice of entries that were applied, and when a snapshot took the state's place. They
@@ -118,33 +100,6 @@ class Consensus:
         self._timer: asyncio.TimerHandle | None = None
 
     # -- what others need
-
-    def host(self) -> Host | None:
-        member = self.life.member
-        return member.host if member is not None and not member.host.broken else None
-
-    @property
-    def machine(self) -> Machine | None:
-        """The own copy of the state, to be looked at in `ready` of a read; None where there is none."""
-        return self.life.member.machine if self.life.member is not None and not self.off else None
-
-    @property
-    def leads(self) -> bool:
-        host = self.host()
-        return host is not None and host.leads
-
-    def machine_ms(self) -> int:
-        """Machine time, as a leader's command would say it; elsewhere, that of the last one applied."""
-        member = self.life.member
-        return 0 if member is None else member.host.machine_ms() if member.host.takes else member.machine.time_ms
-
-    def leader_name(self) -> str:
-        """The agent that leads, as far as it is known here; empty for nobody."""
-        host = self.host()
-        if host is not None and host.leader:
-            if name := self.post.name_of(host.leader):
-                return name if name != self.name else ""
-        return self.presence.leader_seat
 
     def submit(
         self, command: bytes, done: Done, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
@@ -210,14 +165,6 @@ class Consensus:
         self.watchers.append(watcher)
         return lambda: self.watchers.remove(watcher) if watcher in self.watchers else None
 
-    def say(self, name: str, message: messages.Message) -> bool:
-        return self.post.say(name, message)
-
-    @property
-    def seen(self) -> dict[str, Seen]:
-        """Other agents' seats, as of the last look."""
-        return self._seen
-
     # -- life
 
     async def start(self, place: Place) -> None:
@@ -233,16 +180,16 @@ class Consensus:
             self._adopt()
         while True:
             try:
-                self._seen = self.board.seen(self.config.group)
+                self.seen = self.board.seen(self.config.group)
                 if not self.off and not self.client_only and self.life.member is None:
-                    await self._guarded(self.life.look(self._seen))
+                    await self._guarded(self.life.look(self.seen))
                     self._adopt()
                 await self._look()
             except Exception:
                 self.log.error("consensus_fault", text=traceback.format_exc(limit=-5))
             await asyncio.sleep(LOOK_S)
 
-    async def _guarded(self, work: Any) -> None:
+    async def _guarded(self, work: Awaitable[object]) -> None:
         """What makes this agent take no part: said, counted, and nothing else of the agent's is touched."""
         try:
             await work
@@ -315,11 +262,11 @@ class Consensus:
                 self._switch_off(member.host.broken)
             elif member.host.role == "removed":
                 await self._begin_again(member)
-        self.presence.look(self._seen)
+        self.presence.look(self.seen)
         self.transport.recheck()
         host = self.host()
         if self.steward is not None and host is not None:
-            self.steward.look({**self._seen, self.name: self.presence.own_seen()})
+            self.steward.look({**self.seen, self.name: self.presence.own_seen()})
         self.modes.look()
         self.forwarder.leader_changed()
 
@@ -334,12 +281,6 @@ class Consensus:
         await self._guarded(self.life.forget())
 
     # -- peers
-
-    def _on_frames(self, name: str, frames: list[Any]) -> None:
-        self.post.on_frames(name, frames)
-
-    def _on_unreachable(self, name: str) -> None:
-        self.post.on_unreachable(name)
 
     def _on_service(self, name: str, message: messages.Message) -> None:
         if isinstance(message, messages.Commands):
@@ -394,7 +335,37 @@ class Consensus:
             await asyncio.sleep(0.02)
 
     def status(self) -> dict[str, Any]:
-        """For people; see `report`."""
-        from agent.cluster.consensus.report import status
-
-        return status(self)
+        """All that `GET /consensus` says."""
+        life, config = self.life, self.config
+        member = life.member
+        host = member.host if member is not None else None
+        return {
+            "name": self.name,
+            "group": config.group,
+            "group_id": f"{life.group_id:x}" if life.group_id else "",
+            "member": life.standing.member if config.role != "client" else 0,
+            "state": report.state(self),
+            "ready": not self.off and bool(self.leads or self.leader_name()),
+            "reason": self.off or (life.why if not self.client_only and (host is None or not host.leader) else ""),
+            "role": SEAT_ROLES[self.presence.own_seat().role],
+            "leader": host.leader if host is not None else 0,
+            "leader_name": self.name if self.leads else self.leader_name(),
+            "term": host.term if host is not None else 0,
+            "mode": NAMES[member.core.mode] if member is not None else "ordered",
+            "epoch": member.core.state.number if member is not None else 0,
+            "durable": bool(config.data) and not config.memory,
+            "writable": member.writable if member is not None else False,
+            "commit": host.core.commit if host is not None else 0,
+            "applied": host.applier.index if host is not None else 0,
+            "machine_time_ms": self.machine_ms(),
+            "revision": member.machine.revision if member is not None else 0,
+            "fresh_s": None if self.reader.age_s() == inf else round(self.reader.age_s(), 3),
+            "log_bytes": member.store.figures.log_bytes if member is not None else 0,
+            "snapshot_index": member.snapshots.last if member is not None else 0,
+            "snapshot_bytes": member.store.figures.snapshot_bytes if member is not None else 0,
+            "under_way": self.forwarder.under_way,
+            "last_change": self.steward.last_change if self.steward is not None else "",
+            "groups_seen": self.presence.groups,
+            "members": report.members(self),
+            "peers": self.transport.peers(),
+        }

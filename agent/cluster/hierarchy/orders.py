@@ -4,18 +4,17 @@ region changed.
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from agent.cluster.hierarchy.founding import member_of
+from agent.cluster.hierarchy.group_state import GlobalState
 from agent.cluster.hierarchy.messages import HOPS_MAX, Order, Ordered
 from agent.cluster.hierarchy.regroup import ALONE, OrderError, regroup
+from agent.cluster.hierarchy.seat import Seat
+from agent.cluster.hierarchy.words import Words
 from agent.core.replica.log import Members, Peer
-
-if TYPE_CHECKING:
-    from agent.cluster.hierarchy.seat import Seat
-    from agent.cluster.hierarchy.service import Hierarchy
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 10.0
@@ -35,8 +34,9 @@ class RegionOrders:
 
     Error = OrderError
 
-    def __init__(self, owner: "Hierarchy") -> None:
-        self._owner = owner
+    def __init__(self, shared: GlobalState, words: Words) -> None:
+        self._words = words
+        self._shared = shared
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, Answer] = {}
         self._last = 0
@@ -46,7 +46,7 @@ class RegionOrders:
         TimeoutError."""
         if what in ALONE:
             async with asyncio.timeout(WAIT_S):
-                await regroup(self._owner, what)
+                await regroup(self._shared, what)
             return
         end_at = self._loop.time() + LEADER_S
         problem = await self._give(what, region)
@@ -72,16 +72,16 @@ class RegionOrders:
 
     def _pass_on(self, order: Order, answer: Answer) -> int:
         """Obey, or hand it to the next on the way; the ticket of what is waited for."""
-        seat = self._owner.seat
+        seat = self._shared.seat
         if seat is not None and seat.leads:
             self._obey(seat, order, answer)
             return 0
-        to = self._owner.words.leader_name()
+        to = self._words.leader_name()
         if len(self._waiting) >= RELAYS_MAX:
             del self._waiting[next(iter(self._waiting))]
         self._last += 1
         self._waiting[self._last] = answer
-        if order.hops > HOPS_MAX or not to or not self._owner.words.send(to, Order(order.hops, self._last, order.what, order.region)):
+        if order.hops > HOPS_MAX or not to or not self._words.send(to, Order(order.hops, self._last, order.what, order.region)):
             del self._waiting[self._last]
             answer(NO_LEADER)
         return self._last
@@ -96,14 +96,14 @@ class RegionOrders:
         ticket = message.ticket
         told: Answer = lambda problem: self._tell(source, ticket, problem)  # noqa: E731
         if message.hops >= HOPS_MAX:
-            seat = self._owner.seat
+            seat = self._shared.seat
             if seat is None or not seat.leads:
                 told(CHANGED)
                 return
         self._pass_on(Order(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), told)
 
     def _tell(self, source: str, ticket: int, problem: str) -> None:
-        self._owner.words.send(source, Ordered(ticket, problem[:512]))
+        self._words.send(source, Ordered(ticket, problem[:512]))
 
     def _obey(self, seat: "Seat", order: Order, answer: Answer) -> None:
         members = seat.members
@@ -123,16 +123,16 @@ class RegionOrders:
         seat.change(wanted, lambda reason: answer(_refused(reason)))
 
     def _added(self, members: Members, region: str) -> Members:
-        owner = self._owner
-        if region == owner.region:
+        shared = self._shared
+        if region == shared.region:
             raise OrderError(f"{region!r} is a member already")
-        doors = owner.doors.get(region, {})
+        doors = shared.doors.get(region, {})
         member = member_of(doors)
         if not member:
             raise OrderError(
                 f"no agents of a region {region!r} are seen, or not all of them say the same: is consensus.hierarchy set there?"
             )
-        part = owner.part
+        part = shared.part
         groups = {door.group_id for door in doors.values() if door.group_id}
         if part is None or groups - {part.group}:
             raise OrderError(f"{region!r} is of another global group: give its agents empty folders, and they join this one")

@@ -6,18 +6,16 @@ group, which is well, decides it.
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from agent.cluster.consensus.faces import Job
 from agent.cluster.consensus.standing import draw_id
 from agent.cluster.hierarchy.founding import groups_of
+from agent.cluster.hierarchy.group_state import GlobalState
 from agent.core.hierarchy.commands import Regroup
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
 from agent.core.replica.log import Members, Peer
-
-if TYPE_CHECKING:
-    from agent.cluster.hierarchy.service import Hierarchy
 
 ALONE: Final = ("recover", "join")
 
@@ -44,22 +42,22 @@ class _Decided(Job):
             self._future.set_result(problem)
 
 
-async def regroup(owner: "Hierarchy", what: str) -> None:
+async def regroup(shared: GlobalState, what: str) -> None:
     """`recover`: begin anew with this region alone; `join`: be ready to be let in elsewhere. Raises OrderError."""
-    host, part, consensus = owner.consensus.host(), owner.part, owner.consensus
+    host, part, consensus = shared.consensus.host(), shared.part, shared.consensus
     if host is None or part is None or not host.leads:
         raise OrderError(f"say it at the agent that leads this region: {consensus.leader_name() or 'nobody does now'}")
     if not part.me or part.home != consensus.life.group_id:
         raise OrderError("this region is of no global group: there is nothing to recover")
-    if owner.without_s() <= owner.config.timing.election:
+    if shared.without_s() <= shared.config.timing.election:
         raise OrderError("a region leads the global group, or did a moment ago: `add` and `remove` change its regions")
     me = draw_id()
     members, group = Members(), 0
     if what == "recover":
-        members = Members(voters=(me,), peers=(Peer(me, owner.region, "", owner.region),))
-        group = owner.founding.id_of(members)
+        members = Members(voters=(me,), peers=(Peer(me, shared.region, "", shared.region),))
+        group = shared.founding.id_of(members)
     else:
-        groups = groups_of(owner.doors) - {part.group}
+        groups = groups_of(shared.doors) - {part.group}
         if len(groups) != 1:
             raise OrderError(f"{len(groups)} other global groups are seen, expected one: another region is to `recover` first")
         group = groups.pop()
@@ -70,5 +68,5 @@ async def regroup(owner: "Hierarchy", what: str) -> None:
     if problem:
         raise OrderError(problem)
     consensus.tell(
-        "consensus", f"region {owner.region} begins the global group anew" if members.voters else "this region waits to be let in"
+        "consensus", f"region {shared.region} begins the global group anew" if members.voters else "this region waits to be let in"
     )

@@ -14,24 +14,23 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from agent.cluster.consensus.asking import Asking
 from agent.cluster.consensus.faces import Job
 from agent.cluster.consensus.forwarder import Done
-from agent.cluster.hierarchy import messages
+from agent.cluster.consensus.messages import Answers, Questions
+from agent.cluster.hierarchy import messages, report
 from agent.cluster.hierarchy.config import HierarchyConfig
-from agent.cluster.hierarchy.crossing import Crossing
-from agent.cluster.hierarchy.figures import GlobalFigures
 from agent.cluster.hierarchy.forwarding import GlobalForwarder
-from agent.cluster.hierarchy.founding import GlobalFounding
+from agent.cluster.hierarchy.group_state import GlobalState
 from agent.cluster.hierarchy.orders import RegionOrders
 from agent.cluster.hierarchy.reader import WANTED_S, GlobalReader
 from agent.cluster.hierarchy.seat import Seat
-from agent.cluster.hierarchy.standing import Standing
 from agent.cluster.hierarchy.words import Words
 from agent.core.gossip.facts import Door
-from agent.core.hierarchy.part import GlobalPart
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
-from agent.core.replica.io import Changed
+from agent.core.raft import wire as raft_wire
+from agent.core.replica.io import Changed, Receive
 from agent.core.swim.messages import Place
+from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:
     from agent.cluster.consensus.service import Consensus
@@ -75,7 +74,7 @@ class _Founds(Job):
         self._owner.founding_now = False
 
 
-class Hierarchy:
+class Hierarchy(GlobalState):
     """One agent's part. group: the name of all regions' groups, without the region. `own_place(port)`: what other regions are told."""
 
     def __init__(
@@ -90,28 +89,19 @@ class Hierarchy:
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None" = None,
     ) -> None:
-        self.config = config
-        self.consensus = consensus
-        self.group = group
-        self.region = region
-        self.name = consensus.name
-        self.log = consensus.log
+        super().__init__(consensus, config, group, cluster, region, keys, tls)
         self.board = board
-        self.figures = GlobalFigures()
-        self.crossing = Crossing(cluster, consensus.name, region, consensus.log, keys, tls)
-        self.words = Words(self)
+        self.crossing.on_replica = self._on_replica
+        self.crossing.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
+        self.crossing.on_lost = self._on_lost
+        self.words = Words(self, self.read)
         self.forwarder = GlobalForwarder(self.words, self.figures)
         self.reader = GlobalReader(self)
-        self.standing = Standing()
-        self.orders = RegionOrders(self)
+        self.orders = RegionOrders(self, self.words)
         self.asking = Asking(self.words)
-        self.founding = GlobalFounding(cluster, group, region, config.regions, consensus.config.timing.settle)
         self.founding_now = False
-        self.seat: Seat | None = None
         self._before: Seat | None = None
         """The last one, while what it wanted kept may still come: the next must know of it."""
-        self.doors: Known = {}
-        """Other regions', as far as they were ever told: what is cut off is to be found again."""
         self.watchers: list[Callable[[int], None]] = []
         """As `Consensus.watchers`, of the global state."""
         self.place: Place = ("", 0)
@@ -127,20 +117,9 @@ class Hierarchy:
         consensus.watchers.append(self._on_applied)
         consensus.changed_watchers.append(self._on_changed)
         consensus.lost_watchers.append(self.forwarder.lost)
-        consensus.on_carried = self.words.take
+        consensus.on_carried = self._on_message
 
     # -- what others need
-
-    @property
-    def client_only(self) -> bool:
-        return self.consensus.client_only
-
-    @property
-    def part(self) -> GlobalPart | None:
-        """What this agent's replica of the region has of the global group."""
-        machine = self.consensus.machine
-        part = machine.parts.get("global") if machine is not None else None
-        return part if isinstance(part, GlobalPart) else None
 
     @property
     def machine(self) -> Machine | None:
@@ -185,16 +164,6 @@ class Hierarchy:
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         self.asking.on_question = answer
-
-    def without_s(self) -> float:
-        """For how long no leading region has been known here; 0 while one is."""
-        return self.seat.without_s() if self.seat is not None else self.standing.without_s(time.monotonic())
-
-    def status(self) -> dict[str, Any]:
-        """For people and metrics; see `report`."""
-        from agent.cluster.hierarchy.report import status
-
-        return status(self)
 
     # -- life
 
@@ -310,7 +279,104 @@ class Hierarchy:
     def _on_changed(self) -> None:
         self._see_seat()
 
-    # -- how it stands
+    # -- incoming messages
+
+    def _on_message(self, source: str, payload: bytes) -> None:
+        """Dispatch a message from another agent."""
+        try:
+            message = messages.decode(payload)
+        except messages.UNREADABLE:
+            self.figures.undecodable += 1
+            return
+        if isinstance(message, messages.Commands):
+            self.forwarder.take(source, message.hops, message.items)
+        elif isinstance(message, messages.Outcomes):
+            self.forwarder.take_outcomes(message.items)
+        elif isinstance(message, messages.Order | messages.Ordered):
+            self.orders.take(source, message)
+        elif source.startswith("@"):
+            self.crossing.strangers += 1  # the rest is said within a region
+        elif isinstance(message, messages.Across):
+            self._receive(message.sender, message.payload)
+        elif isinstance(message, messages.Look):
+            self.words.send(source, self.looked(message))
+        elif isinstance(message, messages.Looked):
+            self.hear(message)
+        elif isinstance(message, messages.Questions):
+            self.asking.take(source, Questions(message.items))
+        else:
+            self.asking.take(source, Answers(message.items))
+
+    def _on_replica(self, region: str, frame: Frame) -> None:
+        part = self.part
+        if part is None or frame.to != part.me or self.words.region_of(frame.sender) != region:
+            self.crossing.strangers += 1
+        elif self.seat is not None:
+            self._receive(frame.sender, frame.payload)
+        else:
+            leader = self.consensus.leader_name()
+            if leader and self.words.send(leader, messages.Across(frame.sender, frame.payload)):
+                self.figures.handed_on += 1
+            else:
+                self.figures.lost += 1
+
+    def _receive(self, sender: int, payload: bytes) -> None:
+        seat = self.seat
+        if seat is None:
+            self.figures.lost += 1
+            return
+        try:
+            message = raft_wire.decode(payload)
+        except ValueError:
+            self.figures.undecodable += 1
+            return
+        seat.feed(Receive(sender, message))
+
+    def _on_lost(self, region: str, peer: str) -> None:
+        self.forwarder.lost(f">{region}")
+        self.forwarder.lost(f"@{peer}")
+
+    # -- status
+
+    def status(self) -> dict[str, Any]:
+        """All that `GET /consensus/regions` says. `leader_region` empty: no region leads, as far as is known here."""
+        now = time.monotonic()
+        part, seat, last = self.part, self.seat, self.standing.last
+        leader = seat.leader if seat is not None else self.standing.leader(now)
+        heard = last if last is not None and self.standing.leader(now) else None
+        term = seat.term if seat is not None else heard.term if heard is not None else part.hard.term if part is not None else 0
+        commit = seat.core.commit if seat is not None else heard.commit if heard is not None else part.applied if part is not None else 0
+        applied = self.applied()
+        age_s = self.reader.age_s()
+        region = self.words.region_of(leader) if leader else ""
+        if not region and heard is not None:
+            region = heard.region  # who has no copy knows no members
+        rows = report.regions(self, leader)
+        return {
+            "group": self.group,
+            "group_id": f"{part.group:x}" if part is not None and part.group else "",
+            "region": self.region,
+            "member": part.me if part is not None else 0,
+            "role": next((row["role"] for row in rows if row["region"] == self.region), "absent"),
+            "state": report.state(self),
+            "ready": bool(leader) and not self.consensus.off,
+            "reason": report.reason(self, leader),
+            "acts": self.consensus.name if seat is not None else self.consensus.leader_name(),
+            "leader": leader,
+            "leader_region": region,
+            "term": term,
+            "commit": commit,
+            "applied": applied,
+            "lag": max(commit - applied, 0),
+            "fresh_s": None if age_s == inf else round(age_s, 3),
+            "without_s": round(self.without_s(), 3),
+            "revision": part.machine.revision if part is not None else 0,
+            "machine_time_ms": part.machine.time_ms if part is not None else 0,
+            "under_way": self.forwarder.under_way,
+            "address": report.address(*self.place),
+            "regions": rows,
+            "peers": self.crossing.transport.peers(),
+        }
 
     def looked(self, look: messages.Look) -> messages.Looked:
         """How it stands, for who asks."""

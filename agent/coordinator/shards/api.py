@@ -9,11 +9,12 @@ from msgspec import Struct
 
 from agent.coordinator.api.body import check_edition, read_body
 from agent.coordinator.part import Route
-from agent.coordinator.roles import caller
+from agent.coordinator.roles import Role, caller
 from agent.coordinator.shards.keeper import Keeper
 from agent.coordinator.shards.policy import ShardPolicy
 from agent.coordinator.shards.shown import SCHEMAS, row, whole
 from agent.coordinator.shards.steward import Steward
+from agent.core.placement.model import Plan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import operation
 from agent.runtime.api.errors import ApiError
@@ -50,7 +51,7 @@ class ShardRoutes:
         """All of them."""
 
         def one(
-            method: Any, path: str, role: Any, handler: Callable[[web.Request], Awaitable[web.Response]], told: dict[str, Any]
+            method: Any, path: str, role: Role, handler: Callable[[web.Request], Awaitable[web.Response]], told: dict[str, Any]
         ) -> Route:
             return Route(method, path, role, handler, told)
 
@@ -192,7 +193,7 @@ class ShardRoutes:
         return web.json_response(document)
 
 
-def _plan(plan: Any) -> web.Response:
+def _plan(plan: Plan | None) -> web.Response:
     if plan is None:
         return web.json_response({"why": "nothing is to be changed", "moves": [], "splits": 0, "merges": 0})
     document = msgspec.to_builtins(plan)

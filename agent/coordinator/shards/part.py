@@ -14,11 +14,11 @@ from agent.coordinator.shards.api import SCHEMAS, ShardRoutes
 from agent.coordinator.shards.keeper import Change, Keeper
 from agent.coordinator.shards.owners import SECTION
 from agent.coordinator.shards.policy import Hands, Remembered, ShardPolicy
+from agent.coordinator.shards.shown import Shown
 from agent.coordinator.shards.steward import GUARD, Steward
 from agent.coordinator.store import lenient
 from agent.coordinator.store.face import OutcomeUnknown, StoreUnavailable, Term, TooLarge
 from agent.core.placement.document import decode, encode
-from agent.core.placement.model import Plan
 from agent.core.schema import Schema
 from agent.core.units import PLAIN_NAME
 from agent.runtime.api.errors import NO, ApiError
@@ -40,14 +40,6 @@ RETRY_S: Final = 0.25
 SETS_MAX: Final = 256
 PLANS_MAX: Final = 20
 """Latest plans of a set that are shown."""
-
-
-class Shown(msgspec.Struct, frozen=True):
-    """A plan that was carried out, for people. at: Unix time."""
-
-    at: float
-    version: int
-    plan: Plan
 
 
 class ShardsPart(Part):

@@ -1,18 +1,15 @@
 """Shard sets as people and the console see them."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from agent.coordinator.shards.keeper import Keeper
 from agent.coordinator.shards.steward import Steward
-from agent.core.placement.model import Slice, imbalance, member_loads
+from agent.core.placement.model import Plan, Slice, imbalance, member_loads
 from agent.core.placement.slots import SLOTS
 from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, one_of
-
-if TYPE_CHECKING:
-    from agent.coordinator.shards.part import Shown
 
 _SLICE: Final = fields(start=COUNT, end=COUNT, owners=array(TEXT), to=array(TEXT), generation=COUNT, load=NUMBER)
 _MOVE: Final = fields(start=COUNT, end=COUNT, before=array(TEXT), after=array(TEXT), load=NUMBER, why=TEXT)
@@ -73,6 +70,14 @@ SCHEMAS: Final[dict[str, Schema]] = {
 SCHEMAS["ShardSet"]["properties"]["slices"] = array(_SLICE)
 
 
+class Shown(msgspec.Struct, frozen=True):
+    """A plan that was carried out, for people. at: Unix time."""
+
+    at: float
+    version: int
+    plan: Plan
+
+
 def row(steward: Steward, keeper: Keeper, wall: float) -> dict[str, Any]:
     """A set in a line."""
     slices = _slices(keeper)
@@ -89,7 +94,7 @@ def row(steward: Steward, keeper: Keeper, wall: float) -> dict[str, Any]:
     }
 
 
-def whole(steward: Steward, keeper: Keeper, wall: float, plans: Iterable["Shown"]) -> dict[str, Any]:
+def whole(steward: Steward, keeper: Keeper, wall: float, plans: Iterable[Shown]) -> dict[str, Any]:
     """All of a set."""
     loads = steward.loads(keeper.name, True)
     slices = _slices(keeper)

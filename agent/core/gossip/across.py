@@ -16,13 +16,11 @@ from msgspec.structs import replace
 
 from agent.core.gossip.io import Input, Received, Want
 from agent.core.gossip.messages import Invalidation, Invalidations, Stream, Streams, encode
-from agent.core.gossip.streams import MISSING_MAX, StreamState
+from agent.core.gossip.streams import BORDER, MISSING_MAX, StreamState
 
 if TYPE_CHECKING:
     from agent.core.gossip.invalidation import Invalidator
 
-BORDER: Final = "\x1f"
-"""Between region and name. No name of an agent has it: they are printable."""
 RECENT_S: Final = 1_800.0
 """Streams that have been quiet for longer are not compared: one side may have forgotten them already."""
 

@@ -15,13 +15,9 @@ What members say of this is eight octets a life, under the key `seen` of their s
 
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
-from agent.core.gossip.across import BORDER
-from agent.core.gossip.streams import StreamKey, StreamState
-
-if TYPE_CHECKING:
-    from agent.core.gossip.invalidation import Invalidator
+from agent.core.gossip.streams import BORDER, StreamKey, StreamState
 
 GONE_S: Final = 10.0
 TOLD_MAX: Final = 48
@@ -33,6 +29,17 @@ SKEW_MS: Final = 2_000
 REPORT_S: Final = 5.0
 REPORTS_A_SECOND: Final = 4.0
 """Reports that all members together make: 3 kB a second at most."""
+
+
+class StreamTable(Protocol):
+    """The invalidation streams that an agent tracks, and the live members."""
+
+    own: StreamState
+    streams: dict[StreamKey, StreamState]
+    newest: dict[str, int]
+    live: list[str]
+
+    def forget(self, stream: StreamState) -> None: ...
 
 
 class Member:
@@ -48,7 +55,7 @@ class Member:
 class Departed:
     """Of one agent's vector."""
 
-    def __init__(self, core: "Invalidator", started: float) -> None:
+    def __init__(self, core: StreamTable, started: float) -> None:
         self.core = core
         self.pruned: dict[StreamKey, int] = {}
         """Life → how many it had issued, the latest last."""

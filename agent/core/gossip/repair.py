@@ -2,10 +2,9 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.core.gossip.across import BORDER
 from agent.core.gossip.chance import pick
 from agent.core.gossip.messages import PACKET_BYTES, Ask, Invalidation, Invalidations, Lost, Stream, Streams
-from agent.core.gossip.streams import StreamState, batches
+from agent.core.gossip.streams import BORDER, StreamState, batches
 
 if TYPE_CHECKING:
     from agent.core.gossip.invalidation import Invalidator

@@ -8,6 +8,9 @@ from collections.abc import Iterable
 
 from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
 
+BORDER = "\x1f"
+"""Separates region and name in an origin. Agent names are printable, so none contains it."""
+
 MISSING_MAX = 1_024
 """Missing numbers of one stream; beyond them all are given up at once: validating is cheaper than chasing."""
 

@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
 
 from agent.core.replica.log import Members
 
@@ -176,7 +175,3 @@ def decode_kept(extra: bytes, members: Members) -> Kept:
         return _kept.decode(extra[len(MARK) :])
     except msgspec.MsgspecError as error:
         raise ValueError(f"the epoch on disk cannot be read: {error}") from None
-
-
-def with_proof(state: EpochState, proof: bytes) -> EpochState:
-    return replace(state, proof=proof)

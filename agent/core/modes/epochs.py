@@ -17,7 +17,7 @@ log gives up nothing that it was told is committed.
 """
 
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -282,7 +282,7 @@ class Epochs:
             self._tagged = Tagged(state.number, state.mode, effect.message)
         return Send(effect.to, self._tagged)
 
-    def _closing_refused(self, effect: Any) -> None:
+    def _closing_refused(self, effect: io.Effect) -> None:
         if isinstance(effect, Refused) and self._closing is not None:
             self._out.append(Refused(self._closing[0], effect.reason, effect.leader))
             self._closing = None

@@ -9,9 +9,6 @@ from agent.core.pbft.slots import Checkpoints, History, Slots
 from agent.core.pbft.state import Ends, State, link, never
 from agent.core.replica.log import EPOCH, Entry
 
-MARKS = 2
-"""States at the last snapshots that are remembered."""
-
 
 class Diverged(RuntimeError):
     """A quorum says that the state is another than ours: more than f members lie, or this one is broken. The replica must stop."""

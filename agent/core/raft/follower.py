@@ -23,10 +23,6 @@ class Follower:
         self._verified = 0
         self._owed = False
 
-    @property
-    def is_installing(self) -> bool:
-        return self._installing
-
     def on_append(self, sender: int, message: Append) -> None:
         desk = self._desk
         log = desk.log

@@ -7,13 +7,26 @@ import msgspec
 
 from agent.runtime.api import wire
 from agent.runtime.api.errors import ApiError
+from agent.runtime.api.figures import ServerFigures
 from agent.runtime.api.plan import Plan
 
 if TYPE_CHECKING:
-    from agent.runtime.api.connection import ApiConnection
     from agent.runtime.api.stream import Stream
 
 Body = TypeVar("Body")
+
+
+class ResponseWriter:
+    """The side of a connection that a call uses. A base class rather than a protocol, so compiled calls stay direct."""
+
+    def __init__(self, figures: ServerFigures) -> None:
+        self.figures = figures
+        self.gone = False
+        """The client has disconnected."""
+
+    def advance(self) -> None:
+        """Write the responses that are ready, in request order."""
+        raise NotImplementedError
 
 
 class Call:
@@ -21,7 +34,7 @@ class Call:
 
     __slots__ = ("body", "connection", "keep", "on_gone", "output", "plan", "stream")
 
-    def __init__(self, connection: "ApiConnection", plan: Plan, body: bytes, keep: bool) -> None:
+    def __init__(self, connection: ResponseWriter, plan: Plan, body: bytes, keep: bool) -> None:
         self.connection = connection
         self.plan = plan
         self.body = body
@@ -62,7 +75,7 @@ class Call:
         self.reply(error.status, wire.JSON, wire.to_json(error.document()), fields)
 
     def count(self, error: ApiError) -> None:
-        counts = self.connection.api.figures.errors
+        counts = self.connection.figures.errors
         counts[error.code] = counts.get(error.code, 0) + 1
 
     def become(self, stream: "Stream") -> None:

@@ -7,9 +7,10 @@ from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import complaint_of_beginning
 from agent.runtime.api import wire
-from agent.runtime.api.call import Call
+from agent.runtime.api.call import Call, ResponseWriter
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import Plan
+from agent.runtime.api.stream import Stream
 from agent.runtime.wheel import Alarm
 
 if TYPE_CHECKING:
@@ -23,14 +24,14 @@ HEADERS_MAX: Final = 64
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
-class ApiConnection:
+class ApiConnection(ResponseWriter):
     """asyncio protocol, by duck typing."""
 
     def __init__(self, api: "ApiServer") -> None:
+        super().__init__(api.figures)
         self.alarm = Alarm(self.on_deadline)
         self.api = api
         self.transport: Any = None
-        self.gone = False
         self.calls: deque[Call] = deque()
         """In the order of the requests; the first one's answer is the next to leave."""
         self._buffer = b""
@@ -50,7 +51,7 @@ class ApiConnection:
         self._timed = False
         """The limit of the request that is coming in runs."""
         self._lingered = -1
-        self._stream: Any = None
+        self._stream: Stream | None = None
 
     # -- transport callbacks
 
@@ -232,8 +233,10 @@ class ApiConnection:
         if isinstance(route.error, ApiError):
             call.fail(route.error)
             return
+        handler = route.handler
+        assert handler is not None
         try:
-            route.handler(route.owner, call)
+            handler(route.owner, call)
         except ApiError as error:
             call.fail(error)
 

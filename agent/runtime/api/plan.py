@@ -1,13 +1,17 @@
 """A request's head, read once: what is asked, of what, under which conditions. Heads with the same octets share one plan."""
 
+from collections.abc import Callable
 from math import inf
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote_to_bytes
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
 from agent.core.units import quantity
 from agent.runtime.api.errors import ApiError, bad
+
+if TYPE_CHECKING:
+    from agent.runtime.api.call import Call
 
 TIMEOUT_S_MAX: Final = 60.0
 KEY_CHARACTERS_MAX: Final = 128
@@ -69,12 +73,46 @@ class Sender:
         return self.session > 0 or self.idempotency != "" or self.once
 
 
+class Route:
+    """One operation. count: requests. error: there is no such operation, this is the answer. owner: whose it is, for the handler. scopes:
+    where the operation can be carried out in more than one place, by the parameter `scope`; its own is among them."""
+
+    __slots__ = ("count", "endless", "error", "handler", "label", "owner", "scopes")
+
+    def __init__(
+        self,
+        label: str,
+        handler: "Callable[[Any, Call], None] | None",
+        error: ApiError | None = None,
+        *,
+        owner: Any = None,
+        endless: bool = False,
+    ) -> None:
+        self.owner = owner
+        self.endless = endless
+        self.label = label
+        self.handler = handler
+        self.error = error
+        self.scopes: dict[str, Route] = {}
+        self.count = 0
+
+    def of_scope(self, scope: str) -> "Route":
+        """The same operation there. Raises ApiError (400) where it cannot be carried out there."""
+        if not self.scopes:
+            return self
+        found = self.scopes.get(scope)
+        if found is None:
+            wider = "" if "global" in self.scopes else "; the agent has no global group (consensus.hierarchy)"
+            raise bad("scope", scope, " or ".join(self.scopes) + wider)
+        return found
+
+
 class Plan:
     """What a request asks. Never changed once made. `route`: who answers (the router's), with `name` for what the path leaves open."""
 
     __slots__ = ("consistency", "freshness", "max_staleness_s", "memo", "method", "name", "parameters", "route", "sender", "timeout_s")
 
-    def __init__(self, sender: Sender, method: str, route: Any, name: bytes, parameters: Parameters, timeout_s: float) -> None:
+    def __init__(self, sender: Sender, method: str, route: Route, name: bytes, parameters: Parameters, timeout_s: float) -> None:
         """Raises ApiError (400)."""
         self.sender = sender
         self.method = method

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.plan import unescape
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.plan import Route, unescape
 
 Handler = Callable[[Any, Call], None]
 """Given what was registered with it, and the call. It may raise ApiError; it may answer at once or later."""
@@ -13,34 +13,6 @@ Handler = Callable[[Any, Call], None]
 ALL: Final = ""
 ONE: Final = "{name}"
 NAME_BYTES_MAX: Final = 4_096
-
-
-class Route:
-    """One operation. count: requests. error: there is no such operation, this is the answer. owner: whose it is, for the handler. scopes:
-    where the operation can be carried out in more than one place, by the parameter `scope`; its own is among them."""
-
-    __slots__ = ("count", "endless", "error", "handler", "label", "owner", "scopes")
-
-    def __init__(
-        self, label: str, handler: Handler | None, error: ApiError | None = None, *, owner: Any = None, endless: bool = False
-    ) -> None:
-        self.owner = owner
-        self.endless = endless
-        self.label = label
-        self.handler: Any = handler
-        self.error = error
-        self.scopes: dict[str, Route] = {}
-        self.count = 0
-
-    def of_scope(self, scope: str) -> "Route":
-        """The same operation there. Raises ApiError (400) where it cannot be carried out there."""
-        if not self.scopes:
-            return self
-        found = self.scopes.get(scope)
-        if found is None:
-            wider = "" if "global" in self.scopes else "; the agent has no global group (consensus.hierarchy)"
-            raise bad("scope", scope, " or ".join(self.scopes) + wider)
-        return found
 
 
 class Router:

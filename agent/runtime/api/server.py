@@ -16,8 +16,8 @@ from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import HEADERS_MAX, ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.figures import ServerFigures
-from agent.runtime.api.plan import Plan, Sender, foreign, split_target
-from agent.runtime.api.router import ALL, Route, Router
+from agent.runtime.api.plan import Plan, Route, Sender, foreign, split_target
+from agent.runtime.api.router import ALL, Router
 from agent.runtime.wheel import TimerWheel
 
 PLANS_MAX: Final = 2_048

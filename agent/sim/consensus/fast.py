@@ -18,6 +18,7 @@ from agent.core.raft.wire import decode, encode
 from agent.core.replica.io import FastDecided, FastPropose, FastUndecided, Propose, Send
 from agent.core.replica.log import Recovered
 from agent.sim.consensus.cores import RAFT_FAST
+from agent.sim.consensus.driver import Driver
 from agent.sim.consensus.host import Answer, Host, Reply, Waiting
 from agent.sim.consensus.machine import REGISTRY, Command, envelope
 from agent.sim.consensus.run import Core
@@ -33,7 +34,7 @@ class FastService(Service):
 
     fast = 0
 
-    def __init__(self, driver: Any) -> None:
+    def __init__(self, driver: Driver) -> None:
         super().__init__(driver)
         self._renewals = Renewals(CONFIG.fast_timeout_s)
         """As if the clients knew: they go from host to host."""

@@ -37,8 +37,6 @@ the leader, from some or all; freeze: the leader stands still, and is cut off wh
 its place. loss, disorder and snapshots (often) are there from the beginning of a run; the others come and go."""
 FROM_THE_START = ("loss", "disorder", "snapshots")
 OPERATOR_S = 0.25
-LOST_MAX = 1
-"""Disks lost at once, before their voters are replaced: more would lose what is committed, and no protocol can help it."""
 
 
 def draw_features(random: Random) -> tuple[str, ...]:

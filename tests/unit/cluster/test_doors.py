@@ -3,7 +3,8 @@
 from types import SimpleNamespace
 from typing import Any
 
-from agent.cluster.doors import DOORS_MAX, Passage, chosen, known, place_in
+from agent.cluster.board import known
+from agent.cluster.doors import DOORS_MAX, Passage, chosen, place_in
 from agent.cluster.identity import Profile
 from agent.core.gossip.facts import Door, Doors, decode, encode
 

@@ -1,0 +1,94 @@
+"""The configuration, replica, leader and transport that the components of a consensus service share."""
+
+from collections.abc import Callable
+from random import Random, SystemRandom
+from typing import TYPE_CHECKING
+
+from agent.cluster.consensus import messages
+from agent.cluster.consensus.config import ConsensusConfig
+from agent.cluster.consensus.host import Host
+from agent.cluster.consensus.life import Life
+from agent.cluster.consensus.post import Post
+from agent.cluster.consensus.seats import Board, Seen
+from agent.core.machine.machine import Machine
+from agent.core.machine.registry import Registry
+from agent.core.modes import messages as wire
+from agent.core.swim.messages import Place
+from agent.runtime.log import Logger
+from agent.runtime.peers.transport import PeerTransport
+from agent.runtime.peers.wire import Frame
+
+if TYPE_CHECKING:
+    from agent.runtime.transport.tls import MutualTls
+
+
+class GroupState:
+    """One agent's view of its consensus group."""
+
+    def __init__(
+        self,
+        config: ConsensusConfig,
+        cluster: str,
+        name: str,
+        board: Board,
+        log: Logger,
+        keys: Callable[[], tuple[bytes, ...]],
+        tls: "MutualTls | None",
+        registry: Registry | None,
+        tell: Callable[[str, str], None],
+    ) -> None:
+        self.config = config
+        self.name = name
+        self.log = log
+        self.board = board
+        self.life = Life(config, cluster, name, log, registry)
+        self.off = ""
+        """Why this agent takes no part; empty: it does, or is on its way."""
+        self.tell = tell
+        self.place: Place = ("", 0)
+        chance = Random(SystemRandom().getrandbits(64))
+        self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, chance, keys, tls)
+        self.post = Post(config.group, self.transport, wire.encode, wire.decode)
+        self.client_only = config.role == "client"
+        self.leaving = False
+        """It is about to stop, and says so."""
+        self.seen: dict[str, Seen] = {}
+        """The membership that other agents advertised at the last poll."""
+        self.leader_seat = ""
+        """The agent that advertises itself as leader."""
+
+    def host(self) -> Host | None:
+        member = self.life.member
+        return member.host if member is not None and not member.host.broken else None
+
+    @property
+    def machine(self) -> Machine | None:
+        """The own copy of the state, to be looked at in `ready` of a read; None where there is none."""
+        return self.life.member.machine if self.life.member is not None and not self.off else None
+
+    @property
+    def leads(self) -> bool:
+        host = self.host()
+        return host is not None and host.leads
+
+    def machine_ms(self) -> int:
+        """Machine time, as a leader's command would say it; elsewhere, that of the last one applied."""
+        member = self.life.member
+        return 0 if member is None else member.host.machine_ms() if member.host.takes else member.machine.time_ms
+
+    def leader_name(self) -> str:
+        """The agent that leads, as far as it is known here; empty for nobody."""
+        host = self.host()
+        if host is not None and host.leader:
+            if name := self.post.name_of(host.leader):
+                return name if name != self.name else ""
+        return self.leader_seat
+
+    def say(self, name: str, message: messages.Message) -> bool:
+        return self.post.say(name, message)
+
+    def _on_frames(self, name: str, frames: list[Frame]) -> None:
+        self.post.on_frames(name, frames)
+
+    def _on_unreachable(self, name: str) -> None:
+        self.post.on_unreachable(name)

@@ -1,0 +1,61 @@
+"""The region replica, known regions and transport that the components of the global group share."""
+
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from agent.cluster.consensus.service import Consensus
+from agent.cluster.doors import Known
+from agent.cluster.hierarchy.config import HierarchyConfig
+from agent.cluster.hierarchy.crossing import Crossing
+from agent.cluster.hierarchy.figures import GlobalFigures
+from agent.cluster.hierarchy.founding import GlobalFounding
+from agent.cluster.hierarchy.seat import Seat
+from agent.cluster.hierarchy.standing import Standing
+from agent.core.hierarchy.part import GlobalPart
+
+if TYPE_CHECKING:
+    from agent.runtime.transport.tls import MutualTls
+
+
+class GlobalState:
+    """One agent's view of the global consensus group."""
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        config: HierarchyConfig,
+        group: str,
+        cluster: str,
+        region: str,
+        keys: Callable[[], tuple[bytes, ...]],
+        tls: "MutualTls | None",
+    ) -> None:
+        self.config = config
+        self.consensus = consensus
+        self.group = group
+        self.region = region
+        self.name = consensus.name
+        self.log = consensus.log
+        self.figures = GlobalFigures()
+        self.crossing = Crossing(cluster, consensus.name, region, consensus.log, keys, tls)
+        self.standing = Standing()
+        self.founding = GlobalFounding(cluster, group, region, config.regions, consensus.config.timing.settle)
+        self.seat: Seat | None = None
+        self.doors: Known = {}
+        """Other regions', as far as they were ever told: what is cut off is to be found again."""
+
+    @property
+    def client_only(self) -> bool:
+        return self.consensus.client_only
+
+    @property
+    def part(self) -> GlobalPart | None:
+        """What this agent's replica of the region has of the global group."""
+        machine = self.consensus.machine
+        part = machine.parts.get("global") if machine is not None else None
+        return part if isinstance(part, GlobalPart) else None
+
+    def without_s(self) -> float:
+        """For how long no leading region has been known here; 0 while one is."""
+        return self.seat.without_s() if self.seat is not None else self.standing.without_s(time.monotonic())

@@ -1,0 +1,83 @@
+"""The membership, gossip and RPC state that the components of a cluster node share."""
+
+import time
+from typing import Any, Protocol
+
+from agent.cluster.asks import Asks
+from agent.cluster.config import ClusterConfig
+from agent.cluster.events import Events
+from agent.cluster.frame import Stamps
+from agent.cluster.gossiper import Gossiper
+from agent.cluster.inlet import Inlet
+from agent.cluster.keys import Keys
+from agent.cluster.peers import Peers
+from agent.cluster.publisher import Publisher
+from agent.cluster.purges import Purges
+from agent.cluster.wellbeing import Wellbeing
+from agent.core.gossip.facts import Fact, FarRegions, readable
+from agent.core.swim.core import Swim
+from agent.runtime.discovery import Discovery
+from agent.runtime.discovery.joiner import Joiner
+from agent.runtime.driver import Driver
+from agent.runtime.log import Logger
+from agent.runtime.throttle import Throttle
+
+
+class RegionGateway(Protocol):
+    """What the components need from this agent's WAN gateway."""
+
+    far: FarRegions | None
+
+    @property
+    def wan(self) -> "ClusterState | None": ...
+    def members(self) -> list[dict[str, Any]]: ...
+    async def across(self, what: str, argument: str, wait_s: float) -> dict[str, str]: ...
+
+
+class ClusterState:
+    """One agent's view of a gossip cluster."""
+
+    # These exist once the node has started.
+    keys: Keys
+    inlet: Inlet
+    swim: Swim
+    driver: Driver
+    gossiper: Gossiper
+    asks: Asks
+    publisher: Publisher
+    purges: Purges
+    joiner: Joiner
+    discovery: Discovery
+
+    def __init__(self, config: ClusterConfig, name: str, region: str, zone: str, log: Logger, peers: Peers, events: Events) -> None:
+        self.config = config
+        self.name = name
+        self.region = region
+        self.zone = zone
+        self.log = log
+        self.stamps = Stamps(lambda: int(time.time() * 1000))
+        self.wellbeing = Wellbeing(Throttle())
+        self.running = False
+        self.peers = peers
+        self.events = events
+        self.gateway: RegionGateway | None = None
+
+    def facts_of(self, name: str) -> dict[str, Fact]:
+        """What a member, or this one, says of itself, by key; nothing where it is not there."""
+        state = self.gossiper.core.nodes.by_name.get(name)
+        if state is None or (name != self.name and name not in self.peers.live):
+            return {}
+        facts = {key: readable(key, value) for key, value in state.live()}
+        return {key: fact for key, fact in facts.items() if fact is not None}
+
+    def fact_of(self, name: str, key: str) -> Fact | None:
+        """One of these; None where it is not there."""
+        state = self.gossiper.core.nodes.by_name.get(name)
+        value = state.value(key) if state is not None and (name == self.name or name in self.peers.live) else None
+        return readable(key, value) if value is not None else None
+
+    def note_keys(self, why: str) -> None:
+        """The ring has changed."""
+        names = ", ".join(str(each["fingerprint"]) for each in self.keys.fingerprints())
+        self.log.info("cluster_keys", why=why, keys=names)
+        self.events.tell("key", self.name, f"{why}: {names}")
