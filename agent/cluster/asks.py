@@ -1,7 +1,8 @@
-"""Questions to other members and their answers, over membership's user messages: round trips, orders to the key ring, other regions.
+"""Request/response RPC between members, carried in SWIM user messages.
 
-A question and its answer are sealed as everything is. They may be replayed within what the replay window lets through, so a question
-that is older than its time limit is not answered. What is not answered is asked again; who was asked twice acts once.
+Used for pings, key ring commands and cross-region requests. Messages are encrypted like all others. The replay window may let a
+replay through, so a request older than its timeout is ignored. Unanswered requests are retried, and the receiver executes duplicates
+once.
 """
 
 import asyncio

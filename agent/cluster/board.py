@@ -1,4 +1,4 @@
-"""Seats in consensus groups, doors between regions and coordinators' chairs, told and read through the cluster fabric."""
+"""Publishes and reads consensus membership, region endpoints and coordinator addresses through gossip."""
 
 import time
 

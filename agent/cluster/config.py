@@ -1,4 +1,4 @@
-"""What a file says under `cluster:`. This module and `validate` are all of the cluster that an agent without one loads."""
+"""Settings under `cluster:`. An agent without a cluster loads only this module and `validate`."""
 
 from typing import Annotated, Literal
 

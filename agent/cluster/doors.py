@@ -1,7 +1,7 @@
-"""Where regions hear each other's part of the global consensus group: what agents tell of themselves, carried across by gateways.
+"""Relays the addresses of the global consensus group between regions.
 
-An agent tells its region (`Door`). Each gateway tells the other gateways its region's (`Doors`), and its region what they tell. A region
-is what a gateway is in: none can speak for another. Agents of several regions in one gossip cluster need no gateway for it.
+Each agent advertises its address in its region. A gateway publishes its region's addresses to the other gateways, and theirs to its
+region. A gateway can speak only for its own region. Regions that share one gossip cluster need no gateway.
 """
 
 from collections.abc import Iterable

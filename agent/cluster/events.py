@@ -1,4 +1,4 @@
-"""What happens in the cluster, for whoever watches."""
+"""Publishes cluster events to subscribers."""
 
 import time
 from collections.abc import Callable

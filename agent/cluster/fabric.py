@@ -1,4 +1,4 @@
-"""One agent's part in the cluster: membership, gossip and what they need, put together, beside the data path and never in its way."""
+"""The cluster node: starts membership and gossip, and executes their effects. It never blocks the data path."""
 
 import asyncio
 import time

@@ -1,8 +1,7 @@
-"""What one region asks others: who there has a purge, to change their key rings, who their gateways are.
+"""Cross-region requests: purge acknowledgements, key ring changes and gateway lists.
 
-Any agent asks a gateway of its region (`Regions.ask`); that one asks a gateway of each other region (`GatewayAnswers`), and that one its
-own region. Each step is a question of `asks`, with what is said below as JSON in it. Of a region that does not answer in time nothing is
-known, and it is named.
+An agent sends the request to a local gateway, which forwards it to a gateway of each other region, which queries its own members.
+Each hop is an RPC with a JSON payload. A region that does not respond in time is reported as unreachable.
 """
 
 import asyncio

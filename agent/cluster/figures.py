@@ -1,4 +1,4 @@
-"""The cluster's counters, in one place for the metrics and the admin API."""
+"""Collects the cluster's counters for metrics and the admin API."""
 
 from agent.cluster.state import ClusterState
 from agent.core.swim.messages import ALIVE, DEAD, LEFT, STATE_NAMES, SUSPECT

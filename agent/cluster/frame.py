@@ -1,9 +1,9 @@
-"""What our user data begin with: what they are, and when they were said.
+"""The header of our SWIM user messages: message kind and timestamp.
 
     frame = kind(1) stamp(8) body        stamp: of the hybrid logical clock
 
-A stamp that is too far ahead of our wall clock is refused and counted, so that one wrong clock drags no other along. What it stamped
-is heard all the same: gossip numbers its own versions, and an invalidation must not be lost to somebody's clock.
+A timestamp too far ahead of the local clock is rejected and counted, so one bad clock cannot advance the others. The body is still
+processed: gossip has its own versions, and clock skew must not lose an invalidation.
 """
 
 from collections import deque

@@ -1,12 +1,12 @@
-"""An agent that speaks for its region: a member of a second cluster, that of all regions' gateways, and what it passes between the two.
+"""The WAN gateway: joins a second cluster made of all regions' gateways and relays between it and the local one.
 
-Endpoints: each gateway tells the others what its region announces, and its region what the others tell, a handful of keys for each region.
-Several gateways of a region tell the same; what one of them says counts while that one is there.
+Endpoints: a gateway exports its region's endpoints and imports the others', in a few keys per region. Gateways of one region publish
+the same data, and each one's copy is valid while it is alive.
 
-Invalidations: each gateway repeats among the gateways what its region says, and in its region what gateways say, with the origin's own
-numbers (`agent.core.gossip.across`), so that whoever hears it twice knows, and whoever misses it sees a gap.
+Invalidations: relayed both ways with the origin's sequence numbers (`agent.core.gossip.across`), so receivers detect duplicates and
+gaps.
 
-Doors: where other regions' consensus is heard (`agent.cluster.doors`), each second.
+Global consensus addresses (`agent.cluster.doors`): relayed every second.
 """
 
 import asyncio

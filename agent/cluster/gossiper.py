@@ -1,4 +1,4 @@
-"""Drives the gossip core on the event loop: inputs in order, effects carried out in order, one timer."""
+"""Drives the gossip core on the event loop with one timer, keeping inputs and effects in order."""
 
 import asyncio
 import time

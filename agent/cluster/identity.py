@@ -1,4 +1,4 @@
-"""Who this member is to the others: its metadata, within memberlist's 512 octets and in Serf's form, and its address."""
+"""This member's advertised address and metadata, in Serf's format and within memberlist's 512-byte limit."""
 
 import socket
 from fcntl import ioctl

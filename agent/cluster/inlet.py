@@ -1,8 +1,8 @@
-"""Between the socket and the driver: packets take at most a share of the event loop, whatever comes in.
+"""Limits the share of event loop time spent on incoming packets.
 
-A packet costs some 100 µs (decryption, parsing, the core). What would take more than the share waits in a queue with an end, so that
-a process that was stopped reads what came meanwhile. A peer has a part of that queue and no more, so that one bad peer does not
-silence the others. Streams have bounds of their own (`runtime/streams.py`).
+A packet costs about 100 µs to decrypt, parse and process. Excess packets wait in a bounded queue, so a paused process can catch up.
+Each peer may use only part of the queue, so one bad peer cannot starve the rest. Streams have their own limits
+(`runtime/streams.py`).
 """
 
 import asyncio

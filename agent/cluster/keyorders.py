@@ -1,7 +1,7 @@
-"""Orders to the key rings of all members: list, install, use, remove; the same three steps as Serf's.
+"""Cluster-wide key ring commands: list, and Serf's three rotation steps install, use and remove.
 
-They travel as questions of our own (`asks`), sealed by the ring that they are about. Serf's agents have another way for theirs, so their
-rings are named among the errors and not changed.
+Commands travel as RPCs encrypted with the ring they change. Serf agents use another mechanism, so they are listed as errors and left
+unchanged.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The key ring as people handle it: named by fingerprints, from a file that is read again, or live."""
+"""Manages the local key ring: fingerprints, file reloads and live changes."""
 
 import base64
 import hashlib

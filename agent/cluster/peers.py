@@ -1,7 +1,6 @@
-"""What the data path needs of what other members say, decoded, and which of them are there to be believed.
+"""Tracks live members and decodes the parts of their gossiped state that the data path needs.
 
-All else that they say stays as the octets that the gossip core has, until somebody asks (`Fabric.facts_of`): a table of round
-trips is three times as large decoded.
+Other values stay encoded in the gossip core until `facts_of` requests them: a round-trip table is three times as large when decoded.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""Turns what this agent knows of itself into keys of its gossiped state: what changed, no more often than it is worth."""
+"""Publishes changes in this agent's state to gossip, with rate limits."""
 
 from collections.abc import Callable
 from typing import Final

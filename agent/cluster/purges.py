@@ -1,4 +1,4 @@
-"""Invalidations as the host gives them: numbered by the gossip core, with a context for the caller, awaited where it wishes."""
+"""Issues invalidations through gossip, returns their causal context and optionally waits for acknowledgements."""
 
 import asyncio
 from collections.abc import Callable

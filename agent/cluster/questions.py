@@ -1,4 +1,4 @@
-"""What one member asks another about itself: whether it is there, and how busy it is."""
+"""Queries and commands about individual members: ping, load, hot keys and removal."""
 
 import time
 from typing import Final

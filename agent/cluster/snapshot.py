@@ -1,4 +1,4 @@
-"""The cluster as the admin API and its page show it: plain values, ready for JSON."""
+"""Converts cluster members to JSON values for the admin API and its page."""
 
 from typing import Any
 

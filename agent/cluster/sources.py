@@ -1,4 +1,4 @@
-"""The configured ways to find members, as discovery's sources. What a source needs is imported only where it is configured."""
+"""Builds the configured discovery sources, importing each one's dependencies only when it is used."""
 
 from agent.cluster.config import ClusterConfig
 from agent.core.swim.messages import Place

@@ -1,4 +1,4 @@
-"""What keeps this agent from being a member as others are, in words for whoever operates it."""
+"""Detects membership problems and describes them for operators."""
 
 from math import inf
 from typing import Final

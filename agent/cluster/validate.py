@@ -1,4 +1,4 @@
-"""What is wrong with a `cluster:` section that its types allow."""
+"""Semantic validation of the `cluster:` settings."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,4 +1,6 @@
-"""How unwell this agent finds itself, for Lifeguard's local health: who lost time blames others later. And how large the crowd left it."""
+"""Computes Lifeguard's local health input, so a stalled agent is slower to suspect others. Also releases memory after membership
+changes.
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""The agent's end of the stream to its coordinator: it reports, hears documents, and has a lease while it is heard.
+"""The agent's coordinator client: sends reports, receives documents and holds a liveness lease.
 
-Nothing on the data path waits for anything here. Without a coordinator an agent goes on with what it heard last.
+The data path never waits for it. Without a coordinator, the agent keeps using the last documents it received.
 """

@@ -1,4 +1,4 @@
-"""What a file says under `control:`. This module is all of it that an agent without one loads."""
+"""Settings under `control:`. An agent without them loads only this module."""
 
 from typing import Final
 

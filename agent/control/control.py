@@ -1,7 +1,6 @@
-"""Keeps an agent connected with whoever leads the coordinators, and is what the rest of the agent knows of it.
+"""Keeps the agent connected to the leading coordinator and exposes that connection to the rest of the agent.
 
-Every call here returns at once, whatever coordinators do. Reports are differences to what was sent last, so one that could not go costs
-nothing: the next one says it too.
+No call blocks. Reports are deltas against the last one sent, so the next report covers one that could not be sent.
 """
 
 import asyncio

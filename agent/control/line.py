@@ -1,4 +1,4 @@
-"""One connection with a coordinator: dialled, proved, and cut off when it sends what no coordinator would."""
+"""One authenticated connection to a coordinator, closed on any protocol violation."""
 
 import asyncio
 import ssl

@@ -1,7 +1,6 @@
-"""How long an agent waits: for a coordinator's answer, before it takes silence for the end, and before it tries again.
+"""Response timeouts, idle timeouts and reconnect backoff for the coordinator connection.
 
-Thousands do the same at the same time. So much of it is drawn by chance, and longer each time that it was in vain: whoever goes away and
-comes again only makes the queue longer.
+Thousands of agents may reconnect together, so the delays have jitter and grow after each failure.
 """
 
 from random import Random

@@ -1,9 +1,8 @@
-"""The latest documents on disk, one file a topic, so that an agent that starts while no coordinator is there goes on with them.
+"""Caches the latest document of each topic on disk, so an agent can start without a coordinator.
 
     file = MAGIC, BLAKE2b-256 of the rest, msgpack of (topic, digest, body)
 
-A file is put in place by rename once it is on the disk. One that is damaged is as good as none. Another thread writes; what the disk
-does not take is said and counted, and changes nothing else.
+A background thread syncs each file and renames it into place. Corrupt files are ignored. Write errors are only logged and counted.
 """
 
 import asyncio

@@ -1,5 +1,5 @@
-"""The coordinator: what agents report to, and where it is decided who has which shard, how many instances run, and how a new version gets
-out. Never on the path of a request.
+"""The control plane: receives agent reports and decides shard placement, scaling and rollouts. It is never on the request path.
 
-Runs inside an agent's process (`pilotfish coordinator`), one to five of them. `store` is what they have in common; `service` lets one of
-them lead; the parts (`part.py`) decide there. Knows the agent by callables alone."""
+One to five replicas run inside agent processes (`pilotfish coordinator`). They share a `store`; `service` elects a leader, which runs
+the parts (`part.py`). The coordinator reaches its agent only through callbacks.
+"""

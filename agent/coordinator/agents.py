@@ -1,6 +1,6 @@
-"""The part that keeps who belongs to the fleet, so that the next leader knows whom to miss; and the endpoints for single agents.
+"""Persists fleet membership, so a new leader knows which agents are missing, and serves the per-agent endpoints.
 
-Agents are stored in `BUCKETS` values, by a hash of their name: a thousand that come at once are a few commits, and one is a small one.
+Agents are hashed by name into `BUCKETS` values: a thousand simultaneous joins take a few commits, and a single join a small one.
 Heartbeats and reports are not stored.
 """
 

@@ -1,7 +1,7 @@
-"""Keeps the audit log in the store short: the leader writes the oldest records to files of its own and deletes them there.
+"""Moves the oldest audit records from the store to files on the leader.
 
-The chain goes on: `Head` has the number and the hash of the last record that went. A file is a record a line, as JSON, and is only ever
-added to; `pilotfish audit verify FILE…` checks files, from several replicas too.
+`Head` keeps the number and hash of the last archived record, so the chain continues. Files are append-only JSON lines. `pilotfish
+audit verify FILE…` checks them, also across replicas.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
-"""The audit log: append-only, hash-chained, in the store. Every change through the API and every decision of a part is in it.
+"""The append-only, hash-chained audit log in the store. It records every API change and every decision of a part.
 
-`audit/head` says what the last record is; each commit expects it as it was read, so that writers on several replicas make one chain.
+Each commit does a compare-and-set on `audit/head`, so writers on several replicas build one chain.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Records of the audit log, each with the hash of the one before it: pure, so that a file of them can be checked anywhere."""
+"""Audit records and their hash chain. No I/O, so exported files can be verified anywhere."""
 
 import hashlib
 from collections.abc import Iterable

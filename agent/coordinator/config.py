@@ -1,4 +1,4 @@
-"""What a file says under `coordinator:`. This module and `validate` are all of it that an agent without one loads."""
+"""Settings under `coordinator:`. An agent without a coordinator loads only this module and `validate`."""
 
 from typing import Annotated, Literal
 

@@ -1,4 +1,4 @@
-"""Which edition of a policy somebody has read: who changes a part of it says so, and undoes no change that another made meanwhile."""
+"""Computes a policy's ETag, so a conditional update cannot overwrite a concurrent change."""
 
 import hashlib
 from typing import Any

@@ -1,6 +1,6 @@
-"""The agents that this coordinator knows, and what is published to them. On the leader alone; empty elsewhere.
+"""The leader's registry of agents and of the documents published to them. Empty on followers.
 
-No sockets here: `stream` brings what agents say, and takes what they are told.
+It uses no sockets: `stream` carries the messages.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What a part of the coordinator is (shards, scaling, rollouts), and what it is given."""
+"""The base class and context for coordinator components such as shards, scaling and rollouts."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass

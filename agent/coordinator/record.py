@@ -1,4 +1,4 @@
-"""An agent as the coordinator knows it."""
+"""The coordinator's record of one agent."""
 
 from typing import Any, Literal
 

@@ -1,4 +1,4 @@
-"""The coordinator's replicas: each one's place in the store, and what they share there."""
+"""Registers coordinator replicas in the store and loads the data they share."""
 
 import asyncio
 import secrets

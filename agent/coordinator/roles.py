@@ -1,4 +1,4 @@
-"""Who calls the coordinator's API, and what they may."""
+"""Authenticates and authorizes callers of the coordinator API."""
 
 import hashlib
 import hmac

@@ -1,4 +1,4 @@
-"""A replica: registers, answers, stands for the leadership, and runs the parts while it has it."""
+"""A coordinator replica: registers itself, serves the API, campaigns for leadership and runs the parts while it leads."""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable

@@ -1,4 +1,4 @@
-"""Where agents reach the coordinator: brings what they say to the fleet, and takes to them what it says."""
+"""The server side of the agent control stream: carries messages between agents and the fleet registry."""
 
 import asyncio
 import traceback

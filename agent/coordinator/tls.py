@@ -1,4 +1,4 @@
-"""TLS of the coordinator's API: certificates that are renewed while it listens, clients' certificates where they are believed."""
+"""TLS for the coordinator API, with certificate reloading and optional client certificates."""
 
 import ssl
 from typing import Any

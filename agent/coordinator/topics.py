@@ -1,6 +1,6 @@
-"""Documents that agents follow: the latest of each topic, who has it, who is to get it yet.
+"""Tracks the latest document of each topic and its delivery to subscribed agents.
 
-An agent that is slow to take things gets the latest once it can, and none of those that came and went in between.
+A slow agent skips intermediate versions and receives only the latest.
 """
 
 import hashlib

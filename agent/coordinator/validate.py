@@ -1,4 +1,4 @@
-"""What a coordinator's settings allow one by one and not together."""
+"""Cross-field validation of the `coordinator:` settings."""
 
 import re
 from datetime import date

@@ -1,0 +1,1 @@
+"""Protocol logic and algorithms without I/O. Callers supply time and randomness."""

@@ -1,4 +1,4 @@
-"""Counts by upper bound, for what is told as quantiles and to Prometheus."""
+"""A bucketed histogram for quantiles and Prometheus metrics."""
 
 from bisect import bisect_left
 

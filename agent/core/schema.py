@@ -1,4 +1,4 @@
-"""Words to say JSON schemas and OpenAPI operations with."""
+"""Helpers for writing JSON schemas and OpenAPI operations."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""How connections between our own processes are secured, as files say it."""
+"""Settings that secure connections between Pilotfish processes."""
 
 import base64
 import binascii

@@ -1,4 +1,4 @@
-"""What requests to servers of operators bring."""
+"""Reads JSON request bodies for the admin and coordinator servers."""
 
 import gc
 import json

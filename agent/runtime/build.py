@@ -1,4 +1,4 @@
-"""What is running: the version, and whether the data path's modules are compiled here or run as they are written."""
+"""Reports the running version and whether the data path is compiled or interpreted."""
 
 import platform
 

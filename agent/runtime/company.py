@@ -1,6 +1,6 @@
-"""Whether others than this agent still run in its pod: what the kernel shows of its network, and of its processes where they are shared.
+"""Detects whether other processes still run in the pod, from its sockets and, if shared, its process table.
 
-Everybody else there has another user, so whose a socket or a process is tells enough.
+The agent runs as its own user, so the owner of a socket or process identifies it.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""What compiled modules (`setup.py`) say to the compiler. Interpreted, it says nothing, and needs no package."""
+"""mypyc annotations for compiled modules (`setup.py`), with a dependency-free fallback for interpreted builds."""
 
 from typing import TYPE_CHECKING, Any
 

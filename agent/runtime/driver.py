@@ -1,11 +1,10 @@
-"""Drives a sans-IO membership core: feeds it, carries its effects out in order, wakes it with one timer.
+"""Drives a sans-IO membership core: feeds inputs, executes effects in order and wakes it with one timer.
 
     driver = Driver(core, SocketTransport(("10.0.0.1", 7946)), Envelope("blue", ring), tell, log)
     await driver.start()
     driver.feed(Join((("10.0.0.2", 7946),)))
 
-The order of a step's effects is the core's. What the application hears (`tell`) may feed again; that input waits until the effects
-of this one are carried out.
+The application callback (`tell`) may feed new input, which is queued until the current effects are done.
 """
 
 import asyncio

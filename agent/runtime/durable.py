@@ -1,4 +1,4 @@
-"""Small files that are whole after a crash: the old one or the new one."""
+"""Writes small files atomically: a crash leaves the old or the new content."""
 
 import os
 import tempfile

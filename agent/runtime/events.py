@@ -1,8 +1,7 @@
-"""What happens (in a cluster, in a fleet) as server-sent events: numbered, kept for a while, and told to any number of readers up to a
-bound.
+"""A ring buffer of numbered events, served as server-sent events to a bounded number of clients.
 
-A reader is a place in the ring and nothing more, so that none costs memory for being slow. One that does not take what is written to it,
-or that the ring has overtaken, is cut off; it comes back with `Last-Event-ID` and is told how many events it missed.
+A client is only a cursor, so slow clients use no extra memory. One that stalls or falls behind the ring is disconnected; on
+reconnecting with `Last-Event-ID` it learns how many events it missed.
 """
 
 import asyncio

@@ -1,9 +1,7 @@
-"""Pauses of the garbage collector, which stop every connection at once: kept short, and counted.
+"""Shortens and measures garbage collection pauses, which stall every connection.
 
-A full collection walks every object that there is. What imports and start-up made lives as long as the process, some 100,000
-objects of which a walk takes 14 ms here; set aside (`gc.freeze`), a full collection of what requests made takes about 1 ms.
-
-What else is there to stay, as a long log or thousands of connections, is set aside by the first full collection that takes longer.
+Start-up creates about 100,000 permanent objects, which took 14 ms to scan. After `gc.freeze`, a full collection takes about 1 ms.
+Later long-lived objects, such as a long log or many connections, are frozen after the first slow full collection.
 """
 
 import ctypes

@@ -1,4 +1,4 @@
-"""The API server of a cluster, as a pod's service account may use it."""
+"""A Kubernetes API client that uses the pod's service account."""
 
 import ssl
 from collections.abc import Mapping

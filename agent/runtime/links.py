@@ -1,4 +1,4 @@
-"""What passed between this member and its peers, and what was dropped and why: counted always, logged seldom."""
+"""Counters for gossip traffic and dropped packets, with rate-limited logging."""
 
 from collections.abc import Callable
 from typing import Final

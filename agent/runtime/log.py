@@ -1,5 +1,7 @@
-"""The agent's own log: one JSON object (or text line) an event, on standard error. Never raises into its callers, and never keeps them
-waiting: where nobody reads (a supervisor that stands still, a node whose disk is full), lines are dropped and counted."""
+"""The agent's logger: one JSON object or text line per event, on standard error.
+
+It never raises or blocks. If the reader stalls or the disk is full, lines are dropped and counted.
+"""
 
 import json
 import os

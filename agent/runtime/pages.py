@@ -1,4 +1,4 @@
-"""Pages that come with the agent: plain files, read when they are first asked for. `ui/` beside this file has what all of them use."""
+"""Serves the bundled web pages, loading files on first use. Shared assets are in `ui/`."""
 
 import hashlib
 from functools import cached_property

@@ -1,4 +1,4 @@
-"""Where this machine is reached."""
+"""Finds this machine's reachable addresses."""
 
 import socket
 

@@ -1,8 +1,7 @@
-"""Handing a listening port over to another process that listens on it too, without losing a connection (SO_REUSEPORT, Linux).
+"""Hands a listening port to another process without losing connections (SO_REUSEPORT, Linux).
 
-The kernel spreads new connections over the sockets of a port and resets those that still wait on a socket when it is closed.
-So a socket that is to be closed first gets nothing new: a one-line filter on the port's group names another socket for every
-connection. A socket cannot ask for its own number in the group; whether the filter names another one is tried with a connection.
+Closing a socket resets the connections in its accept queue, so a filter first steers new connections to another socket in the group.
+A socket cannot query its own index, so a probe connection verifies the filter.
 """
 
 import ctypes

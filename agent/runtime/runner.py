@@ -1,7 +1,7 @@
-"""Servers of operators' ports, on which clients that say nothing do not stay.
+"""An aiohttp runner that closes connections that never send a request.
 
-aiohttp waits for a connection's first request for ever. Whoever could reach such a port, or a balancer that forgets its connections, took
-all open files of the process with them, and so its whole traffic.
+By default aiohttp waits forever for the first request, so idle connections to an admin port could exhaust the process's file
+descriptors.
 """
 
 import asyncio

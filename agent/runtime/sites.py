@@ -1,4 +1,4 @@
-"""What keeps pages of other sites, open in an operator's browser, away from the ports that operators use."""
+"""Rejects cross-site browser requests to the admin and coordinator ports."""
 
 from collections.abc import Mapping
 from ipaddress import ip_address

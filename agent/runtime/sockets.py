@@ -1,4 +1,4 @@
-"""What asyncio has no words for, said to the socket itself."""
+"""Socket operations that asyncio does not expose."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Streams between members: what is asked of us and what we ask, within bounds of number, size and time."""
+"""Incoming and outgoing membership streams, with limits on count, size and duration."""
 
 import asyncio
 import ssl

@@ -1,4 +1,4 @@
-"""How much of the time this process's cgroup was not allowed to run (CFS bandwidth control): what sidecars' false deaths come from."""
+"""Measures CPU throttling of this cgroup (CFS bandwidth control), a common cause of false failure detection in sidecars."""
 
 import os
 from typing import Final

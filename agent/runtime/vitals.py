@@ -1,4 +1,4 @@
-"""How much of its processor and memory limits the container uses; of the machine's where it has none."""
+"""Measures CPU and memory use against the container's limits, or the machine's capacity if there are none."""
 
 import os
 from pathlib import Path

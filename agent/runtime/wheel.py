@@ -1,9 +1,8 @@
-"""Time limits for tens of thousands of connections at the price of an attribute.
+"""A timer wheel for the deadlines of tens of thousands of connections.
 
-Moving a limit that lies further off is one assignment (`timed.deadline = now + 30`). A `Timed` stands in one bucket at most; when
-the bucket comes up and its limit has moved on, it is put where the limit now is. So a connection that serves a thousand
-requests a second costs one visit each time its earliest limit would have run out, and no timer is made or cancelled for a
-request. A connection that closes is taken out at once (`drop`): else the wheel would hold all that closed in the last minute.
+Extending a deadline is one assignment (`timed.deadline = now + 30`). A `Timed` sits in at most one bucket and moves only when that
+bucket expires, so requests never create or cancel timers. Closed connections are removed immediately (`drop`), so the wheel does not
+keep them alive.
 """
 
 import asyncio

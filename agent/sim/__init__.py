@@ -1,4 +1,4 @@
-"""The simulator: one seed drives clocks, network, disks, pauses, crashes and restarts, and the cores run in it unchanged.
+"""The deterministic simulator. One seed drives clocks, network, disks, pauses, crashes and restarts.
 
-It stands beside `runtime` on the floor above the cores and does for them, in simulated time, what `runtime` does in real time.
+It runs the unmodified cores in simulated time, as `runtime` does in real time.
 """

@@ -1,8 +1,8 @@
-"""A service under a traffic trace, scaled by one set of rules or another: which requests are slow, and what the replicas cost.
+"""Replays a traffic trace against autoscaling rules and measures slow requests and replica cost.
 
-Each replica serves requests one after the other as they come (M/M/1), so that the share of them that takes longer than the promise follows
-from how busy it is: exp(-(capacity - load) × promise). What comes beyond the capacity waits, and beyond a bound fails. Replicas start with
-a delay, metrics come late and as means of a window, and the rules are asked at their interval, as in a cluster.
+Each replica is an M/M/1 queue, so the share of requests over the latency target is exp(-(capacity - load) × target). Excess requests
+queue up to a limit, then fail. As in a real cluster, replicas start with a delay, metrics are delayed window averages, and rules run
+at intervals.
 """
 
 from collections import deque

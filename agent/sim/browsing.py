@@ -1,4 +1,4 @@
-"""Visitors of a site whose pages lead to one another, before a cache: what fetching ahead removes of the misses, and at what price."""
+"""Simulates visitors following links through a cache, to measure the benefit and cost of prefetching."""
 
 from heapq import heappop, heappush
 from itertools import accumulate

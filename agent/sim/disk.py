@@ -1,8 +1,7 @@
-"""A disk that keeps what was synchronised and, when the power fails, any part of what was not.
+"""A simulated disk that keeps synced data and an arbitrary part of unsynced data on power loss.
 
-Files are written at an offset. Until `fsync` a write is in the page cache: a crash may keep it, lose it, or keep a prefix of it
-(torn), each write by itself, so that a later one can survive an earlier one. A new name, a renamed or a removed one holds after
-`fsync_folder`, as on a POSIX file system; before, a crash keeps the old or the new.
+A crash may keep, lose or tear each unsynced write independently, so a later write can outlive an earlier one. As on POSIX, creating,
+renaming or removing a file is durable only after `fsync_folder`.
 """
 
 from random import Random

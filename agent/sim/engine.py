@@ -1,4 +1,4 @@
-"""Simulated time: calls in the order of their times, and of their asking where the times are equal. One seed, one history."""
+"""The deterministic event scheduler: runs callbacks by time, breaking ties by scheduling order."""
 
 from collections.abc import Callable
 from heapq import heappop, heappush

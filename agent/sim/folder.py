@@ -1,4 +1,4 @@
-"""A write-ahead log's folder on a simulated disk, where the power can fail between any two of its operations."""
+"""A WAL directory on a simulated disk that can lose power between any two operations."""
 
 from agent.core.wal.disk import Op, Remove, Rename, Sync, SyncFolder, Truncate, Write
 from agent.sim.disk import SimDisk

@@ -1,4 +1,4 @@
-"""How good forecasts are on a trace, beside the naive one: that nothing changes."""
+"""Measures forecast accuracy on a trace against a naive no-change forecast."""
 
 from statistics import median
 from typing import Final

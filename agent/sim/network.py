@@ -1,4 +1,4 @@
-"""The network between simulated hosts: latency by zone and region, loss, duplication, reordering, and cuts of every kind."""
+"""A simulated network with zone and region latency, loss, duplication, reordering and partitions."""
 
 from math import exp
 from random import Random

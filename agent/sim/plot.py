@@ -1,4 +1,4 @@
-"""A run as a picture. Imported only when one is asked for: matplotlib is not needed otherwise."""
+"""Plots a simulation run. Imported on demand because it needs matplotlib."""
 
 from pathlib import Path
 from typing import Any

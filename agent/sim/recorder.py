@@ -1,4 +1,4 @@
-"""What a swarm did: how soon deaths were noticed, who was thought dead and was not, and what it cost."""
+"""Records failure detection times, false positives and overhead in a SWIM simulation."""
 
 from agent.core.swim.io import MemberEvent
 from agent.core.swim.messages import SUSPECT

@@ -1,4 +1,4 @@
-"""One run of a swarm from a plan to a report."""
+"""Runs one SWIM simulation from a plan and returns its report."""
 
 from collections.abc import Iterable
 from random import Random

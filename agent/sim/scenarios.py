@@ -1,4 +1,4 @@
-"""What befalls a swarm, by name. A scenario draws from chance of its own, so that every setting meets the same misfortunes."""
+"""Named fault scenarios. Each has its own random generator, so all configurations see the same faults."""
 
 from collections.abc import Callable
 from random import Random

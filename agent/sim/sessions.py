@@ -1,7 +1,7 @@
-"""Sessions of users whose objects lie in tiers behind an agent's memory: what fetching ahead removes of its misses, and at what price.
+"""Simulates user sessions over tiered object storage, to measure the benefit and cost of prefetching.
 
-A user comes, stays for some pages, and each page reads the objects that it is made of, one after another; nearly all of them are about that
-user. The agent's memory holds what its users read lately; the region's tier has some of the rest, the far one all.
+A user visits several pages, each of which reads objects sequentially, mostly about that user. Agent memory holds recent objects, the
+regional tier some of the rest, and the remote tier everything.
 """
 
 from collections.abc import Iterator

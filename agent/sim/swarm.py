@@ -1,4 +1,4 @@
-"""Many SWIM members in one process: their hosts, and what `runtime` does for a real one, in simulated time."""
+"""Runs many SWIM members in one process, in simulated time."""
 
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,7 @@
-"""Groups that change their mode under faults: crash-tolerant, fast and Byzantine epochs one after the other, in simulated time.
+"""Simulates switches between ordered, fast and Byzantine epochs under faults.
 
-Clients try again until they have an answer; an operator proposes the next epoch at one member after another. In Byzantine epochs
-member 1 may lie (`liar`), in the others nobody does: that is what those modes assume.
+Clients retry until they get a response, and an operator proposes the next epoch at successive members. Member 1 may be Byzantine
+(`liar`), but only in Byzantine epochs, as the other modes assume.
 """
 
 from collections.abc import Callable

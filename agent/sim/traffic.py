@@ -1,4 +1,4 @@
-"""Traffic by the minute: recorded traces, and made ones for those who have none at hand."""
+"""Recorded and synthetic per-minute traffic traces."""
 
 import csv
 import gzip

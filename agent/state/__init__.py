@@ -1,1 +1,1 @@
-"""The replicated state for applications: HTTP on a port of its own, over the group's state machine."""
+"""The HTTP API through which applications use the replicated state machine."""

@@ -1,4 +1,4 @@
-"""The state API: what its operations share. It registers them at the agent's API server."""
+"""Assembles the state API and registers its routes with the agent's API server."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Watches for agents that have no copy of the state: they ask one that has, again and again, for what came next."""
+"""Watches on agents without a replica, implemented by polling an agent that has one."""
 
 import json
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Handlers of double barriers."""
+"""Request handlers for double barriers."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""Bodies of requests, as JSON."""
+"""JSON request bodies of the state API."""
 
 from msgspec import UNSET, UnsetType
 

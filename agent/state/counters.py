@@ -1,4 +1,4 @@
-"""Handlers of counters."""
+"""Request handlers for counters."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What of the group and of its state machine can go wrong, as the client sees it."""
+"""Maps consensus and state machine failures to API errors."""
 
 from typing import Any, Final
 

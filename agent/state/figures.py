@@ -1,4 +1,4 @@
-"""What the state API counts; the metrics are made of it."""
+"""Counters behind the state API's metrics."""
 
 
 class StateFigures:

@@ -1,4 +1,4 @@
-"""All operations of the API. `openapi.py` describes them; a test holds one against the other."""
+"""The route table of the state API. A test checks it against `openapi.py`."""
 
 from functools import partial
 

@@ -1,4 +1,4 @@
-"""Handlers of locks and elections: held or waited for, for as long as a lease lasts."""
+"""Request handlers for locks and elections, which are held or awaited under a lease."""
 
 import json
 from typing import Any, Final

@@ -1,8 +1,7 @@
-"""Watches: whoever wants to hear of changed keys, from a revision on.
+"""Delivers key changes to watches, starting at a given revision.
 
-A watch is a place in the history and nothing more, so none costs memory for being slow. While its reader takes what is written it is
-*live*: new events are told as they are applied. When the reader stops, the watch stays where it is; when the reader goes on it catches up
-from the history, and if that has forgotten what comes next, it hears so (`compacted`) and ends.
+A watch is only a cursor into the history, so a slow client uses no extra memory. While the client keeps up, the watch is *live* and
+gets events as they are applied. A stalled watch later catches up from the history, or ends with `compacted` if those events are gone.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Handlers of the key-value store: one key as octets, ranges, compare-and-set."""
+"""Request handlers for the key-value store: single keys, ranges and compare-and-set."""
 
 import base64
 from typing import Any, Final

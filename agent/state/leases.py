@@ -1,4 +1,4 @@
-"""Handlers of leases and sessions."""
+"""Request handlers for leases and sessions."""
 
 from itertools import islice
 from typing import Any, Final

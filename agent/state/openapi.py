@@ -1,4 +1,4 @@
-"""The state API's part of the OpenAPI document. Tests hold it against the routes, and every answer that they get against its schema."""
+"""The state API's OpenAPI description. Tests check the routes and every response against it."""
 
 from typing import Any, Final
 

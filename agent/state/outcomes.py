@@ -1,4 +1,4 @@
-"""Answers to commands."""
+"""Converts command outcomes to API responses."""
 
 from typing import Any
 

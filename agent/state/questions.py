@@ -1,4 +1,4 @@
-"""Reads for agents that have no copy of the state: one that has answers the question as it would a client's of its own."""
+"""Forwards reads from agents without a replica to one that has it, which runs the normal handler."""
 
 from collections.abc import Callable
 from types import SimpleNamespace

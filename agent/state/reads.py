@@ -1,4 +1,4 @@
-"""Reads, gathered: all of one turn of the loop and kind ask the group once."""
+"""Batches reads, so those of one kind in one event loop iteration query the group once."""
 
 import asyncio
 from collections.abc import Callable

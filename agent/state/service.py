@@ -1,4 +1,4 @@
-"""What the API needs of the group; the wiring hands it in. `tests/contract/test_state_service.py` holds every implementation to it."""
+"""The consensus interface that the state API needs. `tests/contract/test_state_service.py` checks every implementation."""
 
 from collections.abc import Callable
 from math import inf

@@ -1,4 +1,4 @@
-"""Server-sent events: a watch of keys, or of who leads an election."""
+"""Server-sent event streams for key watches and election observers."""
 
 from collections.abc import Callable
 from typing import Any, Final

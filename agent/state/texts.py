@@ -1,4 +1,4 @@
-"""Records as JSON has them."""
+"""Encodes key-value records as JSON."""
 
 from typing import Any
 

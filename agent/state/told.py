@@ -1,4 +1,4 @@
-"""Events as JSON, made once for all who watch."""
+"""Encodes watch events as JSON, once for all watchers."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""Handler of transactions: compares, then one list of operations or the other, all in one revision."""
+"""Request handler for transactions: comparisons select one of two operation lists, applied in one revision."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""One key's value: the operation that is asked for most (`setup.py` compiles it)."""
+"""Request handler for reading one key. It is the hottest operation, so `setup.py` compiles it."""
 
 from typing import Final
 

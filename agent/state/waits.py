@@ -1,4 +1,4 @@
-"""Calls that wait for a lock, a leadership, a barrier: looked at again whenever what they wait for has changed."""
+"""Requests blocked on a lock, election or barrier, rechecked whenever it changes."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Handlers of watches: as a stream, as a WebSocket, as a question that is held until there is an answer; and observers of elections."""
+"""Request handlers for watches (event stream, WebSocket, long poll) and election observers."""
 
 from typing import Any, Final
 

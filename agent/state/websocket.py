@@ -1,4 +1,4 @@
-"""Watches over a WebSocket (RFC 6455): many on one connection, begun and cancelled by messages. Framing is wsproto's."""
+"""Multiplexes watches over one WebSocket; JSON messages open and cancel them."""
 
 from typing import Any, Final
 

@@ -1,7 +1,7 @@
-"""Commands on their way: each under a session, so that saying it again to another leader never does it twice.
+"""Submits commands under a session, so a retry at a new leader never executes twice.
 
-What comes without a session of the client's goes under one of the agent's own, whose requests are numbered here. The numbers under way
-span less than the session's window; what would go beyond it waits until the oldest has its outcome.
+Requests without a client session use the agent's own. In-flight request numbers must fit the session's window; further requests wait
+for the oldest to finish.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Brings what is committed to the state machine, in slices, and tells whoever waits for it."""
+"""Applies committed entries to the state machine in time slices and notifies waiters."""
 
 import asyncio
 import time

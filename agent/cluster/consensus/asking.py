@@ -1,6 +1,6 @@
-"""Reads of another agent's copy of the state, for agents that have none: whoever is asked makes sure that its copy is fresh, and answers.
+"""Serves reads for agents without a replica. The responder first makes sure its copy is fresh.
 
-What a question and an answer hold is known to `agent.state` alone; here they are octets.
+Queries and responses are opaque bytes here; `agent.state` defines them.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""The rules' eyes: what is measured over a window, and what the rules make of it (`core/modes/controller.py`).
+"""Collects per-window measurements and feeds them to the mode controller (`core/modes/controller.py`).
 
-The leader measures what passes it; the others tell it, each window, what they saw go wrong. In a Byzantine epoch nobody is told
-anything: each voter goes by what it has seen itself. All of it only where `consensus.mode` is `auto`, or a model is configured
-(`core/modes/adviser.py`).
+The leader measures its traffic, and followers report their errors each window. In a Byzantine epoch each voter uses only its own
+observations. Runs only if `consensus.mode` is `auto` or a model is configured (`core/modes/adviser.py`).
 """
 
 from statistics import median

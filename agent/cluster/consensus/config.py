@@ -1,4 +1,4 @@
-"""What a file says under `consensus:`. This module and `validate` are all of it that an agent without one loads."""
+"""Settings under `consensus:`. An agent without consensus loads only this module and `validate`."""
 
 from typing import Annotated, Literal
 

@@ -1,6 +1,6 @@
-"""How often commands touch what another that is under way touches: what the fast path lives on, measured before there is one.
+"""Measures how often in-flight commands conflict, to predict whether the fast path would help.
 
-To look at what a command touches costs microseconds, so it is done for a part of the time only.
+Inspecting a command's keys costs microseconds, so only part of the traffic is sampled.
 """
 
 from collections import deque

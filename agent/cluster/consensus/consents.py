@@ -1,8 +1,8 @@
-"""Who agrees that a Byzantine epoch is to end, and what this member lets a primary propose.
+"""Tracks voter consent to end a Byzantine epoch, and validates the primary's proposals.
 
-In a crash-tolerant epoch the leader's word is enough. In a Byzantine one a single member could end it and so take the others' protection
-away; hence an entry that ends it is agreed to by those only whose own operator, rules or configuration want it, or who hear the same from
-f + 1 voters, one of whom is correct.
+In a crash-tolerant epoch the leader decides alone. In a Byzantine epoch that would let one member remove everyone's protection. So a
+member accepts the ending entry only if its own operator, rules or configuration want it, or if f + 1 voters do, one of which is
+correct.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What a host needs of its log, and what is asked of it."""
+"""Interfaces of the replica host: its log, and the jobs submitted to it."""
 
 from collections.abc import Callable
 from typing import Protocol

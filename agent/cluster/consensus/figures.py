@@ -1,4 +1,4 @@
-"""What a replica's host counts and measures."""
+"""Counters and histograms of the replica host."""
 
 from typing import Final
 

@@ -1,8 +1,7 @@
-"""Brings commands to whoever leads: the own replica or a peer's, again and again until the deadline, never twice where that could show.
+"""Forwards commands to the local or remote leader, retrying until the deadline when that is safe.
 
-A command that was refused, or lost its place in the log to another, is said again to the next leader. One of which nobody knows what
-became of it (the way to the leader broke, the leader changed) is said again only where that is safe: under a session, whose table of
-outcomes answers the second saying with the first one's outcome, or where the command itself is such.
+A rejected or overwritten command is sent to the next leader. A command with an unknown outcome (lost connection, leader change) is
+retried only if it is idempotent or belongs to a session, which returns the first outcome for a duplicate.
 """
 
 import asyncio

@@ -1,20 +1,17 @@
-"""How a group begins: once, with voters on whom all of them agree. Pure; the host of it tells seats and keeps promises.
+"""Bootstraps a group exactly once, with voters that all founders agree on. No I/O: the caller gossips and persists.
 
-Everybody who may found it says by gossip which voters it would found it with: names and the ids of their logs, as a hash, the *ballot*.
-An agent whose own ballot is that of all the others in it promises it, on disk, and says so; from then on it takes part in no other.
-When all of them have promised, the group is founded: its id is the ballot. Since a founded group has the promises of all its voters,
-two that are founded have no voter in common. With `bootstrap` (names) there can be only one set of names at all. With
-`bootstrap_expect` two sets that never saw each other are possible where more agents than expected start in a network that is divided
-from the first moment; whoever sees a group founds none.
+Each candidate gossips a *ballot*: the hash of the proposed voters' names and log ids. Once all voters in its ballot show the same
+one, it persists and announces a promise, and joins no other ballot. When all have promised, the group exists and the ballot is its
+id. Two groups therefore never share a voter. `bootstrap` allows only one set of names. With `bootstrap_expect`, two groups can form
+if more agents than expected start in an already partitioned network. An agent that sees a group never bootstraps another.
 
-A promise whose others never came is withdrawn after `PROMISE_S`, by taking a new id: whoever founds the group with the old one has a
-voter that does not exist, and no two groups get the same agent.
+An incomplete promise is withdrawn after `PROMISE_S` by taking a new id. A group created with the old id then has a missing voter, and
+still no agent is in two groups.
 
-What a group numbers (revisions, leases, sessions, tokens of locks) begins beyond all that an earlier one of its name gave, which lost its
-state: whoever guards a resource by tokens would refuse everybody, and a session that was kept would be another's. As long as no group
-numbers more than 10,000 things a second over its whole life, the clock on the wall says how far they may be. Each founder tells what its
-own says, the highest counts, and the ballot says which that is. It stands in the state that all begin from, not in the log: so members of
-an older build can take it over. Where one of the founders is of a build that tells none, the group begins with 1.
+Revisions, leases, sessions and fencing tokens must start above those of any earlier group of the same name that lost its state.
+Otherwise fenced resources would reject everyone and old session ids would be reused. The wall clock gives that bound, provided no
+group averages over 10,000 ids a second. The ballot carries the highest bound of all founders. It goes into the initial state, not the
+log, so older builds can load it. If any founder runs a build that sends no bound, numbering starts at 1.
 """
 
 import hashlib

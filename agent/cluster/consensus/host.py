@@ -1,7 +1,7 @@
-"""Drives a replica in the agent: gathers what a turn of the loop brings, steps the core, carries its effects out in order.
+"""Drives a replica: batches the inputs of one event loop iteration, steps the core and executes its effects in order.
 
-A turn costs one `Propose` for all commands, one `Read` at most for all reads of a kind, one write to each peer and one call to the log,
-however much it brings. No task is made for anything. The duties are numbered in `agent.core.replica.io`.
+An iteration costs one `Propose`, at most one `Read` per read kind, one write per peer and one log call, whatever the load. It creates
+no tasks. `agent.core.replica.io` lists the host's duties.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
-"""The key by which a Byzantine epoch knows this agent's word: made once, kept beside the log, told by its seat, and taken into the log.
+"""This member's signing key for Byzantine epochs: created once, advertised by gossip and recorded in the log.
 
-    consensus/main/member.key       32 octets, for the agent alone to read
-
-What counts are the public keys that stand in the log with the members (`Peer.key`): the same for all of them, and never replaced.
+It is stored in `consensus/main/member.key` (32 bytes, readable only by the agent). Only the public keys in the log (`Peer.key`) are
+trusted; all members have the same ones, and they are never replaced.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""From nothing to a member: opens what is kept, founds a group or joins one, and makes the host."""
+"""Member lifecycle: opens stored state, bootstraps or joins a group, and creates the replica host."""
 
 import asyncio
 import shutil

@@ -1,9 +1,9 @@
-"""Machine time as this member says it, and as it lets others say it.
+"""Assigns state machine timestamps and validates those of other members.
 
-While one leads, its word is the time: on from where the state machine's was when it began to lead, by its monotonic clock. In a Byzantine
-epoch every voter says the time of its own commands. A liar's that is ahead would end everybody's leases: what is more than `SLACK_MS`
-ahead of a member's own reckoning, it does not agree to. The reckoning goes on by the own clock, and follows what was decided no faster
-than clocks that differ by `DRIFT`, so that f liars gain `SLACK_MS` and a hundredth, and no more.
+A leader uses the machine's time at its election plus elapsed monotonic time. In a Byzantine epoch each voter stamps its own commands,
+and a false future time would expire all leases. A member therefore rejects times more than `SLACK_MS` ahead of its own estimate. The
+estimate follows the local clock and catches up with committed time at no more than `DRIFT`, so f faulty members gain at most
+`SLACK_MS` plus 1%.
 """
 
 import time

@@ -1,6 +1,6 @@
-"""What agents say to each other about a group beside its protocol: commands and questions for whoever can serve them, and the answers.
+"""Messages outside the consensus protocol itself: forwarded commands, queries and their responses.
 
-Everything of one turn for one peer is one message.
+Everything for one peer in one event loop iteration forms one message.
 """
 
 from typing import Annotated, Final

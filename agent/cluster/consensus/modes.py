@@ -1,7 +1,7 @@
-"""Which protocol the group decides with, as an operator, the configuration or the rules want it, and how one comes to follow another.
+"""Switches the group's consensus protocol at the request of an operator, the configuration or the controller.
 
-In a crash-tolerant epoch the leader proposes the next one. In a Byzantine one nobody's word alone is enough: every voter whose operator,
-configuration or rules want another mode tells the others so, and it is proposed when a quorum does (`consents`).
+In a crash-tolerant epoch the leader proposes the switch. In a Byzantine epoch each voter announces its consent, and the switch is
+proposed once a quorum agrees (`consents`).
 """
 
 import time

@@ -1,4 +1,4 @@
-"""What operators want of a group, done by whoever leads, from whichever agent they ask."""
+"""Admin commands for a consensus group, accepted by any agent and executed by the leader."""
 
 import asyncio
 from typing import Final, Protocol

@@ -1,9 +1,8 @@
-"""Which agents should vote: three to seven, over distinct zones, alive. Pure; the leader asks it now and then and carries out one change
-at a time.
+"""Selects three to seven live voters in distinct zones. No I/O: the leader polls it and applies one change at a time.
 
-A change never counts on more than who is there now: it is made only where a majority of the voters before it and of those after it is
-alive. A voter that is merely gone is not given up without another to take its place, since it may come back with its log, unless that
-leaves the rest safer. One whose agent is back with another log (or none) is gone for good.
+A change requires a live majority of both the old and the new voters. An absent voter may return with its log, so it is removed only
+if there is a replacement or if removal makes the group safer. A voter whose agent returned with a different log, or none, is
+permanently lost.
 """
 
 from collections import Counter

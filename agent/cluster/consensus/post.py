@@ -1,4 +1,4 @@
-"""Between a group's host and the peers' transport: ids to names, messages to frames, and back."""
+"""Connects the replica host to the peer transport: maps member ids to names and messages to frames."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What an agent tells the others of its place in the group, and what it makes of what they tell."""
+"""Advertises this agent's role in the group and connects to the members that others advertise."""
 
 from typing import Final
 

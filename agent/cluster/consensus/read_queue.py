@@ -1,4 +1,4 @@
-"""Reads on their way through a replica: which are asked about together, and when."""
+"""Batches pending reads and decides when to submit them to the replica."""
 
 from math import inf
 from typing import Final

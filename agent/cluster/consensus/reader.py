@@ -1,8 +1,8 @@
-"""Reads of the own state machine: how fresh it must be, and whom to ask to know that it is.
+"""Reads of the local state machine at a requested consistency level.
 
-`linearizable`: sees all that was committed before the read was asked (ReadIndex). `lease`: the same where clocks run alike, without a
-round to the others where the leader is here. `stale`: sees all that was committed up to `max_staleness_s` before it was asked; most of
-these ask nobody. How fresh the state machine is, is known from reads: one that was asked at t and is ready proves it fresh as of t.
+`linearizable` sees everything committed before the read (ReadIndex). `lease` gives the same guarantee under bounded clock drift,
+without a round trip on the leader. `stale` sees everything committed up to `max_staleness_s` earlier and is usually local. A
+completed read that started at time t proves the state machine fresh as of t.
 """
 
 import asyncio

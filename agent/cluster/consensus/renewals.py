@@ -1,8 +1,7 @@
-"""Until when sessions are sure to live, as who uses them knows it: by what was answered, and the own clock alone.
+"""A lower bound on each session's expiry, from responses and the local clock.
 
-What this member's state machine says of a session may be old: after a start, or a cut, it has yet to hear that the session ended. But a
-command under a session renews it, by a time that the leader reads after the command was asked for; and machine time runs no faster than
-clocks do.
+After a restart or partition the local state machine may not know that a session ended. But every command renews its session at a time
+the leader reads after the command was sent, and machine time runs no faster than real clocks.
 """
 
 from math import inf

@@ -1,4 +1,4 @@
-"""How a group stands as this agent sees it, for people and for metrics."""
+"""Describes the group's state and members for the admin API and metrics."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What agents tell each other, by gossip, of their places in a group, and how they are told apart."""
+"""The group membership that agents advertise by gossip, and lookups over it."""
 
 from typing import Final, Protocol
 

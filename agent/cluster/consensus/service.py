@@ -1,6 +1,6 @@
-"""Consensus as the rest of the agent sees it: commands, reads, the state machine, and how all of it stands.
+"""The consensus service used by the rest of the agent: commands, reads, state machine access and status.
 
-Nothing here is needed by the data path: when it is broken, or the group has no leader, callers hear so, and requests go on.
+The data path does not depend on it. If it fails or has no leader, callers get an error and proxying continues.
 """
 
 import asyncio

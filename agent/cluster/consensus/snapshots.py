@@ -1,4 +1,4 @@
-"""Snapshots of the state machine: taken in slices beside everything else, and taken over from another member."""
+"""Takes state machine snapshots incrementally and installs those received from other members."""
 
 import asyncio
 import time

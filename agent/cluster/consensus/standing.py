@@ -1,9 +1,9 @@
-"""What an agent keeps of its place in a group, beside the log: enough that it never founds a second one and never votes twice.
+"""Persists this agent's membership, so it never bootstraps a second group or votes twice.
 
     consensus/main/standing.json    this
     consensus/main/wal/             the log and the snapshots
 
-A log that is gone while this says that there was one is another life: a new id, and the agent joins as a new learner.
+If this file refers to a log that is missing, the agent takes a new id and joins as a learner.
 """
 
 import secrets

@@ -1,4 +1,4 @@
-"""What a leader does for its group beside the log: keeps the right voters, one change at a time, and lets machine time go on."""
+"""Periodic leader tasks: maintaining the voter set, one change at a time, and advancing machine time."""
 
 import time
 from collections.abc import Callable

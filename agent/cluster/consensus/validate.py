@@ -1,4 +1,4 @@
-"""What is wrong with a `consensus:` section that its types allow."""
+"""Semantic validation of the `consensus:` settings."""
 
 import re
 from typing import Final

@@ -1,4 +1,1 @@
-"""What agents of a region ask each other about what they have cached.
-
-`channel` asks one peer one thing, `home` answers as the agent that a key is home to, `service` knows who that is and puts both together.
-"""
+"""The cache shared by the agents of a region: peer requests, key ownership and fill coordination."""

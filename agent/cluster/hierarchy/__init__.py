@@ -1,4 +1,4 @@
-"""The global group of several regions in an agent: its host while its region is led here, frames between regions, commands and reads.
+"""Runs the global, multi-region consensus group: the region's replica, cross-region transport, commands and reads.
 
-What it rests on is in `agent.core.hierarchy`; the region's own group is `agent.cluster.consensus`'s, to which this is a guest.
+It builds on `agent.core.hierarchy` and on the regional group in `agent.cluster.consensus`.
 """

@@ -1,4 +1,4 @@
-"""What a file says under `consensus.hierarchy:`."""
+"""Settings under `consensus.hierarchy:`."""
 
 from msgspec import Struct
 

@@ -1,7 +1,7 @@
-"""Connections with agents of other regions, and which of them a word for a region goes to.
+"""Connections to agents in other regions, and the choice of which one receives a region's messages.
 
-Only who acts for its region dials; whoever is dialled answers on the same connection. A region is spoken to through one agent at a time:
-the one from which something of that region's was heard last, else the one that leads there as gossip has it, else any that is connected.
+Only a region's representative dials; responses use the same connection. Messages go to the agent last heard from, else to the leader
+known from gossip, else to any connected agent.
 """
 
 import asyncio

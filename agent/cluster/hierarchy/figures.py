@@ -1,4 +1,4 @@
-"""What an agent counts of the global group since its start."""
+"""Counters of the global group."""
 
 from typing import Final
 

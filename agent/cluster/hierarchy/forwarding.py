@@ -1,7 +1,7 @@
-"""Brings global commands to whoever leads globally: to the region's leader, by it to the leading region, there to its leader.
+"""Forwards global commands through the local leader to the leader of the leading region.
 
-Who asked first says a command again where that is safe (`consensus.forwarder`); who hands one on does so once, and tells what came of it,
-or that nobody knows.
+Only the originator retries, and only when safe (`consensus.forwarder`). A relay forwards once and reports the outcome, which may be
+unknown.
 """
 
 import time

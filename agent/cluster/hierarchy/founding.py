@@ -1,12 +1,11 @@
-"""How the global group begins: once, with regions on whose groups all of them agree. Pure.
+"""Bootstraps the global group exactly once, from regional groups that all founders agree on. No I/O.
 
-A region's member is its own group (its id), so a region that lost its group and founded another is another member. When a region's leader
-sees, by gossip, the groups of all regions that are to found the global group, it writes them down in the region's log: from then on the
-region takes part in this global group and in no other. The group's id is the hash of them all, and frames bear it: regions that wrote
-down other sets never hear each other. A majority of one set that has written it down can decide; no region does so for two sets, so
-there are never two that can.
+A region's member id is its regional group's id, so a recreated regional group is a new member. When a regional leader sees all
+founding groups in gossip, it records them in the regional log, which binds the region to that global group. Their hash is the global
+group's id and appears in every frame, so regions that recorded different sets ignore each other. A majority of one set can commit,
+and no region records two sets, so at most one group can.
 
-Whoever sees a global group that it is not of founds none, and waits to be let in.
+A region that sees an existing global group waits to be added instead.
 """
 
 import hashlib

@@ -1,5 +1,5 @@
-"""What agents say to each other about the global group beside its protocol, within a region (in `consensus.messages.Carried`) and between
-regions: commands and questions for whoever can serve them, and the answers.
+"""Forwarded commands, queries and responses of the global group, sent within a region (`consensus.messages.Carried`) and between
+regions.
 """
 
 from typing import Annotated, Final

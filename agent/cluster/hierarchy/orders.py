@@ -1,6 +1,4 @@
-"""What operators want of the global group, done by whoever leads it, from whichever agent they ask: regions let in and let go, the leading
-region changed.
-"""
+"""Admin commands that add or remove regions or transfer global leadership, accepted by any agent and executed by the leader."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,12 +1,11 @@
-"""Reads of the own copy of the global state, and how fresh it is.
+"""Reads of the local copy of the global state, and tracking of its freshness.
 
-Linearizable: a mark is decided by the global group after the read was asked, and the read waits until the copy has come to it: all that was
-committed before stands before the mark. Reads of one moment share a mark. There is no cheaper way: what a leading region believes of now
-is not to be relied on (`agent.core.hierarchy.acting`), so `lease` is the same.
+Linearizable: the global group commits a mark after the read starts, and the read waits until the local copy has applied it.
+Concurrent reads share a mark. ReadIndex and leases are unsafe here (`agent.core.hierarchy.acting`), so `lease` does the same.
 
-Stale: the copy as it is, if all that was committed up to `max_staleness` ago is known to be in it; else a mark is tried. Whoever acts for a
-region has marks decided now and then, and often while such reads come; the region's other agents ask it up to which index its copy was how
-fresh.
+Stale: served locally if the copy is known to hold everything committed up to `max_staleness` ago, otherwise through a mark. The
+region's representative commits marks periodically, more often while such reads arrive. Other agents ask it which index was fresh at
+what time.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""The way out of a global group that has lost a majority of its regions for good: one that is left begins it anew, others join that.
+"""Disaster recovery after a majority of regions is permanently lost: one survivor recreates the global group and the others join it.
 
-Nobody can know that the lost ones will not come back, so an operator says so, at the agent that leads the region; and the region's own
-group, which is well, decides it.
+Only an operator can know that the lost regions will not return. The operator issues the command at the regional leader, and the
+regional group commits it.
 """
 
 import asyncio

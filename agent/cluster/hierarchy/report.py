@@ -1,4 +1,4 @@
-"""How the global group stands as this agent sees it, for people and for metrics."""
+"""Describes the global group's state and regions for the admin API and metrics."""
 
 from typing import Any
 

@@ -1,7 +1,7 @@
-"""Who acts for a region: the host of a global core whose disk is the region's log, for as long as this agent leads the region in one term.
+"""The region's replica in the global group. It uses the regional log as its disk and lasts for one regional leadership term.
 
-The duties are `agent.core.hierarchy.acting`'s: inputs in their order; what is to be kept is proposed to the own replica alone, one at a
-time; `progress` after entries were applied. All inputs of a turn of the loop are one turn here.
+It follows the host contract of `agent.core.hierarchy.acting`: ordered inputs, one local persist proposal at a time, and `progress`
+after entries are applied. Inputs are batched per event loop iteration.
 """
 
 import asyncio

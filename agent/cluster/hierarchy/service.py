@@ -1,7 +1,7 @@
-"""The global group as the rest of the agent sees it: global commands, reads of the region's copy, and how all of it stands.
+"""The global consensus service: global commands, reads of the regional copy, and status.
 
-A guest of the region's own group: it hears when entries are applied and who leads, and acts for the region while this agent does. Where
-the region is cut off, or no region leads, callers hear so; nothing of the region's own waits for it.
+It observes the regional group and represents the region while this agent leads it. If the region is partitioned or no region leads,
+callers get an error; regional operations never wait for it.
 """
 
 import asyncio

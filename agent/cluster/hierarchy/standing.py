@@ -1,4 +1,4 @@
-"""How the global group stands, as an agent that does not act for its region hears it from the one that does."""
+"""The global group's status, as last reported by the region's representative."""
 
 from math import inf
 from typing import Final

@@ -1,6 +1,6 @@
-"""What agents say to each other about the global group: where a word goes, and who here takes what comes.
+"""Addresses and sends messages of the global group.
 
-An address is an agent of this region, `@` and an agent of another, or `>` and a region: whichever of its agents it is spoken to through.
+An address is the name of a local agent, `@` plus an agent in another region, or `>` plus a region, meaning its current contact agent.
 """
 
 import time

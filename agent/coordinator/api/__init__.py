@@ -1,1 +1,1 @@
-"""The coordinator's HTTP API, on aiohttp and a port of its own. Routes bring their role and their OpenAPI operation with them."""
+"""The coordinator's HTTP API, served by aiohttp on its own port. Each route declares its role and OpenAPI operation."""

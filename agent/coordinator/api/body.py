@@ -1,4 +1,4 @@
-"""Bodies of requests, as typed structures."""
+"""Decodes request bodies into typed structs."""
 
 import re
 from typing import Any, Final, TypeVar

@@ -1,4 +1,4 @@
-"""The OpenAPI document, made of the routes. Tests hold it to what is answered."""
+"""Builds the OpenAPI document from the routes. Tests check responses against it."""
 
 import re
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
-"""A replica that does not lead passes requests on to the one that does, with its word for who asks.
+"""Forwards API requests from followers to the leader with a signed assertion of the caller's identity.
 
-That word is a MAC under a secret that the replicas share in their storage: so it holds for tokens and certificates alike, and a replica's
-address tells the leader nothing by itself.
+The assertion is a MAC under a secret in the shared store. It works for tokens and certificates alike, and the leader never trusts a
+source address.
 """
 
 import base64

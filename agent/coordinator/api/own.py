@@ -1,4 +1,4 @@
-"""Endpoints of the coordinator itself: how it stands, what happens, the audit log, handing the leadership over."""
+"""Core endpoints: status, events, the audit log and leadership transfer."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final

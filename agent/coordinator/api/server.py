@@ -1,4 +1,4 @@
-"""The listener: who asks, whether they may, who answers, and that it is in the audit log; then the route's own handler."""
+"""The API server: authenticates, authorizes, forwards and audits requests before calling their handlers."""
 
 import ssl
 from collections.abc import Callable, Iterable

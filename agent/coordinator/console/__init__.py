@@ -1,1 +1,1 @@
-"""The coordinator's page for people, and what it shows of the whole fleet at once."""
+"""The coordinator's web console and its fleet overview."""

@@ -1,4 +1,4 @@
-"""What all agents together do, from what each reports."""
+"""Aggregates agent reports into fleet-wide statistics."""
 
 from collections import deque
 from collections.abc import Collection

@@ -1,4 +1,4 @@
-"""Serves the page, and one document with what it shows of agents and services."""
+"""Serves the console page and its JSON overview of agents and services."""
 
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,1 +1,1 @@
-"""New versions brought in step by step: requests shifted from a service to another one, or agents restarted one after the other."""
+"""Gradual deployments: traffic shifting between services, and rolling agent restarts."""

@@ -1,4 +1,4 @@
-"""Endpoints over rollouts and restarts."""
+"""API endpoints for rollouts and restarts."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final

@@ -1,4 +1,4 @@
-"""Collects what the agents count of both versions, and keeps the evidence of the present step."""
+"""Canary analysis: collects request counts for both versions and accumulates evidence for the current step."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""A rollout as it stands in the store: whoever leads next goes on from it."""
+"""The stored state of rollouts and restarts, from which a new leader resumes."""
 
 from typing import Final, Literal
 

@@ -1,4 +1,4 @@
-"""The coordinator's part for new versions: moves requests over step by step, takes them back, restarts agents in order."""
+"""Runs rollouts: shifts traffic in steps, rolls back, and restarts agents in order."""
 
 import asyncio
 from collections.abc import Iterable

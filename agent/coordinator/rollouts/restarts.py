@@ -1,4 +1,4 @@
-"""Agents restarted one after the other: who goes next, who is back, who is lost. Decisions alone; the part carries them out."""
+"""Rolling restart decisions: which agent is next, recovered or lost. `part` executes them."""
 
 from collections.abc import Mapping
 

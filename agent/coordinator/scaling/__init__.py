@@ -1,1 +1,1 @@
-"""Sizes services: `part` decides each interval from what agents report, `outputs` carry it out or tell others who do."""
+"""Autoscaling: `part` decides from agent reports each interval, and `outputs` applies or exposes the decisions."""

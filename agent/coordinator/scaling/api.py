@@ -1,4 +1,4 @@
-"""Endpoints over scaling: how services stand and why, their policies, the next day's capacity."""
+"""API endpoints for scaling status, policies and the next day's capacity plan."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final

@@ -1,4 +1,4 @@
-"""How services stand, as every replica of the coordinator can say it: from the store, a second old at most."""
+"""Caches scaling status from the store for up to a second, so any replica can serve it."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""What a file says under `coordinator.scaling`: where scaling is told, and to whom. Policies are not here: they are in the store."""
+"""Settings under `coordinator.scaling`, which select the outputs. Policies live in the store."""
 
 from typing import Annotated
 

@@ -1,7 +1,7 @@
-"""`external.metrics.k8s.io/v1beta1`: what an HPA reads to follow the coordinator's recommendations.
+"""Serves `external.metrics.k8s.io/v1beta1`, so an HPA can follow the coordinator's recommendations.
 
-Source: k8s.io/metrics, `pkg/apis/external_metrics/v1beta1`. Kubernetes' API server passes the HPA's questions on to whoever an `APIService`
-names, with a client certificate of its own (the aggregation layer's request header authority).
+Source: k8s.io/metrics, `pkg/apis/external_metrics/v1beta1`. The Kubernetes API server proxies HPA requests to the registered
+`APIService`, with a client certificate from the aggregation layer's request header CA.
 """
 
 import re

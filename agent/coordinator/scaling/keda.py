@@ -1,4 +1,4 @@
-"""KEDA's external scaler: whether a service is to have replicas at all, and how many.
+"""A KEDA external scaler that reports whether a service is active and how many replicas it needs.
 
 The messages are those of `externalscaler.proto` (kedacore/keda, `pkg/scalers/externalscaler`, Apache-2.0), described here field by field,
 so that neither generated code nor a compiler is needed. Imported only where `coordinator.scaling.keda` is set: it needs the extra `keda`.

@@ -1,4 +1,4 @@
-"""One service: its policy, the engine that decides, and what is remembered of it."""
+"""The autoscaler of one service: its policy, decision engine and history."""
 
 from typing import Final
 

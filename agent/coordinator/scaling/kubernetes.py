@@ -1,7 +1,7 @@
-"""Reads and sets replicas by the scale subresource of Kubernetes' API, with the pod's service account.
+"""Reads and sets replica counts through the Kubernetes scale subresource, using the pod's service account.
 
-Source: Kubernetes API reference, `Scale` (autoscaling/v1). What is set is what was read with another number, so that a change by somebody
-else in between is refused (409) and not overwritten.
+Source: Kubernetes API reference, `Scale` (autoscaling/v1). An update resubmits the object that was read, so a concurrent change
+causes a 409 instead of being overwritten.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Carries decisions out: by Kubernetes' scale subresource, by a webhook; and tells HPAs and KEDA on every replica of the coordinator."""
+"""Applies scaling decisions through Kubernetes or a webhook, and runs the HPA and KEDA servers on every replica."""
 
 import asyncio
 import uuid

@@ -1,5 +1,4 @@
-"""The coordinator's part for scaling: decides each interval for each service that has a policy, carries it out where it may, remembers
-it."""
+"""Evaluates every scaling policy each interval, applies the decisions where allowed, and stores them."""
 
 import asyncio
 from collections.abc import Iterable

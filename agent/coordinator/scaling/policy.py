@@ -1,4 +1,4 @@
-"""What people say of a service's scaling, and what is kept of its decisions. All of it is in the store."""
+"""Stored scaling policies and decisions."""
 
 import re
 from typing import Final, Literal

@@ -1,5 +1,8 @@
-"""What rollouts ask of scaling. A service whose requests went over to a new version has little to do, and is to have them all again at any
-time; and the new version has to carry a step's requests when they come, which its own load says only then."""
+"""Minimum replica counts during a rollout.
+
+The old version must be able to take all traffic back at any time. The new version needs capacity for a step before its own load shows
+it.
+"""
 
 from collections.abc import Callable, Iterable
 

@@ -1,4 +1,4 @@
-"""What the fleet's agents say of each service: its replicas, and what is asked of it."""
+"""Aggregates agent reports into each service's replica count and load."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,5 +1,4 @@
-"""Tells an URL what is to be done, signed so that it can be believed (Standard Webhooks, standardwebhooks.com: `webhook-id`,
-`webhook-timestamp`, `webhook-signature`)."""
+"""Sends scaling decisions to a signed webhook (standardwebhooks.com: `webhook-id`, `webhook-timestamp`, `webhook-signature`)."""
 
 import asyncio
 import base64

@@ -1,1 +1,1 @@
-"""Shard sets: which agent's instance answers for which keys, decided on the leader and published to all agents."""
+"""Shard placement: the leader assigns keys to agents and publishes the shard maps."""

@@ -1,4 +1,4 @@
-"""Endpoints over shard sets: what there is, what would be done, and what people do themselves."""
+"""API endpoints for shard sets: status, plan previews and manual overrides."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final

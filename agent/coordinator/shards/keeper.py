@@ -1,6 +1,6 @@
-"""Decides on one shard set: what its next map is, from who is there and what they say. No store and no stream here.
+"""Computes the next map of one shard set from live owners and their reports. No I/O.
 
-The part calls `next`, stores the change, then publishes it. What `taken` names has to be withheld from a lease in between.
+The caller invokes `next`, stores the change, then publishes it. In between, the agents in `taken` must not get a lease.
 """
 
 from collections.abc import Collection, Mapping

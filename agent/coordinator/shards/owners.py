@@ -1,4 +1,4 @@
-"""Who can own shards of a set, read from what agents report (section `shards` of `AgentRecord.sections`)."""
+"""Finds the eligible owners of a shard set in the `shards` section of agent reports."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""The coordinator's part for shards: looks at each set when something happened and now and then, stores what it decides, publishes it."""
+"""Re-evaluates shard sets periodically and on events, then stores and publishes the changes."""
 
 import asyncio
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""What people say of a shard set, and what is remembered of it besides its map. Both are in the store."""
+"""Stored shard policies, placement history and operator overrides."""
 
 from typing import Literal
 

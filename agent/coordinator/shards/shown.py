@@ -1,4 +1,4 @@
-"""Shard sets as people and the console see them."""
+"""JSON views of shard sets for the API and the console."""
 
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,7 +1,7 @@
-"""Between the fleet and the keepers: each change is decided, then stored by whoever calls, then published, in this order.
+"""Sequences shard map changes: decide, store (done by the caller), then publish.
 
-While a change is on its way to the store, the silent agents that it takes shards from get no lease: one that comes back in that moment
-would serve what is another's already.
+While a change is being stored, unresponsive agents that lose shards get no lease. Otherwise one that returned at that moment would
+serve reassigned shards.
 """
 
 from typing import Final

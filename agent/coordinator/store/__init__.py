@@ -1,1 +1,1 @@
-"""Where the coordinator keeps what must outlive it: one contract (`face`), three ways to keep it."""
+"""The coordinator's storage: one interface, with etcd, consensus group and in-memory backends."""

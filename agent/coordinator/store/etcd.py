@@ -1,4 +1,4 @@
-"""The store in an etcd that is there already (3.4 or later)."""
+"""Storage backend for an existing etcd cluster (3.4 or later)."""
 
 import asyncio
 import base64

@@ -1,6 +1,6 @@
-"""What the coordinator asks of its storage. `tests/contract/test_coordinator_store.py` holds every implementation to it.
+"""The coordinator's storage interface. `tests/contract/test_coordinator_store.py` checks every backend.
 
-Keys are text in folders (`shards/web/map`), values octets. The store has one revision, which every commit raises by at least one.
+Keys are paths (`shards/web/map`) and values are bytes. Every commit increases the store's single revision.
 """
 
 import asyncio

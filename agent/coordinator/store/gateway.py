@@ -1,4 +1,4 @@
-"""Calls to an etcd v3 cluster through its JSON gateway, which every member has on its client port."""
+"""A client for the JSON gateway that every etcd v3 member serves on its client port."""
 
 import base64
 import ssl

@@ -1,4 +1,4 @@
-"""The store in the replicated state of a group of agents, by the SDK: through this process's own state API, or others'."""
+"""Storage backend for a Pilotfish consensus group, reached through the SDK and a local or remote state API."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping

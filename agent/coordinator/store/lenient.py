@@ -1,4 +1,4 @@
-"""Reads what a later build has stored, before a way back to this one."""
+"""Decodes records written by a newer build, so a downgrade works."""
 
 from typing import Any, TypeVar
 

@@ -1,4 +1,4 @@
-"""The store in this process's memory: for one replica that may forget, and for tests of the parts."""
+"""In-memory storage backend, for tests and for a single replica without durability."""
 
 import asyncio
 from collections import deque

@@ -1,4 +1,4 @@
-"""What storages elsewhere have in common: commits and terms, made of transactions that compare revisions, and of leases."""
+"""Base class for remote backends: builds commits and leadership terms from conditional transactions and leases."""
 
 import asyncio
 from collections.abc import Collection, Mapping

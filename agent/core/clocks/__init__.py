@@ -1,4 +1,4 @@
-"""Time and causality among agents: a hybrid logical clock, version vectors, dotted version vector sets, and their pruning.
+"""Logical time: a hybrid logical clock, version vectors, dotted version vector sets and their pruning.
 
-Nothing here reads a clock: the wall's time is handed in.
+Callers pass in the wall time.
 """

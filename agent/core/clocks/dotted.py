@@ -1,8 +1,8 @@
 """Dotted version vector sets (Preguiça, Baquero, Almeida, Fonte, Gonçalves 2012; Almeida et al. 2014, DVVSet).
 
-One object's concurrent values with the causality of each, in the space of one version vector: for each replica the number `n` of its
-events, and the values of the newest of them (newest first), so that the values' dots are n, n-1, … and need not be written down.
-What a client read (`context`) travels back with its write; a write replaces exactly what its writer had read.
+They track an object's concurrent values in the space of one version vector. Each replica has an event count `n` and its latest
+values, newest first, so the dots n, n-1, … are implicit. A client sends the `context` of its read with its write, which replaces
+exactly the values it read.
 """
 
 from typing import Any

@@ -1,7 +1,7 @@
 """Hybrid logical clock (Kulkarni, Demirbas, Madappa, Avva, Leone: Logical Physical Clocks, 2014).
 
-A stamp is one integer: 48 bits of milliseconds since 1970, 16 bits of counter. It is close to the wall's time, it orders what caused
-before what was caused, and it is never handed out twice by one clock, however the wall's time jumps.
+A timestamp is one integer: 48 bits of Unix milliseconds and a 16-bit counter. It stays close to wall time, respects causality and
+never repeats on one clock, even if wall time jumps.
 """
 
 from typing import Final

@@ -1,17 +1,14 @@
-"""Taking departed replicas out of dotted version vector sets, without resurrecting or losing a value.
+"""Removes departed replicas from dotted version vector sets without resurrecting or losing values.
 
-An entry `r: (n, no values)` says "I have seen r's events 1…n, and all their values are replaced": it is what keeps those values from
-coming back. It may be dropped when nobody can bring one of them back, which is so when **all** of this holds:
+An entry `r: (n, no values)` records that r's events 1…n are superseded. It can be dropped when all of these hold:
 
-1. *r is gone for good*: nobody will write under that name again (a name is of one life: node and generation), and a replica that was
-   declared gone and returns joins anew, with nothing of its old state.
-2. *it is stable*: every live replica has reported the same `r: (n, no values)` **since** r's departure.
-3. *nothing old is on its way*: a message that was sent before its sender reported may carry a value of r's. So replicas number
-   epochs; a departure begins one, and so does the decision to prune; each message carries its sender's epoch, and a replica refuses
-   messages of an epoch before its own (their sender sends again, as anti-entropy does anyway).
+1. r is permanently gone. A name includes the generation, and a returning replica rejoins without its old state.
+2. Every live replica has reported the same entry since r left.
+3. No older message can be accepted. A departure and a decision to prune each start an epoch; replicas reject messages from earlier
+   epochs, and anti-entropy resends them.
 
-An entry that still has values stays, whoever wrote them: they are data. A client's context that still names r adds an entry without
-values, which is harmless. A replica that has not pruned yet brings the entry back to one that has: harmless too, and pruned again.
+Entries with values always stay. A client context or an unpruned replica may reintroduce an empty entry, which is harmless and pruned
+again.
 """
 
 from collections.abc import Collection, Mapping

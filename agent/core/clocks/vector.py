@@ -1,7 +1,7 @@
-"""Version vectors (Parker et al. 1983): what has been seen of whom, as replica → number of its events, all from the first on.
+"""Version vectors (Parker et al. 1983): replica → number of consecutive events seen.
 
-A replica's name must be of one life (`web-7#3`: name and generation): a restart that counts from one again is another replica.
-Vectors are plain dictionaries, never changed in place; a replica that is not in one counts zero.
+A replica name must include its generation (`web-7#3`), since a restart counts from one again. Vectors are plain dictionaries that are
+never mutated; a missing replica counts as zero.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,7 @@
-"""Who is taken for gone, and when: an agent's lease always ends before its coordinator counts the agent as dead.
+"""Liveness leases. An agent's lease always expires before the coordinator declares it dead.
 
-The agent counts from when it **sent** the beat that was answered, the coordinator from when it **received** it. Between the two ends lies
-half a second, which is what clocks of different speed may use up: 6 % between them.
+The agent counts from when it sent the acknowledged heartbeat, the coordinator from when it received it. A half-second margin covers
+6% of relative clock drift.
 """
 
 from collections import deque

@@ -1,6 +1,6 @@
-"""Words of the stream between an agent and the coordinator, each the payload of one frame (`agent.runtime.peers.wire`).
+"""Messages between an agent and the coordinator, one per frame (`agent.runtime.peers.wire`).
 
-An agent says `Enter` first on each connection. The answer is `Welcome`, or `Elsewhere` and the end. Then, in any order and each way:
+The agent sends `Enter` first. The coordinator replies `Welcome`, or `Elsewhere` and closes. Then, in any order:
 
     agent        Beat  Report  Follow  Took  Done  Leave
     coordinator  Pulse  Pace  Again  Document  Order

@@ -1,7 +1,7 @@
-"""What an agent reports of itself, section by section, told as differences.
+"""Delta encoding of agent reports, section by section.
 
-A picture is a dictionary of JSON-like values. Dictionaries within it are compared key by key, `DEPTH_MAX` deep; everything else is told
-whole where it differs. A receiver has exactly the picture that the sender had at the report of the same number, or says `Again`.
+A report is a dictionary of JSON-like values. Nested dictionaries are compared down to `DEPTH_MAX`; other changed values are sent
+whole. The receiver either reconstructs the sender's exact report or requests a full one with `Again`.
 """
 
 from typing import Annotated, Any, Final

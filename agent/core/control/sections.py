@@ -1,7 +1,7 @@
-"""What agents report of themselves: the sections of `AgentRecord.sections`, where they are dictionaries with these members.
+"""The schemas of agent report sections (`AgentRecord.sections`).
 
-Numbers are rounded so that what did not really move is not told again. Counts (`requests`, `errors`, `latency`, …) are since the agent's
-start and only rise: differences between two reports are exact, whichever reports were missed.
+Numbers are rounded so noise produces no deltas. Counters (`requests`, `errors`, `latency`, …) are cumulative since start, so
+differences stay exact when reports are missed.
 """
 
 from typing import Annotated, Any, Final

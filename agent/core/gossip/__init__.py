@@ -1,24 +1,22 @@
-"""What agents tell each other beside membership: each one's state, and invalidations of cached responses. Values in, effects out.
+"""The sans-IO gossip protocol, which spreads per-agent state and cache invalidations.
 
-The host's duties:
+The host must:
 
-1. Make one `GossipCore` a life of the agent: its member name, a generation higher than the last life's (milliseconds since 1970 will
-   do; a generation that did not rise is noticed and corrected), a random generator, and `now` in seconds of a clock that never goes back.
-2. Call `step(now, input)` for each input, and `step(now, Wake())` no later than `next_wake()` says, asked again after every step. Carry
-   the effects out in the order given. Never call it from two threads.
-3. From membership: `MemberUp` at join, refute and update; `MemberGone` at leave, fail and reap. A suspect is still there.
-4. Carry payloads: `SendPacket` as one user message in a datagram of its own to each member now (at most `PACKET_BYTES`); `Broadcast`
-   through membership's queue of user messages, not the first transmission of which matters but that it is retransmitted in proportion
-   to log n (membership forwards nothing: who is told something new makes a `Broadcast` of its own); `SendStream` as a user message by
-   stream. Whatever of these arrives is a `Received`. What cannot be sent, or is for a name that is no member's, is dropped.
-5. Put `push_pull(now)` into the user part of every push/pull, and give the other side's as `PushPullIn`; with `join` where it is the
-   answer to our own joining (its streams are the baseline: nothing older concerns an empty cache).
-6. `Changed`, `Forgot`: keep what peers report where the data path finds it; decode the values with `facts`. A member that membership
-   calls gone is out of use at once, without waiting for `Forgot`.
-7. `Apply`: purge the local cache as told. `MarkStale(older_than, hosts)`: every entry (of these hosts, where some are named) whose
-   *request* went upstream before that time is validated before its next use, and so is what fills under way will bring. Convert
-   `older_than` to the store's clock.
-8. A local purge or unsafe method: apply it here first, then `Invalidate`. `Issued.context` goes back to the caller (`encode_context`),
-   who may hand it in as `after` with a later purge on any agent. `PurgeAnswer` comes once for each that asked to wait.
-9. A ValueError from `step` is the host's own order that cannot be said: tell whoever gave it. Nothing a peer sends raises.
+1. Create one `GossipCore` per process, with the member name, an increasing generation (Unix milliseconds work; a stale one is
+   corrected), a random generator and monotonic `now` in seconds.
+2. Call `step(now, input)` for each input, and `step(now, Wake())` by `next_wake()`, which can change after every step. Execute
+   effects in order, from one thread.
+3. Send `MemberUp` on join, refute and update, and `MemberGone` on leave, fail and reap. Suspects count as alive.
+4. Send `SendPacket` immediately, as one datagram per member (at most `PACKET_BYTES`); `Broadcast` through membership's queue, which
+   retransmits O(log n) times but does not forward (receivers emit their own `Broadcast`); and `SendStream` over a stream. Feed
+   arrivals as `Received`. Drop undeliverable messages.
+5. Include `push_pull(now)` in every push/pull and feed the peer's as `PushPullIn`. Set `join` on the response to our own join: its
+   stream positions are the baseline for an empty cache.
+6. On `Changed` and `Forgot`, update the data path's view, decoding values with `facts`. Stop using a departed member without waiting
+   for `Forgot`.
+7. On `Apply`, purge the local cache. On `MarkStale(older_than, hosts)`, require revalidation of every entry and in-flight fill (of
+   those hosts, if given) whose upstream *request* predates that time, converted to the store's clock.
+8. Apply a local purge or unsafe method first, then feed `Invalidate`. Return `Issued.context` to the caller (`encode_context`), who
+   may pass it as `after` to any agent. Each waiting purge gets one `PurgeAnswer`.
+9. Report a ValueError from `step` to the caller: it means invalid local input. Peer input never raises.
 """

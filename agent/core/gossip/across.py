@@ -1,11 +1,9 @@
-"""Invalidations between regions: how origins are called outside their region, and what a gateway carries from one side to the other.
+"""Relays invalidations between regions and qualifies origin names with their region.
 
-Outside its region an origin is called by region and name, and keeps its numbers there. So an agent in another region sees what it misses
-by the same gaps as at home, whichever gateways it came by and however long there was none: nothing is lost in silence between two.
+An origin keeps its sequence numbers in every region, so agents detect gaps regardless of the route or of gateway outages.
 
-A gateway takes part on both sides. What it hears for the first time on one it says on the other (`carry_out`, `carry_in`). Where one side
-knows of numbers that the other has never heard of, because no gateway was there to say them, it fetches and repeats them, and tells that
-they exist (`Bridge.compare`): who then cannot get them marks stale what it holds.
+A gateway forwards each new invalidation to its other side (`carry_out`, `carry_in`). After an outage, `Bridge.compare` fetches,
+repeats and announces the numbers one side missed. Agents that cannot obtain them mark their cache stale.
 """
 
 from collections.abc import Iterable, Iterator

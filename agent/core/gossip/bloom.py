@@ -1,7 +1,7 @@
-"""The filter of hot keys: a Bloom filter (Bloom 1970) with double hashing (Kirsch, Mitzenmacher 2008).
+"""A Bloom filter of hot keys (Bloom 1970), with double hashing (Kirsch, Mitzenmacher 2008).
 
-10 bits a key and 7 hashes: a key that is not held is taken for held in 0.82 % of cases, (1 − e^(−7/10))^7; one that is held, always.
-1,024 keys take 1,280 octets. A xor filter would take 9.84 bits for 0.39 %, but 256 octets more or less are not worth its failing builds.
+10 bits per key and 7 hashes give 0.82% false positives, (1 − e^(−7/10))^7. 1,024 keys take 1,280 bytes. A xor filter would give 0.39%
+at 9.84 bits, but its construction can fail, which is not worth about 256 bytes.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""The random generator that is handed in; `random.Random` fits."""
+"""The interface of the injected random generator; `random.Random` implements it."""
 
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,4 +1,4 @@
-"""What a caller has seen, as callers carry it from one purge to the next: a version vector over the streams that moved last."""
+"""Encodes the causal context that callers pass between purges: a version vector of the most recently active streams."""
 
 import base64
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""The gossip core: everyone's state and everyone's invalidations, behind one `step(now, input) -> effects`."""
+"""The gossip core: state replication and invalidations behind `step(now, input) -> effects`."""
 
 from bisect import bisect_left
 from contextlib import suppress

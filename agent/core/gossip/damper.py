@@ -1,4 +1,4 @@
-"""Load wobbles all the time; what travels is only what matters. Levels with hysteresis, and a budget for the whole cluster."""
+"""Suppresses insignificant load updates, using hysteresis and a cluster-wide budget."""
 
 from math import floor, log2
 from typing import Final

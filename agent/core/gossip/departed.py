@@ -1,16 +1,14 @@
-"""Taking origins that are gone out of the vector of what has been seen, without missing or repeating an invalidation.
+"""Prunes departed origins from the version vector without missing or repeating an invalidation.
 
-An invalidation is a dot (origin, generation, sequence) with a context, and what an agent has seen is a version vector over the lives of
-origins (`agent.core.clocks`). A life that has ended still has its entry: it is what tells somebody who missed the last numbers that
-they exist, and what keeps those that everybody has from being applied again. It may go when nobody can need either:
+An invalidation is a dot (origin, generation, sequence), and each agent keeps a version vector of those it has seen
+(`agent.core.clocks`). An ended generation's entry still reveals gaps and filters duplicates. It is pruned under these rules:
 
-1. *It is gone*: its member left or died, or lives on as a later life, and that has been so for `GONE_S`.
-2. *It is stable*: every live member has said **since** that it has all of its numbers, the same. Who was started after it was gone need
-   not: it holds nothing from before.
-3. *What is old is recognised*: the count of what was pruned is kept for a while in a bounded table, so that a late message, or a context
-   in a caller's hands, that names it brings nothing back. A higher number than everybody had (of somebody who had been cut off) does.
+1. The member left, failed or restarted at least `GONE_S` ago.
+2. Every live member has since reported the same complete sequence. Members started later are exempt, as they cache nothing older.
+3. Pruned counts stay in a bounded table, so late messages and old contexts do not restore the entry. A higher sequence number, from a
+   partitioned member, does.
 
-What members say of this is eight octets a life, under the key `seen` of their state.
+Reports take eight bytes per generation, under the gossip key `seen`.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""What the data path and the cluster floor tell each other. Neither imports the other: agent.app passes these between them."""
+"""Types exchanged between the data path and the cluster layer, which do not import each other."""
 
 from msgspec import Struct
 

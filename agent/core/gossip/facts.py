@@ -1,10 +1,7 @@
-"""What the values of gossiped state mean: health, load, breakers, endpoints, hot keys, cache, round trips, seats, doors,
-shares, chairs.
+"""Typed values of gossiped state: health, load, breakers, endpoints, hot keys, cache use, round trips and service addresses.
 
-Each fact is one key of its agent's state.
-
-A value is a msgpack array in the order of the fields below; fields that a newer agent appends are skipped, those that an older one lacks
-take their defaults. What does not fit its type or bounds is `UnreadableError`, and the host uses the fact not at all.
+Each fact is one key of an agent's state, encoded as a msgpack array in field order. Extra fields from newer agents are skipped and
+missing fields take defaults. A wrong type or out-of-range value raises `UnreadableError`, and the host ignores the fact.
 """
 
 from typing import Annotated, Final, TypeVar

@@ -1,10 +1,9 @@
-"""Invalidations to every agent: at once by rumour, what is missed by repair, and what cannot be repaired as `MarkStale`.
+"""Delivers invalidations to every agent by rumour, then by repair, and falls back to `MarkStale`.
 
-Each origin numbers what it issues (origin, generation, sequence). Who sees one for the first time applies it, tells its children in the
-origin's `tree` at once, and gives it to membership's broadcast, whose retransmissions reach those that the first wave left out. A number
-that is skipped, or that a peer's digest names, is missing: after a moment's patience it is asked for, of the origin or of whoever spoke
-of it, then of others. Invalidations commute and may be applied twice, so none waits for another: holding one back would only keep what is
-stale in use. What is causal is the acknowledgement: it counts as such only once its sender has all that the caller had seen.
+Each has an id (origin, generation, sequence). On first receipt an agent applies it, sends it to its children in the origin's `tree`
+and queues it for broadcast. Gaps, found from sequence numbers or digests, are requested after a short delay from the origin or the
+reporting peer, then from others. Invalidations are commutative and idempotent, so they are applied immediately. Only acknowledgements
+are causal: one counts once its sender has everything the caller had seen.
 """
 
 from typing import Final

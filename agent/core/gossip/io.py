@@ -1,4 +1,4 @@
-"""What goes into the gossip core and what comes out of it. Members are called by their names; the host knows their addresses."""
+"""Inputs and effects of the gossip core. Members are identified by name; the host resolves addresses."""
 
 from msgspec import Struct
 

@@ -1,7 +1,7 @@
-"""What gossip says, as msgpack arrays: a number for the kind, then the fields in order.
+"""Gossip messages, encoded as msgpack arrays of a numeric tag followed by the fields.
 
-Tolerant of versions: fields that a newer agent appends are skipped, fields that an older one does not send take their defaults; a kind
-that is not known is `UnreadableError`, for the host to count and drop.
+Extra fields from newer agents are skipped and missing fields take defaults. An unknown tag raises `UnreadableError`; the host counts
+and drops the message.
 """
 
 from typing import Annotated, Final

@@ -1,8 +1,8 @@
-"""Every node's state as one agent has it, and the exchange that keeps it in step: digest, deltas, wants.
+"""The local copy of every node's state, synchronized by exchanging digests and deltas.
 
-An exchange: A sends a random peer what it has of the nodes that changed of late (newest first) and of a rotating slice of the others;
-the peer sends what A lacks, and asks for what A has more of. A node that is gone is passed on no more after half of its grace and
-forgotten after the whole of it, and what was forgotten is not taken back from those who have yet to forget it.
+An agent sends a random peer a digest of recently changed nodes, newest first, plus a rotating slice of the rest. The peer sends what
+the agent lacks and requests what it lacks itself. A departed node stops being propagated after half its grace period. After the full
+period it is forgotten and not relearned from peers.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -1,4 +1,4 @@
-"""Anti-entropy of invalidations: asking for missing numbers, answering who asks, and the digests that show what nobody noticed."""
+"""Anti-entropy for invalidations: requests and serves missing sequence numbers, and exchanges digests to find gaps."""
 
 from typing import TYPE_CHECKING, Final
 

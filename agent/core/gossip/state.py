@@ -1,9 +1,8 @@
-"""One node's state as one agent has it: key → (value, version), and what may be concluded from it.
+"""The local copy of one node's state: key → (value, version).
 
-What the field calls scuttlebutt reconciliation (van Renesse, Dumitriu, Gough, Thomas 2008), with deletes as chitchat has them
-(tombstones that are collected after a while, with a watermark). The invariant that everything rests on: **a holder whose `floor` is f
-has, of every key, the newest version that is not after f** — unless it is superseded by one after f, or it is a tombstone not after
-`collected`. So versions are sent oldest first within a node; *newest first* is the order among nodes.
+This is Scuttlebutt reconciliation (van Renesse, Dumitriu, Gough, Thomas 2008), with chitchat's expiring tombstones and watermark.
+Invariant: a copy with `floor` f holds each key's newest version up to f, unless a later version supersedes it or it is a tombstone at
+or below `collected`. A node's versions are therefore sent oldest first, although nodes are ordered newest first.
 """
 
 from collections.abc import Iterator

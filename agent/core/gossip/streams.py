@@ -1,7 +1,7 @@
-"""What has been seen of each origin's numbered invalidations, and the ring that others are repaired from.
+"""Tracks received invalidations per origin, and keeps a ring buffer for repairing peers.
 
-Of a stream (one life of an origin) we know the highest number that exists and which below it are missing; all others were applied, or
-made up for by `MarkStale`.
+A stream is one generation of an origin. It records the highest known sequence number and the gaps below it; all others were applied
+or covered by `MarkStale`.
 """
 
 from collections.abc import Iterable

@@ -1,9 +1,8 @@
-"""Whom each member tells of an invalidation first: its children in a tree that every member can see without a word.
+"""The broadcast tree for invalidations, which every member computes locally.
 
-All members in the order of their names, beginning at the origin, are a heap: the one at place p tells those at `fanout` * p + 1 and
-after. So each is told once, and the work goes around with the origins. Where views of the membership differ for a moment some are told
-twice and some not; for those, as for what the network loses, there is membership's broadcast (Plumtree divides the work in the same way:
-Leitão et al. 2007).
+Members sorted by name, starting at the origin, form a heap: position p sends to its children from `fanout` * p + 1. Each member
+receives one copy, and the work rotates with the origin. Membership's broadcast covers packet loss and differing member lists, as in
+Plumtree (Leitão et al. 2007).
 """
 
 from bisect import bisect_left

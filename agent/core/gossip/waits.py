@@ -1,4 +1,4 @@
-"""The purges whose callers wait: who has acknowledged, who is to be told again, what the answer is."""
+"""Tracks acknowledgements, retransmissions and results of synchronous purges."""
 
 from agent.core.gossip.io import PurgeAnswer
 from agent.core.gossip.messages import Acknowledge, Invalidation

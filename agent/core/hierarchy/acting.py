@@ -1,17 +1,15 @@
-"""A region's leader, acting for its region in the global group: a global core whose disk is the region's log.
+"""Runs the global core on a regional leader, using the regional log as its disk.
 
-`Persist` becomes a command to the region's own group (`Keep`), and `Stored` is said when that command is applied: so the core's promises
-rest on what a majority of the region has. An acting leader begins from its state machine (`GlobalPart.recovered`), once it has applied
-an entry of its own term, as then it has all that those before it were told is kept; it ends when it no longer leads its region.
+`Persist` becomes a regional `Keep` command, and `Stored` follows when it is applied, so durability rests on a regional majority. A
+leader starts from `GlobalPart.recovered` after applying an entry of its own term, which guarantees it has all earlier persisted
+state. It stops on losing regional leadership.
 
-The host's duties: `step` with every input in its order; offer `wanted()` to the region's own group, one at a time, never through another
-node, and say `refused` where that fails; after the state machine has applied entries, `progress`. A core that was not told of a result
-is simply let go with its leader's term.
+The host must call `step` with inputs in order; propose `wanted()` to the local replica, one at a time and never forwarded; call
+`refused` on failure; and call `progress` after applying entries. A core still awaiting a result is discarded with the term.
 
-An older leader that does not know that it is one yet may still talk. It can keep nothing any more, so it says only what follows from what
-the region had kept in its time: as if it had said it then and the network had been slow, which Raft stands. Answers to "do you still
-follow me?" are the exception: they speak of now. So reads by ReadIndex or lease, which rest on them, are never asked of a global core:
-a global read is a command, or is told how stale it may be.
+A deposed leader may still send messages, but it cannot persist, so they are equivalent to delayed ones, which Raft tolerates.
+Leadership confirmations are the exception, as they describe the present. A global core therefore never serves ReadIndex or lease
+reads: a global read is either a command or has a staleness bound.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""What a region's log holds of the global group. As with all commands, a structure here never changes."""
+"""The commands that store the global group's state in a regional log. Their structs must never change."""
 
 from msgspec import Struct
 

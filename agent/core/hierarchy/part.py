@@ -1,7 +1,7 @@
-"""What each replica of a region keeps of the global group: the member's log, and the state that the global commands make.
+"""The part of a regional state machine that holds the global log and the global state.
 
-Global commands are applied where the region's log says how far they are committed: on all replicas of the region between the same two
-local commands, and in all regions in the global order.
+Global commands are applied when the regional log records their commit: at the same point on all regional replicas, and in the same
+order in all regions.
 """
 
 import hashlib

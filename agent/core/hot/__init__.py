@@ -1,1 +1,1 @@
-"""Which keys are asked for most, in one agent and in a fleet of them."""
+"""Hot key detection, per agent and across the fleet."""

@@ -1,4 +1,4 @@
-"""From what each agent says of its hottest keys to what is hot in the fleet."""
+"""Merges the agents' hot key reports into a fleet-wide hot set."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple

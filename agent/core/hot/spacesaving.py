@@ -1,8 +1,7 @@
-"""The keys that are asked for most, in a bounded table: Space-Saving (Metwally, Agrawal, El Abbadi, ICDT 2005), fading.
+"""Tracks the most requested keys with Space-Saving (Metwally, Agrawal, El Abbadi, ICDT 2005) and exponential decay.
 
-With m places, a key that makes up more than 1/m of what was counted is in the table, and its count is too high by at most what the
-least key had when it came in (`error`). Counts halve every `half_life_s`, so that what was hot an hour ago is not hot now: a
-key that is asked for at a steady rate r comes to have a count of r × half_life_s / ln 2, from which `rate` is read back.
+With m slots, every key above 1/m of the total is tracked, overcounted by at most the minimum count at its insertion (`error`). Counts
+halve every `half_life_s`, so a steady rate r converges to r × half_life_s / ln 2, from which `rate` is derived.
 """
 
 from heapq import heapify, heappop, heappush, nlargest

@@ -1,1 +1,1 @@
-"""The replicated state machine: typed commands in the log's order in, outcomes out, the same on every replica."""
+"""The deterministic replicated state machine: applies typed commands in log order and returns outcomes."""

@@ -1,4 +1,4 @@
-"""Double barriers: so many begin together, and all of them end together (Hunt et al., ZooKeeper, 2010; Curator's recipe)."""
+"""Double barriers: a set number of participants enter and leave together (Hunt et al., ZooKeeper, 2010; Curator's recipe)."""
 
 from collections.abc import Iterator
 from typing import Any, Final

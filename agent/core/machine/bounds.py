@@ -1,4 +1,4 @@
-"""The machine's own part: its bounds, which the log sets, and the tick that only carries time."""
+"""Handles the commands that set the state machine's limits and advance its time."""
 
 from collections.abc import Iterator
 from typing import Any, Final

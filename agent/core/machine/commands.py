@@ -1,7 +1,7 @@
-"""The commands of the built-in parts, as they stand in the log.
+"""The built-in commands, as stored in the log.
 
-A structure here never changes: its octets are in logs, and replicas of two versions of the agent must read them alike. A field more is
-a new version, with a tag of its own (`kv.put/2`). The docstrings name what `Outcome.value` holds.
+These structs must never change, since replicas of different versions must decode them identically. Adding a field requires a new tag
+(`kv.put/2`). Each docstring describes `Outcome.value`.
 """
 
 from typing import Annotated, Final

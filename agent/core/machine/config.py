@@ -1,4 +1,4 @@
-"""Bounds of the state machine. They are part of its state (the command `machine.limits` sets them), so that all replicas judge alike."""
+"""State machine limits. They are replicated state, set by `machine.limits`, so all replicas enforce the same values."""
 
 from msgspec import Struct
 

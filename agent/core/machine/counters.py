@@ -1,4 +1,4 @@
-"""Counters. Additions commute: in 64 bits they wrap, and no order of them gives another sum."""
+"""Replicated counters. Additions wrap at 64 bits and therefore commute."""
 
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,7 +1,7 @@
-"""What an entry of the log holds: when, who asked, and the command.
+"""The payload of a log entry: timestamp, caller and command.
 
-`time_ms` is *machine time*: it only goes forward, stamped by the leader's host as (machine time when it became the leader + monotonic
-time since). No wall clock decides anything, so clocks that jump change nothing; while nobody leads it stands still, and no lease ends.
+`time_ms` is *machine time*: its value at the leader's election plus elapsed monotonic time. It never decreases and ignores wall clock
+jumps. Without a leader it stops, so no lease expires.
 """
 
 from typing import Final

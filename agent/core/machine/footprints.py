@@ -1,4 +1,4 @@
-"""Which commands may be answered before they are committed, and what they touch, as the fast path wants to know (`core/raft/fast`)."""
+"""Determines which commands may use the fast path (`core/raft/fast`) and which keys they touch."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""How a snapshot begins."""
+"""The snapshot header."""
 
 from typing import Final
 

@@ -1,6 +1,6 @@
-"""The key-value store as it was at one moment, told in order while it goes on changing.
+"""A point-in-time, ordered view of the key-value store.
 
-Nothing is copied beforehand: as long as keys have not been told, the first change of each puts aside what it was.
+It uses copy-on-write: the first change to a key not yet visited saves its old value.
 """
 
 from collections.abc import Callable, Iterator

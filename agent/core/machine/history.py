@@ -1,4 +1,4 @@
-"""The latest events of the key-value store, bounded, so that a watch can go on from a revision."""
+"""A bounded history of key-value events, from which watches resume."""
 
 from bisect import bisect_right
 from collections.abc import Iterable

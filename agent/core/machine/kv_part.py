@@ -1,4 +1,4 @@
-"""The key-value store's place in the registry."""
+"""Registers the key-value store and its commands with the state machine."""
 
 from typing import Final
 

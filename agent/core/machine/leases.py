@@ -1,6 +1,6 @@
-"""Leases: what is held for as long as its holder gives signs of life, by machine time (Gray and Cheriton 1989; as in etcd).
+"""Leases that expire in machine time unless renewed (Gray and Cheriton 1989; as in etcd).
 
-A lease that ends takes along what was held by it: keys, locks, candidacies, places in barriers, a session.
+Expiry releases the attached keys, locks, candidacies, barrier entries and session.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""The state machine: entries of the log in, outcomes out.
+"""The state machine: applies log entries and returns outcomes.
 
-Pure and deterministic: the same entries give the same state, octet for octet, whatever the host, its hash seed or its clock. What is
-read is read straight from the parts (`machine.kv.records` and so on), between two `apply`s, and never changed from outside.
+The same entries produce byte-identical state on any host, hash seed or clock. Callers read the parts directly (such as
+`machine.kv.records`) between calls to `apply`, and must not modify them.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""A set of octet strings in order: a list of short sorted lists."""
+"""A sorted set of byte strings, stored as a list of short sorted lists."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator

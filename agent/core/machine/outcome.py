@@ -1,4 +1,4 @@
-"""What came of a command."""
+"""The result of applying a command."""
 
 from typing import Final
 

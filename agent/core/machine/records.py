@@ -1,4 +1,4 @@
-"""What the key-value store holds and tells."""
+"""Records and change events of the key-value store."""
 
 from msgspec import Struct
 

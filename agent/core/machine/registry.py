@@ -1,7 +1,7 @@
-"""The kinds of commands and the parts of the state that they work on. Whoever has state to replicate registers a `PartType`.
+"""The registry of command types and state machine parts. New replicated state registers a `PartType`.
 
-What is registered decides what the octets of the log mean, so it must be alike on all members of a group; a member that finds a kind
-which it does not know must stop (`UnknownCommand`), as it cannot know what the others made of it.
+The registry defines the meaning of the log, so it must match on all members. A member that meets an unknown command must stop
+(`UnknownCommand`) rather than diverge.
 """
 
 from collections.abc import Callable, Iterable, Iterator

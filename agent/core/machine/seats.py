@@ -1,7 +1,7 @@
-"""Locks and elections: one seat, one holder, the others wait in the order in which they came.
+"""Locks and elections, each with one holder and a FIFO queue of waiters.
 
-Each holder gets a token, greater than every token before it: whoever guards a resource refuses what comes with a lesser token than it
-has seen, so that a holder who only believes that it still holds does no harm (fencing: Kleppmann 2016; Chubby's sequencers, Burrows 2006).
+Each holder gets an increasing fencing token. A resource that rejects older tokens is safe from stale holders (Kleppmann 2016;
+Chubby's sequencers, Burrows 2006).
 """
 
 from collections.abc import Iterator

@@ -1,8 +1,8 @@
-"""Exactly once: a request that comes again is answered with its first outcome (Raft dissertation, 6.3; RIFL, Lee et al. 2015).
+"""Exactly-once sessions: a retried request gets its original outcome (Raft dissertation, 6.3; RIFL, Lee et al. 2015).
 
-A session has a window of its latest requests' outcomes. Requests may come in any order within it, so that a client may have many under
-way; those that the client says it has the outcome of (`acked`) are forgotten. A session is a lease as well, and every command of its
-is a sign of life; one that has ended executes nothing any more, since nobody could tell a new request from an old one.
+A session keeps a window of recent outcomes, within which requests may arrive in any order. Acknowledged outcomes (`acked`) are
+dropped. A session is also a lease that every command renews. An expired session executes nothing, since duplicates can no longer be
+detected.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""What the parts of the state machine have in common: time, bounds, tokens, leases, and who wants to hear of changes."""
+"""State shared by all state machine parts: time, limits, tokens, leases and change subscriptions."""
 
 from typing import Final, Protocol
 

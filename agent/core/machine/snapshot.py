@@ -1,7 +1,7 @@
-"""A machine's state as octets: equal for equal states, written while the machine goes on.
+"""Serializes the state machine deterministically while it keeps applying commands.
 
-Frames, each a length of 4 octets (big-endian) and msgpack: first a `Header`, then (number of the part in the header, its rows) as often as
-needed, in the header's order, then `END` and how many rows there were. Cut into chunks without regard to frames.
+Each frame is a 4-byte big-endian length and msgpack: a `Header`, then (part index, rows) frames in header order, then `END` with the
+row count. Chunk boundaries are independent of frames.
 """
 
 import hashlib

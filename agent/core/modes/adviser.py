@@ -1,7 +1,7 @@
-"""What a learnt model makes of a group's figures: the mode and the election timeout under which commands should take the least time.
+"""Uses a trained model to recommend the mode and election timeout with the lowest command latency.
 
-A forest names the logarithm of that time for each choice (`agent.ml.tune` trains it from simulated groups). What it advises is a wish like
-the rules': it goes through the log, inside the bounds of `epoch`, and a bad model costs speed. It may not choose the Byzantine mode.
+A forest predicts log latency for each choice (`agent.ml.tune` trains it on simulations). Advice goes through the log within the
+bounds of `epoch`, so a bad model costs only speed. It never selects the Byzantine mode.
 """
 
 from math import exp, log

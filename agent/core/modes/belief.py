@@ -1,4 +1,4 @@
-"""Word of epochs that are over: what it takes a member of a Byzantine one to believe it, and how often it is passed on."""
+"""Decides when a Byzantine member trusts a notice that an epoch ended, and how often notices are resent."""
 
 from math import inf
 from typing import Final

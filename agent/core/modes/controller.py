@@ -1,7 +1,7 @@
-"""Which mode a group should be in, by rules with hysteresis. Pure: figures in, a wish out; the wish becomes an `Epoch` entry.
+"""Recommends a consensus mode from measurements, using rules with hysteresis. No I/O.
 
-Only the leader's wish counts, and only through the log; a wrong one costs speed, never safety. The figures come from members by
-whatever way: none of them is trusted beyond that.
+Only the leader's recommendation takes effect, as an `Epoch` entry in the log. Wrong measurements or recommendations cost speed, never
+safety.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""Which core an epoch runs, made from the group's configuration and what the epoch says of batches and timeouts."""
+"""Creates an epoch's core from the group's configuration and the epoch's batch and timeout tuning."""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,4 +1,4 @@
-"""Entries of an epoch's log that may end it, or change its members, written and not delivered yet."""
+"""Tracks undelivered log entries that may end the epoch or change its members."""
 
 from agent.core.modes.epoch import decode_epoch
 from agent.core.replica.log import EPOCH, MEMBERS, Entry

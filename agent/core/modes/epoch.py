@@ -1,7 +1,7 @@
-"""A group's epochs: which protocol decides from which index on, what ends one, and what a replica must know of its own.
+"""Epochs: which protocol governs which log range, and the entries that end them.
 
-`Epoch` is an entry of kind EPOCH. The first valid one in epoch N's log ends it at its index i; what that log has after i counts for
-nothing, and epoch N + 1 begins with the state after i. Validity is a function of the entry and of epoch N alone.
+The first valid `Epoch` entry (kind EPOCH) in epoch N, at index i, ends it. Later entries are discarded, and epoch N + 1 starts from
+the state after i. Validity depends only on the entry and on epoch N.
 """
 
 from typing import Final

@@ -1,19 +1,19 @@
-"""A replica made of replicas: in each epoch another protocol's, and never two that decide at once. Itself a `Replica`.
+"""A `Replica` that delegates to one protocol core per epoch, so two protocols never commit at once.
 
-Epoch N ends where its log has the first valid `Epoch` (`epoch.wrong_with`), at index i, the same for all since they have the same log up
-to there. A replica that delivers i drops N's core, applies nothing of N's after i, writes epoch and place down in one batch, and starts
-N + 1's core from the state after i. Messages carry their epoch and reach that epoch's core alone.
+Epoch N ends at the first valid `Epoch` entry (`epoch.wrong_with`), at the same index i on all replicas. On delivering i, a replica
+drops N's core, persists the new epoch and position in one batch, and starts the next core from the state after i. Messages are tagged
+with their epoch and reach only its core.
 
-Who has not heard that N is over learns it by `Ended`: in answer to anything it says in N, and from everybody who switches. What it takes
-to believe it: in a crash-tolerant epoch a member's word; in a Byzantine one a proof by its quorum (`EndProof`), so there a replica leaves
-only with such a proof in hand. It then fetches the state as the new protocol does for any member that has nothing.
+Lagging members receive `Ended`, from each member that switches and in reply to messages of the old epoch. A crash-tolerant epoch
+trusts any member's notice. A Byzantine epoch requires a quorum's `EndProof`, so replicas leave it only once they hold one. The
+lagging member then fetches state like an empty member.
 
-The fast path decides before the log does. What it decided must be in the log before i; so an epoch in `FAST` mode is first closed (an entry
-with `close`; a leader that has it in its log, committed or not, takes nothing the fast way), and ended when that is committed: every
-later leader has the closing entry, and what was decided before stands before it, by the fast path's own recovery.
+Fast path decisions must be in the log before i, so a `FAST` epoch is closed first. A leader with the `close` entry in its log,
+committed or not, accepts no fast commands. The epoch ends after that entry commits: every later leader then has it, and fast path
+recovery puts earlier decisions before it.
 
-Of a Raft epoch's log nothing at or after an entry that may end it is ever written down as committed: what follows the end is cut off, and a
-log gives up nothing that it was told is committed.
+In a Raft epoch the persisted commit index stays below any entry that may end it, because later entries get truncated and the log
+never truncates committed ones.
 """
 
 from math import inf

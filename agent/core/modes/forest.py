@@ -1,4 +1,4 @@
-"""Boosted trees as flat arrays, evaluated as LightGBM does: what `agent.ml` trains travels as such, and nobody else needs LightGBM."""
+"""Evaluates boosted trees from flat arrays, as LightGBM does, so only training (`agent.ml`) needs LightGBM."""
 
 from msgspec import Struct
 

@@ -1,6 +1,6 @@
-"""What is around the protocols' own messages: the epoch that they belong to, and word that an epoch is over.
+"""Epoch tags for protocol messages, and end-of-epoch notices.
 
-Nothing is around those of a group's first epoch, ordered: a group that never switches says what one without epochs says.
+Messages of the first, ordered epoch are untagged, so a group that never switches is wire-compatible with one without epochs.
 """
 
 from collections.abc import Callable

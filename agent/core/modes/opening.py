@@ -1,4 +1,4 @@
-"""How an epoch's core begins: from what a log on disk says, from the state in which the epoch before ended, or from nothing."""
+"""The initial state of an epoch's core: recovered from disk, inherited from the previous epoch, or empty."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,6 +1,6 @@
-"""What a replica's disk is to know of its epoch, wrapped around what the protocol writes, and how the two number their batches.
+"""Adds epoch metadata to the protocol's persisted state and translates batch numbers.
 
-In the first epoch of a group that never had another nothing is wrapped: its log is that of a replica that knows no epochs.
+A group that never switched adds nothing, so its log matches that of a replica without epochs.
 """
 
 from collections import deque

@@ -1,6 +1,6 @@
-"""What goes through between host and core untouched, in a group's first epoch while nothing in its log is about epochs.
+"""Passes inputs and effects straight through during the first epoch, while the log has no epoch entries.
 
-This is where nearly every group is nearly always; a look at everything that passes would cost a fifth of what the core costs.
+This is the common case, and inspecting everything would add a fifth to the core's cost.
 """
 
 from typing import Final

@@ -1,0 +1,1 @@
+"""Practical Byzantine Fault Tolerance (PBFT) as a sans-IO core."""

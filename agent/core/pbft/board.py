@@ -1,4 +1,4 @@
-"""The replica's state that its parts work on: view, watermarks, what is executed, what waits, what the disk is to get."""
+"""A PBFT replica's mutable state: view, watermarks, executed and pending requests, and unwritten data."""
 
 from math import inf
 

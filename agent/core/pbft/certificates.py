@@ -1,6 +1,6 @@
-"""Proofs that are shown to others, checked: stable checkpoints, prepared certificates, view-changes, new views (4.3 and 4.4).
+"""Validates stable checkpoints, prepared certificates, view changes and new views (4.3 and 4.4).
 
-Functions of their arguments and of the desk's keys; nothing here changes anything. Each says what is wrong, or nothing ("").
+The functions have no side effects. Each returns a description of the problem, or "" if valid.
 """
 
 from collections.abc import Mapping

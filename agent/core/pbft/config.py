@@ -1,4 +1,4 @@
-"""Sizes and times of a Byzantine group (PBFT). K, L, h, H are the paper's (Castro and Liskov, OSDI 1999, 4.3)."""
+"""PBFT limits and timeouts. K, L, h and H are as in Castro and Liskov, OSDI 1999, 4.3."""
 
 from msgspec import Struct
 

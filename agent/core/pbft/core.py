@@ -1,7 +1,7 @@
 """PBFT as a `Replica`: Castro and Liskov, "Practical Byzantine Fault Tolerance", OSDI 1999, with signatures; sections are that paper's.
 
-Here: inputs to parts, requests and their timers, what is persisted and what is held back until it is. Rules stand in the parts:
-`normal` (4.2), `certificates` and `views` (4.4), `transfer` (4.6), `reads` (4.1).
+This module dispatches inputs, runs request timers and holds messages until their state is durable. The rules are in `normal` (4.2),
+`certificates` and `views` (4.4), `transfer` (4.6) and `reads` (4.1).
 """
 
 from collections.abc import Callable

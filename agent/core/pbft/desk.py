@@ -1,4 +1,4 @@
-"""What the parts of a replica share: who it is, its keys, what it says, and what it holds back until the disk has it."""
+"""Context shared by a PBFT replica's components: identity, keys, outgoing messages and messages awaiting persistence."""
 
 from collections import deque
 from collections.abc import Callable

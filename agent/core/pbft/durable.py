@@ -1,8 +1,7 @@
-"""What a replica must find again after a crash, beside its entries: it stands in `HardState.extra`.
+"""PBFT state that must survive a crash, stored in `HardState.extra`.
 
-The view, the last stable checkpoint with its proof, of each slot the proposal that was accepted and the certificate that was prepared
-(the paper keeps them in the replica's memory, since a replica there never forgets, 4.2). A batch is rebuilt from its entries;
-where they are not the whole of it, it stands here itself.
+It holds the view, the last stable checkpoint with its proof, and each slot's accepted proposal and prepared certificate. The paper
+keeps these in memory (4.2). A batch is stored here only if it cannot be rebuilt from its log entries.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""What speaks against members: counted by member and kind, with the last pieces kept. The controller of modes reads it."""
+"""Counts misbehaviour by member and kind, and keeps recent evidence for the mode controller."""
 
 from collections import Counter, deque
 from typing import Any, Final

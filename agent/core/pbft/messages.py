@@ -1,7 +1,7 @@
-"""What members of a Byzantine group say to each other. `said()`: the octets' content that the signature covers.
+"""PBFT messages, named as in the paper (OSDI 1999, 4.2 to 4.4). `said()` returns the signed content.
 
-Names are the paper's (OSDI 1999, 4.2 to 4.4). `sig` is made with the key of who says it; `Proposal.sig` with that of its view's primary.
-What bears no signature is either checked by a digest that is proved otherwise or harmless.
+`sig` is the sender's signature; `Proposal.sig` is that of the view's primary. Unsigned data is either harmless or checked against an
+authenticated digest.
 """
 
 from typing import Final

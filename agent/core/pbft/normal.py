@@ -1,8 +1,7 @@
-"""Normal-case operation (4.2): pre-prepare, prepare, commit, and execution in the order of the numbers.
+"""Normal-case operation (4.2): pre-prepare, prepare, commit and in-order execution.
 
-Two rules go beyond the paper's text and are argued in docs/decisions: proposals are accepted in the order of their numbers, so that
-a batch's entries have their place in the log when it is written; and a batch is executed when a quorum has committed to it even where
-it was not prepared here: f + 1 correct members prepared it, which is what makes it committed.
+Two rules extend the paper (see docs/decisions). Proposals are accepted in sequence order, so entries have their log index when
+written. A batch with a commit quorum is executed even if not prepared locally, since f + 1 correct members prepared it.
 """
 
 from collections.abc import Callable

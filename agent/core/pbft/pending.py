@@ -1,4 +1,4 @@
-"""Requests that wait to be executed: one's own with their tickets, others' to watch their primary by (4.1, 4.4)."""
+"""Requests awaiting execution: local ones with their tickets, and remote ones used to monitor the primary (4.1, 4.4)."""
 
 from collections import deque
 from math import inf

@@ -1,11 +1,11 @@
-"""From which index on a read is linearizable: by the answers of a quorum, else in the order of the writes.
+"""Finds a linearizable read index from a quorum's responses, falling back to ordering the read like a write.
 
-Every voter answers the highest index that is prepared with it (the paper's read-only requests ask for equal *results*, 4.1; here the
-state machine is beside the origin, which needs an index only). The read may be served from index c when
-- a quorum's answers are at most c: what was committed before at index i is prepared at f + 1 correct members at least, one of them
-  is in this quorum, and it answered i or more; so c >= i;
-- f + 1 answers are at least c: a correct member has it prepared, so that liars cannot put it out of reach.
-With all answers there always is such a c; with a quorum's only, if they agree. Else the read is ordered.
+Each voter returns its highest prepared index. (The paper compares results, 4.1; here the state machine is local.) Index c is valid
+if:
+- a quorum answered at most c. Any committed index i is prepared at f + 1 correct members, one of which is in this quorum, so c >= i.
+- f + 1 answered at least c. A correct member prepared it, so faulty members cannot make it unreachable.
+
+Such a c always exists with all responses, and with only a quorum's if they agree.
 """
 
 from math import inf

@@ -1,7 +1,7 @@
-"""Requests from their origin to the primary, the timers by which a silent primary is noticed (4.1, 4.4), and answers to tickets.
+"""Sends requests to the primary, detects an unresponsive primary (4.1, 4.4) and resolves tickets.
 
-The paper's client is here the agent that proposes: it signs its commands, so that no primary can invent any, and sends them to the
-primary; after `relay_s` to everybody, who then watch the primary as well.
+The proposing agent is the paper's client. It signs its commands so the primary cannot forge them. After `relay_s` it sends them to
+all members, which then monitor the primary too.
 """
 
 from collections.abc import Callable

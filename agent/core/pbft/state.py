@@ -1,7 +1,7 @@
-"""The state after a batch, as far as consensus has a part in it, and the entries that a batch becomes.
+"""The consensus state after a batch, and the conversion of batches to log entries.
 
-The hash chain over all entries stands for the state machine's state, which follows from them. The table of numbers keeps a request
-from being executed twice (the paper's "last reply" by client, 4.1), with a window, since an origin has many requests under way.
+A hash chain over all entries represents the state machine's state. A per-origin window of request numbers prevents duplicate
+execution; it generalizes the paper's "last reply" (4.1) to concurrent requests.
 """
 
 from collections.abc import Callable

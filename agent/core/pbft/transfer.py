@@ -1,7 +1,7 @@
-"""State transfer (4.6): how one that lags gets to a stable checkpoint, by entries whose hash chain it proves, or by a snapshot.
+"""State transfer (4.6): brings a lagging replica to a stable checkpoint with verified entries or a snapshot.
 
-Entries come from one member at a time, so that wrong ones are known to be its; then the next is asked. A snapshot is taken where f + 1
-members vouch for its octets' digest. Nothing is believed for who sent it.
+Entries come from one member at a time, so bad ones can be attributed before trying the next. A snapshot needs f + 1 members to
+confirm its digest. No single sender is trusted.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""View changes (4.4): leaving a view, what a new one takes over, and the timers that make views meet (4.5.2)."""
+"""View changes (4.4), and the timers that make replicas converge on a view (4.5.2)."""
 
 from collections.abc import Callable
 from math import inf

@@ -1,4 +1,4 @@
-"""Messages to octets and back. Every number, length and count of what comes in is bounded before anything else looks at it."""
+"""Encodes and decodes PBFT messages, checking the bounds of every incoming number, length and count."""
 
 from collections.abc import Callable
 from hashlib import sha256

@@ -1,1 +1,1 @@
-"""Which agent serves which keys: slots, slices of them, plans that change as little as helps, and hand-overs that never overlap."""
+"""Shard placement: hash slots, slices, minimal rebalancing plans and exclusive handovers."""

@@ -1,8 +1,7 @@
-"""A key that kills its hosts: after the first has died of it, its slice moves on and takes the next one down, until none is left.
+"""Detects poison keys, which crash each owner they are reassigned to.
 
-Told by what dead hosts had in common. Slices of one that dies go to many others, so that what a second and a third had in common with it
-is little, unless it is the cause. Such slots are pinned: they stay with the last that had them, dead or not, and the others live.
-(Databricks' Dicer does the same and calls it the key of death.)
+A dead owner's slices are spread widely, so slots common to successive dead owners are the likely cause. They are pinned to their last
+owner, even a dead one, to protect the rest. Databricks' Dicer calls this the key of death.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,4 +1,4 @@
-"""The working copy of an assignment while a plan is made of it: pieces, who has them, and members in order of their load."""
+"""A mutable draft of an assignment during planning: slices, their owners, and members sorted by load."""
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Mapping, Sequence

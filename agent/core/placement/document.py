@@ -1,4 +1,4 @@
-"""The shard map as it is stored and sent: one document a set, the same for everyone. Members stand once, slices name them by number."""
+"""The stored and published shard map, one per set. Slices refer to members by index."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal

@@ -1,8 +1,7 @@
-"""From what is wanted to what agents are told, a step at a time.
+"""Moves the published assignment towards the target, one step at a time.
 
-A slice that is exclusive changes hands in two steps. First its owner is told to let go (`to` is set): it takes no more requests for it and
-finishes those that it has. Only when it has said so, or its lease is over for certain, do others get the slice, under a new generation.
-Everything else changes hands at once.
+An exclusive slice moves in two steps. Setting `to` makes its owner reject new requests and drain. Once it confirms, or its lease has
+certainly expired, the slice is reassigned with a new generation. Other slices move immediately.
 """
 
 from collections.abc import Callable, Iterable

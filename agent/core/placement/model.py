@@ -1,4 +1,4 @@
-"""What placement works on: members, slices of the slots, how loaded each slot is, and a plan that says why."""
+"""Placement types: members, slices, slot loads and plans."""
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate, pairwise

@@ -1,4 +1,4 @@
-"""How much each slot is asked for: counted where requests are answered, told in a few numbers, put together by the coordinator."""
+"""Per-slot request rates: counted by agents, reported compactly and merged by the coordinator."""
 
 from collections.abc import Iterable, Mapping
 from heapq import nlargest

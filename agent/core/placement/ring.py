@@ -1,7 +1,6 @@
-"""Affinity without state: virtual nodes on a ring say where a slot is at home, a bound on loads says when it goes to the next.
+"""Affinity placement by consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam, SODA 2018).
 
-Consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam, SODA 2018), with the placement before taken into account: a slot
-that has an owner with room stays, so that a plan moves no more than its budget.
+A slot stays with its current owner if that has capacity, which keeps plans within their churn budget.
 """
 
 from bisect import bisect_left

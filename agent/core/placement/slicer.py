@@ -1,15 +1,13 @@
-"""Explicit slices, placed by load: Slicer's weighted move (Adya et al., OSDI 2016, section 4.4), its steps in this order.
+"""Load-based slice placement with Slicer's weighted move (Adya et al., OSDI 2016, section 4.4).
 
-1. What dead and leaving members have goes to the least loaded.
-2. Cold neighbours are merged where there are too many slices.
-3. Hot slices are cut, so that a part can be moved.
-4. Members that have nothing yet get their share. The churn budget is for step 5 alone: it keeps evening out from costing more than it is
-   worth, and a member that waits for its share helps nobody.
-5. From the most loaded member the slice goes that removes most imbalance for the keys it moves, until the spread is small or the
-   churn budget is spent.
+1. Reassign the slices of dead and leaving members to the least loaded.
+2. Merge cold neighbours if there are too many slices.
+3. Split hot slices.
+4. Give empty members their share.
+5. From the busiest member, move the slice that removes the most imbalance per key, until the spread is small or the churn budget is
+   spent. Only this step is budgeted, so new members never sit idle.
 
-The same arguments give the same plan. Steps 4 and 5 lower the sum of the squares of the loads each time, so that a steady load comes to
-rest.
+Planning is deterministic. Steps 4 and 5 always reduce the sum of squared loads, so a steady load converges.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,4 +1,4 @@
-"""Hash slots: the key space that placement cuts up. A key is in one of 16,384 slots, whoever asks."""
+"""Maps each key to one of 16,384 hash slots."""
 
 from binascii import crc32
 from typing import Final

@@ -1,4 +1,4 @@
-"""The shard map as an agent uses it: a list with an entry for each slot, so that a look-up is one hash and one index."""
+"""An agent's slot table, in which a lookup is one hash and one list index."""
 
 from agent.core.placement.slots import SLOTS
 

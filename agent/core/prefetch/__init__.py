@@ -1,1 +1,1 @@
-"""What will be asked for next, and whether it is worth fetching before it is."""
+"""Predicts upcoming requests and decides which are worth prefetching."""

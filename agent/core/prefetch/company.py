@@ -1,7 +1,7 @@
-"""What is read about one subject soon after what: for objects whose keys name whom they are about, as `profile:u9` and `cart:u9` do.
+"""Learns which objects about one subject, such as `profile:u9` and `cart:u9`, are read together.
 
-Keys of one subject are told apart by their *kind*, the key with a mark in the subject's place. So what is learnt of some subjects holds for
-one that comes for the first time, of which no chain over whole keys knows anything.
+A key's *kind* is the key with a placeholder for the subject. Patterns between kinds apply to new subjects, unlike a Markov chain over
+whole keys.
 """
 
 import re

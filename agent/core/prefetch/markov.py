@@ -1,8 +1,8 @@
-"""What follows what: Markov chains of the first order up to the `ORDERS`th over the keys that one visitor asks for, learnt from all.
+"""Predicts a visitor's next key with Markov chains of order 1 to `ORDERS`, learned from all visitors.
 
-The longest context that was seen often enough speaks first; what it leaves open, shorter ones fill (prediction by partial matching:
-Cleary and Witten, IEEE Transactions on Communications 32(4), 1984; for web prefetching: Palpanas and Mendelzon, WCW 1999). Tables
-are bounded: each context keeps the few successors that came most, by Space-Saving, and contexts that are not met go first.
+The longest sufficiently frequent context takes priority, and shorter ones fill in (prediction by partial matching: Cleary and Witten,
+IEEE Transactions on Communications 32(4), 1984; Palpanas and Mendelzon, WCW 1999). Tables are bounded: Space-Saving keeps each
+context's top successors, and unused contexts are evicted first.
 """
 
 from typing import Final, NamedTuple, Protocol

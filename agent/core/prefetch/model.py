@@ -1,4 +1,4 @@
-"""A ranker as it stands in a file: a forest as JSON, as `agent.ml.prefetch` writes it."""
+"""Loads the JSON ranking model written by `agent.ml.prefetch`."""
 
 import msgspec
 

@@ -1,8 +1,7 @@
-"""Who asked for this will ask for that: what to fetch ahead, when it pays.
+"""Decides what to prefetch after each request.
 
-For each visit: learn what followed what; guess what follows; and of the guesses that are not held already, name those whose expected
-saving is above their price (`worth`), within the budget. How far guesses are believed is learnt from what became of earlier ones
-(`samples`); where there is a ranker, a forest trained on such rows, its word stands in place of the chain's.
+It learns the transition, predicts successors and selects uncached ones whose expected saving exceeds their cost, within the budget.
+Past outcomes (`samples`) calibrate the probabilities. A trained ranker, if present, replaces the chain's estimate.
 """
 
 from collections.abc import Callable

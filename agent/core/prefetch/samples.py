@@ -1,7 +1,7 @@
-"""What became of guesses: the rows that a ranker is trained on, and how far its word, or a chain's, is to be believed.
+"""Records prediction outcomes, for calibration and ranker training.
 
-A guess is watched for a while, whether it was acted on or not (of those that were not, a sample): what is asked for within that time was
-worth having. Rows are bounded; new ones take random places of old ones (a reservoir: Vitter, ACM TOMS 11(1), 1985).
+Prefetched predictions and a sample of the others are tracked for a while; one requested in that time counts as useful. Reservoir
+sampling bounds the rows (Vitter, ACM TOMS 11(1), 1985).
 """
 
 from collections.abc import Callable

@@ -1,8 +1,7 @@
-"""Whether fetching ahead is worth it, and how much of it there may be.
+"""The cost model and budget for prefetching.
 
-What is expected to be saved is the probability that the key is asked for while the copy is fresh, times what a miss would cost who
-asks. What it costs is the work that it makes elsewhere, at a price: a fetch by itself, and its octets. It is done where the first is
-larger, and within a budget that holds whatever the estimates say.
+The expected saving is the probability of a request while the copy is fresh, times the miss cost. It must exceed a price per fetch and
+per byte. A hard budget applies regardless of the estimates.
 """
 
 from typing import Final

@@ -1,4 +1,4 @@
-"""The arithmetic of membership changes, as etcd's `confchange` has it: one voter at a time, or through a joint configuration (4.3).
+"""Computes membership changes like etcd's `confchange`: one voter at a time, or through a joint configuration (4.3).
 
 Changes are (kind, id) in their order: add or promote a voter, add or demote to a learner, remove, update (nothing here). Id 0 is ignored.
 """

@@ -1,4 +1,4 @@
-"""Times and bounds of a Raft group. Every member of a group must have the same `election_s` and `clock_drift`: leases rest on them."""
+"""Raft timeouts and limits. Leases require the same `election_s` and `clock_drift` on every member."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""One replica of a Raft group: the parts put together behind `step`. The host's duties are in `core/replica/io.py`."""
+"""A Raft replica, driven through `step`. `core/replica/io.py` defines the host contract."""
 
 from math import inf
 

@@ -1,7 +1,6 @@
-"""What the parts of a Raft replica share: who we are, the log, the term, who leads, and the effects of the step under way.
+"""Context shared by a Raft replica's components: identity, log, term, leader and the current step's effects.
 
-One `Persist` a step: the parts change the log, `term` and `vote`, and `finish` writes down what is new, before what is to be sent.
-What must not be said before it is durable goes through `say_when_stored`.
+`finish` emits one `Persist` per step, ahead of outgoing messages. Messages that require durability go through `say_when_stored`.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""A follower's part of log replication (3.5), and how it takes a snapshot (5.3)."""
+"""The follower's side of log replication (3.5) and snapshot installation (5.3)."""
 
 from agent.core.raft.desk import Desk
 from agent.core.raft.messages import Append, AppendReply, Heartbeat, HeartbeatReply, SnapshotChunk, SnapshotReply

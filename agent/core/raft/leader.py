@@ -1,4 +1,4 @@
-"""A leader's part: proposals, commitment (3.6.2), heartbeats, its lease, and stepping down when no majority is heard (6.2)."""
+"""The leader role: proposals, commitment (3.6.2), heartbeats, the lease and stepping down without a quorum (6.2)."""
 
 from collections.abc import Iterable
 from math import inf

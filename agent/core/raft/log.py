@@ -1,7 +1,6 @@
-"""The log in memory: what follows the last compaction, how much of it is durable, and the members that its entries name.
+"""The in-memory log since the last compaction, with its durable index and membership entries.
 
-`ends` holds running totals of the commands' octets beside the entries, so that a batch by size is a search and not a walk, and what
-is uncommitted is a subtraction.
+`ends` holds cumulative command sizes, so sizing a batch is a search and counting uncommitted bytes is a subtraction.
 """
 
 from bisect import bisect_right

@@ -1,7 +1,7 @@
-"""A leader's part in changes of the members: new ones are learners until they have caught up (4.2.1), then a joint configuration (4.3).
+"""Leader-driven membership changes: new members catch up as learners (4.2.1), then enter a joint configuration (4.3).
 
-A change that waits for learners is in the log as `Members.target`, so that the next leader goes on with it. Another change may take its
-place as long as the joint part has not begun; the joint part ends by itself.
+A pending change is logged as `Members.target`, so a new leader resumes it. It can be replaced until the joint phase starts, which
+ends automatically.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What members of a Raft group say to each other. Every message carries its sender's term (a pre-vote: the term that it would be)."""
+"""Raft messages. Each carries the sender's term, or the prospective term for a pre-vote."""
 
 from msgspec import Struct
 

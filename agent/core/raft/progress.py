@@ -1,7 +1,7 @@
-"""What a leader knows of another member's log, and how it sends to it: etcd's three states, under their names there.
+"""The leader's view of a follower's log, using etcd's three states.
 
-probe: where the logs meet is not known; one message at a time. replicate: entries go out as they come, in a pipeline, ahead of the
-answers. snapshot: what it needs is compacted; chunk after chunk until it has the snapshot.
+probe: the match point is unknown, so send one message at a time. replicate: pipeline entries. snapshot: the needed entries are
+compacted, so send snapshot chunks.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""Majorities, and two of them at once while a group is in joint consensus (4.3). An empty set of voters agrees to everything."""
+"""Majority and joint quorums (4.3). An empty voter set always agrees."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar

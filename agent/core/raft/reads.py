@@ -1,8 +1,7 @@
-"""Reads that see everything committed before they were asked: by a round of heartbeats (ReadIndex, 6.4) or by the lease (6.4.1).
+"""Linearizable reads by ReadIndex (6.4) or leader lease (6.4.1).
 
-A leader answers only once an entry of its own term is committed: before, it may not know what is. Reads that come together share a
-round. Followers ask the leader, and where the two are a majority, as in a group of three, the question itself is the round. What was
-asked of a leader that is no longer one is `lost`.
+A leader responds only after committing an entry of its own term. Concurrent reads share a heartbeat round. Followers query the
+leader; if the two form a majority, the query replaces the round. Reads pending at a deposed leader are `lost`.
 """
 
 from collections import deque

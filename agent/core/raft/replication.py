@@ -1,4 +1,4 @@
-"""How a leader brings the others' logs up to its own: probes, the pipeline, flow control (10.2.1), and snapshots in chunks."""
+"""The leader's side of log replication: probing, pipelining, flow control (10.2.1) and chunked snapshots."""
 
 from agent.core.raft.desk import Desk
 from agent.core.raft.messages import Append, AppendReply, SnapshotChunk, SnapshotReply

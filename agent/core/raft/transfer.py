@@ -1,4 +1,4 @@
-"""Handing over the leadership (3.10): by wish, to a voter of higher priority, away from a slow or full disk, or from a leader that goes."""
+"""Leadership transfer (3.10): on request, to a higher-priority voter, or away from a departing leader or a slow or full disk."""
 
 from agent.core.raft.desk import Desk
 from agent.core.raft.messages import TimeoutNow

@@ -1,7 +1,7 @@
-"""Elections: who stands and when, pre-votes, votes (3.4, 3.6.1, 9.6), and the promise to a leader that was heard (6.4.1).
+"""Elections: campaigning, pre-votes, votes (3.4, 3.6.1, 9.6) and leader stickiness (6.4.1).
 
-A voter that heard a leader within `election_s` takes no part in replacing it: servers that were removed or cut off cannot disrupt the
-group (4.2.3), and a leader's lease is sound. A start counts as having heard one. Only a transfer of leadership is exempt.
+A voter that heard from a leader, or started, within `election_s` does not help replace it, except in a leadership transfer. This
+keeps leases sound and stops removed or partitioned servers from disrupting the group (4.2.3).
 """
 
 from collections.abc import Callable

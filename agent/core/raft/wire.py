@@ -1,4 +1,4 @@
-"""Messages as octets: msgpack arrays tagged by a number. What comes from outside is whole and within bounds once `decode` let it pass."""
+"""Encodes Raft messages as tagged msgpack arrays. `decode` validates structure and bounds."""
 
 from collections.abc import Sequence
 from typing import Final

@@ -1,4 +1,4 @@
-"""A finding: something about a Redis that a person, or the coordinator, ought to know, and what to do about it."""
+"""A diagnostic finding about a Redis deployment, with a suggested remedy."""
 
 from collections.abc import Iterable
 from typing import Final

@@ -1,4 +1,4 @@
-"""How heavy slots are, and how evenly the primaries carry them."""
+"""Measures slot load and its balance across primaries."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,8 +1,9 @@
-"""Which slots to move where: few, the heaviest first, inside a budget, and never to anybody's harm.
+"""Plans few slot migrations, heaviest first, within a budget and without harming any node.
 
-After Slicer's weighted move (Adya and others, OSDI 2016): from the most loaded to the least, by what is evened for what is moved. It begins
-when a node is further than the tolerance from its fair share; once all are within it, it goes on to half of it with slots of at least mean
-weight alone, so that a plan carried out is not soon followed by another, and thousands of empty slots do not move for the last percent."""
+It follows Slicer's weighted move (Adya et al., OSDI 2016). Rebalancing starts when a node deviates from its fair share by more than
+the tolerance. It then continues to half the tolerance, so another plan is not needed soon, but only with slots of at least mean
+weight, to avoid moving thousands of empty ones.
+"""
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence

@@ -1,8 +1,9 @@
-"""What to do about slots that were left open, that nobody owns, or that nodes disagree on, so that no key is lost.
+"""Plans lossless repairs of open, unowned and disputed slots.
 
-Two facts decide. While a slot is MIGRATING, its owner sends who asks for a key that it has not on to the target: so finishing is safe
-under load at any moment, and undoing is not, once a key may have been made at the target. And a failover loses the MIGRATING or the
-IMPORTING mark, for a replica does not know it: what was moved is then invisible until the mark is set again, which finishing does first."""
+The owner of a MIGRATING slot redirects missing keys to the target, so finishing a migration is always safe, while undoing it is not
+once the target may have new keys. A failover loses the MIGRATING or IMPORTING mark and hides moved keys, so finishing restores the
+mark first.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Final

@@ -1,4 +1,4 @@
-"""All findings about a cluster, or about servers that are none."""
+"""Collects all findings for a cluster or for standalone servers."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -1,4 +1,4 @@
-"""What is shown of a node: its place in the topology and its figures, in one row."""
+"""One table row per node, with its role and statistics."""
 
 from collections.abc import Mapping
 

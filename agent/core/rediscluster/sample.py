@@ -1,4 +1,4 @@
-"""What was gathered of one node: ``INFO`` twice, so that rates can be told, its settings, its latency; and what is read out of it."""
+"""Data sampled from one node: two ``INFO`` readings for rates, its settings and its latency."""
 
 from collections.abc import Mapping
 

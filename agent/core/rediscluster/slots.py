@@ -1,4 +1,4 @@
-"""Hash slots: which one a key is in, and how a set of them is written (Redis Cluster specification, "Key distribution model")."""
+"""Maps keys to hash slots and formats slot ranges (Redis Cluster specification, "Key distribution model")."""
 
 from binascii import crc_hqx
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""What nodes say about their cluster (``CLUSTER NODES``), each for itself, and what follows from all of it together."""
+"""Parses each node's ``CLUSTER NODES`` output and merges the views."""
 
 import re
 from collections.abc import Mapping

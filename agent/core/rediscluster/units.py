@@ -1,4 +1,4 @@
-"""Sizes and lengths of time as a person reads them."""
+"""Human-readable sizes and durations."""
 
 
 def size(octets: int) -> str:

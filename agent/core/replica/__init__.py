@@ -1,1 +1,1 @@
-"""What every consensus core has in common: entries of a log, a group's members, and what goes into a core and comes out of it."""
+"""Types shared by all consensus cores: log entries, membership, inputs and effects."""

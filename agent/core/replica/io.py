@@ -1,16 +1,14 @@
-"""What goes into a consensus core and what comes out of it: one contract for Raft, PBFT and what is put around them.
+"""Inputs and effects of a consensus core: one contract for Raft, PBFT and their wrappers.
 
 The host's duties:
-1. `step(now, input)` with each input, in the order in which they came. `now` (monotonic seconds) never goes back.
-   `step(now, Wake())` no later than `next_wake()` says.
-2. Carry the effects out in the order given. `Persist` is *begun*, not waited for: the host writes batches in their order, makes
-   them durable (one fdatasync for as many as there are), then says `Stored(number)` with the last number of the batch. A core keeps
-   back whatever must not be said before (votes, acknowledgements); everything else goes on, heartbeats above all.
-3. `Send` may be lost, late, doubled, out of order; a core stands it.
-4. Apply what is in `Deliver` in order; then `Applied(index)` (not for each: at the end of what the host had). Answer the ticket of a
-   `Proposed` from the entry with its index *and term*; if another term is delivered at that index, that proposal was lost.
-5. `SnapshotTaken` when a snapshot is durable: the core forgets the log before it, less a margin, and says up to where (`Compact`).
-6. A core that raises is broken: the host stops it and says so; it does not go on.
+1. Call `step(now, input)` in arrival order, with monotonic `now` in seconds. Call `step(now, Wake())` by `next_wake()`.
+2. Execute effects in order. `Persist` is asynchronous: write batches in order, sync them together, then feed `Stored(number)` for the
+   last. The core holds back votes and acknowledgements until then; everything else, notably heartbeats, continues.
+3. `Send` may be lost, delayed, duplicated or reordered.
+4. Apply `Deliver` entries in order, then feed one `Applied(index)`. Resolve a `Proposed` ticket from the entry with the same index
+   *and term*; a different term means the proposal was lost.
+5. Feed `SnapshotTaken` once a snapshot is durable. The core drops the earlier log, less a margin, and emits `Compact`.
+6. If a core raises, stop it and report the failure.
 """
 
 from typing import Final, Protocol

@@ -1,4 +1,4 @@
-"""The words of a replicated log: entries, what must survive a crash, and who belongs to a group."""
+"""Replicated log types: entries, persistent state and group membership."""
 
 from typing import Final
 

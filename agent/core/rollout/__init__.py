@@ -1,1 +1,1 @@
-"""Bringing a new version in: whether it is worse than the old one, and what to do next. Pure: times and counts are arguments."""
+"""Canary analysis: whether a new version is worse, and what to do next. Callers supply times and counts."""

@@ -1,4 +1,4 @@
-"""What two services were asked for and how that went, from counts that only rise: each agent's since its start."""
+"""Derives windowed request and failure counts for two services from the agents' cumulative counters."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

@@ -1,11 +1,10 @@
-"""How strongly what was counted speaks for the new side being worse: a number that may be looked at as often as one likes.
+"""An anytime-valid sequential test of whether the new version is worse.
 
-Bad requests (errors, or slow ones) come at the new side with a probability that follows from its share of the requests, as long as it is as
-good as the old one, and however many there are: what troubles both sides in the same window speaks against neither. `Evidence` is the
-likelihood ratio of "worse by some factor, since some window" to that, as a mixture over factors and windows: a non-negative
-martingale, which with an equal new side ever exceeds 1/α with a probability of at most α, however often one looks (Ville's inequality;
-Ramdas et al., "Game-theoretic statistics and safe anytime-valid inference", Statistical Science 38(4), 2023). A fixed test that is
-repeated at each look has no such bound.
+If both versions are equal, a failed or slow request falls on the new one with a probability given by its traffic share, so shared
+outages count against neither. `Evidence` is the likelihood ratio of "worse by some factor since some window", mixed over factors and
+windows. It is a non-negative martingale, so under equality it ever exceeds 1/α with probability at most α (Ville's inequality; Ramdas
+et al., "Game-theoretic statistics and safe anytime-valid inference", Statistical Science 38(4), 2023). Repeating a fixed-sample test
+has no such bound.
 """
 
 from math import exp, inf, log, log1p, sqrt

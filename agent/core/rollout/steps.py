@@ -1,4 +1,4 @@
-"""The steps of a rollout: stay, go on, or go back, from what is known of both sides."""
+"""Decides whether a rollout holds, advances or rolls back."""
 
 from math import log
 from typing import Final, Literal

@@ -1,4 +1,4 @@
-"""What the next day brings, hour by hour: the busiest minute of each, and between what it will be."""
+"""Forecasts each hour's peak minute for the next day, with prediction intervals."""
 
 from collections import deque
 from math import exp, log

@@ -1,7 +1,7 @@
-"""Decides how many replicas a service has, and says why.
+"""Decides a service's replica count and explains the decision.
 
-What the metrics ask for now (`targets`), or what the load will ask for once a replica that is wished for now serves (`forecast`), whichever
-is more; then no faster than the policy says (`pace`), and within its bounds.
+It takes the larger of current demand (`targets`) and the demand expected once a new replica is ready (`forecast`), then applies the
+policy's rate limits and bounds.
 """
 
 from math import ceil

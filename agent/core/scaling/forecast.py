@@ -1,7 +1,7 @@
-"""What load comes within minutes.
+"""Short-term load forecasting.
 
-`Forecaster` is all that the engine knows of it, so that another model can take the place. `Seasonal`: how the load moved at this time on
-the last seven days, and how it moves now, weighed by a regression that learns from every minute. On logarithms, as loads grow by factors.
+`Forecaster` is the interface. `Seasonal` combines the current trend with the same time on the last seven days, weighted by a
+regression updated every minute. It works on logarithms because load grows multiplicatively.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""How fast replicas come and go: stabilization windows and policies, as the `behavior` of an HPA has them."""
+"""Limits the scaling rate with stabilization windows and policies, like an HPA's `behavior`."""
 
 from collections import deque
 from math import ceil

@@ -1,4 +1,4 @@
-"""What users say of a service's scaling, in the words of the Kubernetes HPA (autoscaling/v2) where it has them."""
+"""The user's scaling policy, using Kubernetes HPA (autoscaling/v2) terms where they exist."""
 
 from typing import Annotated, Final, Literal
 

@@ -1,4 +1,4 @@
-"""What replicas run on: the cheapest mix that carries the load, with no more on spot than may be lost."""
+"""Selects the cheapest mix of instance pools that carries the load within the spot limit."""
 
 from collections.abc import Sequence
 from math import floor

@@ -1,4 +1,4 @@
-"""Linear regression that learns a row at a time and forgets, and how far what it says may be off."""
+"""Online linear regression with forgetting, and its error margin."""
 
 from collections.abc import Sequence
 from typing import Final

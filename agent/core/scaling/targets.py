@@ -1,4 +1,4 @@
-"""How many replicas a metric asks for, by the rules of the Kubernetes HPA.
+"""Computes the desired replica count for a metric by the Kubernetes HPA algorithm.
 
 Source: "Horizontal Pod Autoscaling", section "Algorithm details", in the Kubernetes documentation; where it leaves a case open, the
 behaviour of `replica_calculator.go`. A latency has a rule of its own, as it does not fall in proportion to replicas.

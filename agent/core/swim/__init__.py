@@ -1,4 +1,4 @@
-"""Membership: SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips, Currey 2018), as values in and effects out.
+"""Sans-IO membership: SWIM (Das, Gupta, Motivala 2002) with Lifeguard (Dadgar, Phillips, Currey 2018).
 
-Nothing here does input or output, reads a clock, or draws randomness of its own: `now` and the generator are handed in.
+Callers supply the time and the random generator.
 """

@@ -1,4 +1,4 @@
-"""Local health awareness (Lifeguard, LHA-Probe): a member that misses what it should hear doubts itself before it blames others."""
+"""Local health awareness (Lifeguard, LHA-Probe): a member that misses expected responses becomes slower to suspect others."""
 
 from agent.core.swim.config import SwimConfig
 

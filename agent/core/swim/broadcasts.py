@@ -1,7 +1,7 @@
-"""What is to be spread, sent fewest times first, each message a bounded number of times; memberlist's TransmitLimitedQueue.
+"""Broadcast queues with limited retransmissions, least-sent first, like memberlist's TransmitLimitedQueue.
 
-Two queues share a packet: what members say of each other, and the application's. Neither starves the other: while both have
-something to say they take turns at going first; the first has half of the budget, the second all that is left.
+Membership and application messages share a packet. When both have data they alternate going first; the first gets half the space and
+the second the remainder.
 """
 
 from collections import deque

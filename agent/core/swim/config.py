@@ -1,6 +1,6 @@
-"""Timing and bounds of membership. Presets are small differences from one default, which is for a LAN.
+"""Membership timeouts and limits. Presets adjust the LAN defaults.
 
-n is the number of live members. Every length of time is by this process's own clock.
+n is the number of live members. Durations use the local clock.
 """
 
 from typing import Final

@@ -1,7 +1,7 @@
-"""One member's membership: the parts put together behind `step`.
+"""The SWIM core of one member, driven through `step`.
 
-The host's duties: feed every input in the order in which it came; carry the effects out in the order given; call
-`step(now, Wake())` no later than `next_wake()`; `now` never goes back. A message is handed in only when it has been verified.
+The host must feed verified inputs in arrival order, execute effects in order, call `step(now, Wake())` by `next_wake()` and keep
+`now` monotonic.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""What the parts of the core share: who we are, what is known, what is to be sent, and the timers of one member each."""
+"""Context shared by the SWIM components: identity, member list, outgoing messages and per-member timers."""
 
 from collections.abc import Callable
 from heapq import heappop, heappush

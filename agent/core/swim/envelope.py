@@ -1,10 +1,10 @@
-"""What is around every packet and stream: the cluster's label, and encryption.
+"""Wraps packets and streams with the cluster label and encryption.
 
     packet = [ LABEL length label ] ( frame / sealed )              the label is sealed with it as associated data
-    stream = [ LABEL length label ] ( frame / ENCRYPTED length sealed )  so are the five octets before, and then the label
+    stream = [ LABEL length label ] ( frame / ENCRYPTED length sealed )  so are the five bytes before, and then the label
 
-A label is the cluster's name: who has another, or none, is not heard. It keeps clusters apart that meet by mistake; against
-whoever wants to be heard there are keys.
+The label is the cluster name; traffic without the right one is dropped. It prevents accidental merges, while only keys stop
+attackers.
 """
 
 import struct

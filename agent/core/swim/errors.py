@@ -1,4 +1,4 @@
-"""The one error of the wire: what a peer, or somebody else, sent is not what it should be."""
+"""The error raised for invalid wire data."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Spreading the news on their own packets, and looking after the dead: one of them may only have been cut off."""
+"""Sends periodic gossip packets and contacts dead members, which may only be partitioned."""
 
 from math import inf
 

@@ -1,4 +1,4 @@
-"""What goes into the membership core and what comes out of it. `runtime/driver.py` and the simulator carry it out alike.
+"""Inputs and effects of the membership core, executed by `runtime/driver.py` and the simulator.
 
 The host calls `step(now, input)` and carries the effects out in the order given; it calls `step(now, Wake())` no later than
 `next_wake()` says. A stream carries one request and at most one answer (memberlist: push/pull, the fallback ping, user data).

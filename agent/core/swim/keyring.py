@@ -1,10 +1,9 @@
-"""The keys of a cluster and what they do: memberlist's AES-GCM, versions 0 and 1.
+"""The cluster key ring and memberlist's AES-GCM encryption, versions 0 and 1.
 
     sealed = version nonce(12) ciphertext tag(16)
 
-Version 0 pads with PKCS #7 to 16 octets before sealing, version 1 does not; we send 1 and read both. Keys are 16, 24 or 32 octets
-(AES-128, 192, 256). The first is the primary, which seals; all open. A rotation is: install everywhere, use everywhere, remove
-everywhere; at each step every member opens what every other seals.
+Version 0 pads to 16 bytes with PKCS #7; version 1 does not. We send 1 and accept both. Keys are 16, 24 or 32 bytes. The first key
+encrypts and all keys decrypt. Rotating by install, use and remove, each on all members, keeps all traffic readable.
 """
 
 from collections.abc import Callable, Iterable

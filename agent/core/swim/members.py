@@ -1,4 +1,4 @@
-"""The member list: who there is, in what state, and the order in which they are probed."""
+"""The member list, member states and probe order."""
 
 from collections.abc import Callable, Iterable
 from ipaddress import IPv6Address

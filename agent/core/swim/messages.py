@@ -1,7 +1,6 @@
-"""What members say to each other, with hashicorp/memberlist's fields, so that a cluster of either can hold the other.
+"""SWIM messages with hashicorp/memberlist's fields, so the two can share a cluster.
 
-Addresses are bytes as memberlist has them (4 or 16 octets), ports are beside them. How these look on the wire is the codec's:
-it also puts the mark before our own user data (`User`, `PushPull.user`) and takes it off, so that nobody else sees it.
+Addresses are 4 or 16 bytes, with a separate port. The codec adds and strips the marker on our user data (`User`, `PushPull.user`).
 """
 
 from typing import Final

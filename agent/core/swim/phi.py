@@ -1,8 +1,7 @@
 """The phi-accrual failure detector (Hayashibara, Defago, Yared, Katayama 2004), on the history of acks.
 
-SWIM's members hear from one peer in n intervals, far too seldom for a heartbeat history of each pair; what every member has plenty
-of is round trips. So the history is of how long acks took, over all peers, and phi(t) = -log10 P(an ack takes longer than t), with
-the delays taken to be normally distributed: phi 1 is wrong once in ten, phi 8 once in a hundred million, if they are.
+SWIM contacts each peer too rarely for per-peer heartbeat histories, so this pools ack delays across peers. phi(t) = -log10 P(delay >
+t), assuming normally distributed delays: phi 1 is wrong once in ten, phi 8 once in a hundred million.
 """
 
 from math import erfc, log10, sqrt

@@ -1,4 +1,4 @@
-"""Anti-entropy: whole states exchanged over streams, with a random member now and then, and with those that a member joins by."""
+"""Anti-entropy: full state exchange over streams, on join and periodically with a random member."""
 
 from collections.abc import Callable
 from math import inf, log2

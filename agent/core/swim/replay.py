@@ -1,7 +1,7 @@
-"""Which sealed frames came before: their nonces are random and no sender uses one twice, so a nonce that comes again is a replay.
+"""Detects replayed encrypted frames by their repeated random nonce.
 
-memberlist's frames bear no time and no counter, and stay as they are on the wire; so the window is one of frames, not of seconds. It
-holds between `frames` and twice as many. What is older passes here; why that does no harm is said in docs/wire.md.
+memberlist frames have no timestamp or counter, so the window holds a number of frames: between `frames` and twice that. Older replays
+pass; docs/wire.md explains why they are harmless.
 """
 
 

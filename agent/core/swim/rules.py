@@ -1,4 +1,4 @@
-"""What is believed of members: alive, suspect, dead, left, and which of two rumours wins (SWIM section 4.2, memberlist's state.go).
+"""Member state transitions and the precedence of conflicting updates (SWIM section 4.2, memberlist's state.go).
 
 A higher incarnation wins; of the same incarnation, dead beats suspect beats alive. Only a member itself raises its incarnation.
 """

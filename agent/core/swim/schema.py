@@ -1,7 +1,7 @@
-"""The fields of each message: names as Go has them, types, bounds.
+"""The field names, types and bounds of memberlist messages.
 
-A body is one msgpack map in the old format, which knows no difference between text and octets (go-msgpack's raw). Fields that
-we do not know are ignored, as Go ignores them; a field that is missing, of another type or beyond its bound is an error.
+A body is an old-format msgpack map, which does not distinguish text from bytes (go-msgpack's raw). Unknown fields are ignored, as in
+Go. Missing, mistyped or out-of-range fields are errors.
 """
 
 from collections.abc import Callable

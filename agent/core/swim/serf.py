@@ -1,9 +1,8 @@
-"""The little that a member says to Serf, so that Serf's own tools show it rightly: tags, that it leaves, and what others said.
+"""Minimal Serf compatibility: tags, leave intents and relaying of Serf broadcasts.
 
-Serf is an application above memberlist: a member's metadata are its tags, and user messages (which the codec gives as `Foreign`)
-announce what members intend. A member that leaves without saying so first is "failed" to Serf, not "left". Serf sends an announcement a
-few times only, twice in a cluster of three, to whom chance chooses, and counts on everybody to say it on: a member that did not would now
-and then be the only one that ever heard it.
+Serf stores tags in member metadata and announces intents in user messages (`Foreign`). A member that leaves without an intent shows
+as "failed". Serf sends each announcement to few random members (twice in a cluster of three), so it can be lost unless every member
+relays it.
 """
 
 from hashlib import blake2b

@@ -1,4 +1,4 @@
-"""About how long a message is on the wire (msgpack maps with memberlist's field names): never less than it is."""
+"""Upper bounds on the encoded size of messages."""
 
 from agent.core.swim.messages import Ack, Alive, Dead, Foreign, IndirectPing, Message, Nack, NodeState, Ping, PushPull, Suspect, User
 

@@ -1,11 +1,10 @@
-"""What a stream holds: one message in each direction at most.
+"""The stream codec. A stream carries at most one message in each direction.
 
     frame     = PING map / ACK map / ERROR map / push-pull / user / COMPRESSED map
-    push-pull = PUSH_PULL map(Nodes, UserStateLen, Join) Nodes*map UserStateLen*octet
-    user      = USER map(UserMsgLen) UserMsgLen*octet
+    push-pull = PUSH_PULL map(Nodes, UserStateLen, Join) Nodes*map UserStateLen*byte
+    user      = USER map(UserMsgLen) UserMsgLen*byte
 
-Nothing but the content says where a frame ends, for the peer keeps its direction open while it waits for the answer; so the
-reader takes octets as they come and says when it has a message.
+The peer keeps its side open while awaiting the response, so the reader parses incrementally to find the end of a frame.
 """
 
 from collections.abc import Iterator

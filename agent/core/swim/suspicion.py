@@ -1,4 +1,4 @@
-"""How long a suspect has to refute (Lifeguard, LHA-Suspicion): long while one member alone suspects it, shorter with each that agrees."""
+"""The suspicion timeout, which shrinks with each independent confirmation (Lifeguard, LHA-Suspicion)."""
 
 from math import log, log10
 

@@ -1,11 +1,11 @@
-"""What a datagram holds: hashicorp/memberlist 0.5's frames, which Serf speaks, to messages and back.
+"""The datagram codec, compatible with hashicorp/memberlist 0.5 and Serf.
 
     packet     = [ CRC crc32 ] frame                  (label and encryption are around it: envelope.py)
     frame      = message / COMPRESSED map / COMPOUND count 1*length 1*message
-    message    = type map / USER octets
+    message    = type map / USER bytes
 
-All integers of frames are big-endian. What we send of `frame` is never nested deeper than a compound in a compressed one, and
-nothing deeper is read. A packet is taken whole or not at all. Everything here is a function of its arguments.
+Integers are big-endian. The deepest nesting sent or accepted is a compound frame inside a compressed one. A packet is accepted whole
+or rejected. All functions are pure.
 """
 
 import struct

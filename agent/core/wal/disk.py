@@ -1,4 +1,4 @@
-"""What the log asks of a disk: a folder of files. A real one is `agent/runtime/wal/folder.py`, a simulated one in `agent/sim`.
+"""The WAL's directory interface, implemented by `agent/runtime/wal/folder.py` and by the simulator.
 
 Names:
     0000000000000001.wal            a segment, by sequence, in hexadecimal

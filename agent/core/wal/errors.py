@@ -1,4 +1,4 @@
-"""The one error of the log on disk: it says something that cannot be true."""
+"""Errors for a corrupt or failed write-ahead log."""
 
 from typing import Final
 

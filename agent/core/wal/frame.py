@@ -1,18 +1,18 @@
-"""One record as it stands in a segment, and the proof that it is the one that was written there.
+"""The on-disk record format and its integrity checks.
 
     record   = magic:16 check:16 word:32 previous:32 synced:32 crc:32 payload padding
     word     = kind:4 whitened:1 length:27
 
-All integers little-endian. A record begins at a multiple of 8, and its padding (2 to 9 octets, none of them zero) ends at one.
+All integers little-endian. A record begins at a multiple of 8, and its padding (2 to 9 bytes, none of them zero) ends at one.
 
-- `crc` is the CRC-32 of the first 16 octets and the payload, begun with the segment's salt and the record's offset: a record that was
-  copied to another place, or is left over from another log, is no record.
-- `previous` is the `crc` of the record before: they are a chain, over the segments' borders too.
-- `check` covers the length alone, so that a length can be trusted before what it measures.
-- `synced` is how much of the segment was known to be durable when this record was written. A bad record *before* that of a good one
-  was durable once, and is damage; one after it may be the remains of a write that the crash cut short (`segment.py`).
-- A disk writes sectors whole or not at all, and where it did not there are zeros, as nothing is ever written over. So a sector of zeros
-  must mean that it was not written: a payload with that many zeros is stored XOR a fixed pattern (`whitened`).
+- `crc` is the CRC-32 of the first 16 bytes and the payload, seeded with the segment's salt and the record's offset, so misplaced or
+  leftover records are invalid.
+- `previous` is the preceding record's `crc`, forming a chain across segments.
+- `check` covers only the length, so it can be trusted before reading the payload.
+- `synced` is the segment's durable size at the time of writing. A bad record below a good record's `synced` is corruption; one above
+  it may be a torn write (`segment.py`).
+- Sector writes are atomic and nothing is overwritten, so an all-zero sector must mean unwritten. A payload with that many zeros is
+  XORed with a fixed pattern (`whitened`).
 """
 
 import zlib

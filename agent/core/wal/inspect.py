@@ -1,4 +1,4 @@
-"""What can be read of a log, good or damaged: for a person. Changes nothing, and goes on past what recovery would refuse."""
+"""Read-only inspection of a log for operators. It continues past damage that recovery would reject."""
 
 from collections.abc import Iterator
 

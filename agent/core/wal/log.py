@@ -1,9 +1,9 @@
-"""The writer's side of the log, without a disk: which operations put batches on it, in files of bounded size.
+"""Plans the disk operations that append batches to size-limited segments. No I/O.
 
     for plan in log.plan_roll(), log.plan_append(batches):
         carry out each operation, then log.done()     or, where one failed and the disk goes on: carry out log.undo()
 
-Every write is made durable before the next one is begun, so what a crash can leave unfinished is one write, the last.
+Each write is synced before the next starts, so a crash can tear only the last one.
 """
 
 from collections.abc import Sequence

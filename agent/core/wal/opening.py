@@ -1,4 +1,4 @@
-"""Open a log: make it, or recover it and put the disk in order. The same on every disk."""
+"""Creates a log, or recovers it and cleans up its directory, on any `Disk`."""
 
 from collections.abc import Callable
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""What the records of a segment say, in msgpack."""
+"""The msgpack payloads of WAL records."""
 
 from typing import Final
 

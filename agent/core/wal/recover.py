@@ -1,7 +1,7 @@
-"""From what is on the disk to what the replica had: segments in order, the newest good snapshot under them.
+"""Rebuilds a replica's state from the newest valid snapshot and the segments.
 
-The state is rebuilt by the rules by which it was written: a batch's entries replace whatever stands at their indices and after; a mark
-says that there is a snapshot at a place, and where the log has another entry there, or none, the log begins anew behind it.
+A batch replaces all entries from its first index on. A mark records a snapshot position; if the log has a different entry there, or
+none, the log restarts after it.
 """
 
 from collections.abc import Sequence

@@ -1,15 +1,15 @@
-"""Reading one segment: its records, and whether it ends well, was cut short by a crash, or is damaged.
+"""Reads a segment and distinguishes a clean end, a torn write and corruption.
 
-Records were appended in order, each write made durable before the next was begun. So where the first bad octets stand:
+Each write is synced before the next, so the first invalid bytes are classified as follows:
 
-1. Nothing but zeros follows: the end (segments are filled with zeros ahead of what is written).
-2. It is not the log's last segment: damage, as the next one was begun when this was whole.
-3. A good record follows that says that this place was durable: damage.
-4. What is there cannot be what a crash leaves of a record, whole sectors of it or zeros (`frame.is_torn`): damage.
-5. Else it is the end of a write that was never reported durable: cut off.
+1. Only zeros follow: a clean end, since segments are zero-filled in advance.
+2. This is not the last segment: corruption.
+3. A later valid record shows that this offset was durable: corruption.
+4. The data is not a mix of whole and zeroed sectors (`frame.is_torn`): corruption.
+5. Otherwise it is an unacknowledged torn write, and is truncated.
 
-Any change of a single octet of a durable record falls under 2, 3 or 4, but for one: the only octet of a sector that is not zero, in the
-very last record; records have no such sectors (`frame.py`, *whitened*).
+Any single-byte change to a durable record falls under 2, 3 or 4. The exception would be a sector's only non-zero byte in the last
+record, which whitening (`frame.py`) rules out.
 """
 
 from collections.abc import Iterator

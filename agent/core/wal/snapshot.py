@@ -1,9 +1,10 @@
-"""A snapshot's file: the state machine's octets as they are, so that an offset in the snapshot is one in the file, then what they are.
+"""The snapshot file format: raw state machine bytes, so offsets match, followed by a trailer.
 
-    file    = octets trailer size:64 mark:64
+    file    = bytes trailer size:64 mark:64
     trailer = a record (`frame.py`) of kind SNAPSHOT, at the next multiple of 8
 
-It is written aside, made durable, renamed, and its name made durable: a file under its own name is whole, or damaged.
+The file is written under a temporary name, synced and renamed, and the directory is synced. An incomplete file under its final name
+is therefore corrupt.
 """
 
 import hashlib

@@ -1,1 +1,1 @@
-"""The HTTP API for the applications beside this agent: one listener, at which each service (state, objects) registers its routes."""
+"""The HTTP server for local applications. Each service (state, objects) registers its routes on one listener."""

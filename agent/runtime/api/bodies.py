@@ -1,4 +1,4 @@
-"""What bodies of requests share, as JSON. Octets stand as text, or as `<name>_base64`."""
+"""Shared types for JSON request bodies. Bytes are given as text or as `<name>_base64`."""
 
 from msgspec import Struct
 

@@ -1,4 +1,4 @@
-"""One request under way, from its head to its answer."""
+"""One in-flight API request and its response."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar

@@ -1,4 +1,4 @@
-"""A client's connection: requests in, each handed on when it is whole; answers out in their order. No task, no await."""
+"""An API client connection: parses pipelined requests and writes responses in order, without tasks or awaits."""
 
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final

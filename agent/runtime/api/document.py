@@ -1,4 +1,4 @@
-"""The OpenAPI document, put together of each service's part."""
+"""Merges each service's OpenAPI description into one document."""
 
 from collections.abc import Iterable
 from typing import Any, Final

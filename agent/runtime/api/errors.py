@@ -1,4 +1,4 @@
-"""What can go wrong, as the client sees it: a status, a code that programs read, a text that says what to do."""
+"""API errors: an HTTP status, a machine-readable code and a message."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""What the API's server counts; the metrics are made of it."""
+"""Counters behind the API server's metrics."""
 
 
 class ServerFigures:

@@ -1,4 +1,4 @@
-"""A request's head, read once: what is asked, of what, under which conditions. Heads with the same octets share one plan."""
+"""A parsed request head with its route and options. Byte-identical heads share one plan."""
 
 from collections.abc import Callable
 from math import inf

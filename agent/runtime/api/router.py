@@ -1,4 +1,4 @@
-"""Which handler answers what: `/v1/<resource>`, `/v1/<resource>/<name>`, `/v1/<resource>/<name>/<action>`."""
+"""Routes `/v1/<resource>`, `/v1/<resource>/<name>` and `/v1/<resource>/<name>/<action>` to handlers."""
 
 from collections.abc import Callable
 from typing import Any, Final

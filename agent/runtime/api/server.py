@@ -1,4 +1,4 @@
-"""The API's listener and its connections, and what they share. Services register routes in `router`."""
+"""The API listener and the state its connections share. Services register routes in `router`."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What takes a connection over."""
+"""The interface for streaming responses that take over a connection."""
 
 from typing import Any, Protocol
 

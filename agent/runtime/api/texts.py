@@ -1,4 +1,4 @@
-"""Octets as JSON has them, and back."""
+"""Encodes and decodes bytes in JSON, as UTF-8 or base64."""
 
 import base64
 import binascii

@@ -1,4 +1,4 @@
-"""Whole responses, ready to be written."""
+"""Serializes complete HTTP responses."""
 
 import time
 from http import HTTPStatus

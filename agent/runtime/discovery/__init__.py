@@ -1,7 +1,7 @@
-"""Where other members may be: sources that are asked again and again, and whoever wants to hear of it.
+"""Polls discovery sources for member addresses and notifies a subscriber.
 
-A source that fails is counted, logged and asked again, later each time, for ever; it never ends anything. What was found stays
-found until a later answer of the same source says otherwise, so that a resolver's bad hour changes nothing.
+A failing source is counted, logged and retried indefinitely with backoff. Its last result stays in effect, so a resolver outage
+changes nothing.
 """
 
 import asyncio

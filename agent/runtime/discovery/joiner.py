@@ -1,7 +1,6 @@
-"""Joins what discovery found: every place that is not a live member's is asked to let us in, again and again, for ever.
+"""Keeps trying to join every discovered address that is not a live member.
 
-So a cluster that fell apart longer ago than its members remember each other grows together as long as any source names members of
-both parts.
+This heals a partition even after the two sides have forgotten each other, provided some source lists members of both.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Members on the same link, by multicast DNS (RFC 6762, 6763). Imported only where configured, for zeroconf's sake (5 MB, 0.1 s)."""
+"""Discovery by multicast DNS (RFC 6762, 6763). Imported only when configured: zeroconf costs 5 MB and 0.1 s."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""Sources that need nothing but this machine and its resolver: names that stand in the configuration, DNS names, a file."""
+"""Discovery sources without extra dependencies: static seeds, DNS names and an address file."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""SRV records (RFC 2782): host and port of each member. Imported only where configured, for dnspython's sake (7 MB, 0.2 s)."""
+"""Discovery by SRV records (RFC 2782). Imported only when configured: dnspython costs 7 MB and 0.2 s."""
 
 from dns.asyncresolver import Resolver
 from dns.exception import DNSException

@@ -1,0 +1,1 @@
+"""Trace export over the OpenTelemetry protocol (OTLP)."""

@@ -1,4 +1,4 @@
-"""What a file says under `tracing:`. This module is all of tracing that an agent without it loads."""
+"""Settings under `tracing:`. An agent without tracing loads only this module."""
 
 import re
 from typing import Annotated, Final

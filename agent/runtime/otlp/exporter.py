@@ -1,7 +1,6 @@
-"""What leaves for a collector: a bounded queue, batches, and patience with a collector that is slow, full or gone.
+"""Exports batches to a collector through a bounded queue, tolerating a slow or unavailable collector.
 
-Who offers something never waits. Messages are put together on the event loop a few at a time, so that no request is held up by them, and
-compressed by a thread.
+Producers never wait. Messages are encoded on the event loop a few at a time and compressed in a thread.
 """
 
 import asyncio

@@ -1,7 +1,6 @@
-"""Spans as OTLP has them in Protocol Buffers (opentelemetry-proto 1.x, trace/v1/trace.proto), written octet by octet.
+"""A minimal Protocol Buffers encoder for OTLP spans (opentelemetry-proto 1.x, trace/v1/trace.proto).
 
-Only what is needed to write: a message is its fields one behind the other, each a tag (number, wire type) and its value. Field numbers are
-those of the schema, which never change.
+A message is a sequence of tags (field number, wire type) and values. The schema's field numbers never change.
 """
 
 from typing import Final

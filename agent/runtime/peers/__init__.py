@@ -1,4 +1,4 @@
-"""Long-lived TCP connections between the members of groups: who is there, in frames, proved and sealed.
+"""Long-lived, authenticated and encrypted TCP connections between peers.
 
-`wire` has the records and frames, `handshake` how two sides prove themselves, `link` one connection, `transport` all of an agent's.
+`wire` defines framing, `handshake` authentication, `link` one connection and `transport` all connections of an agent.
 """

@@ -1,4 +1,4 @@
-"""What a transport between peers counts."""
+"""Counters of the peer transport."""
 
 
 class PeerCounters:

@@ -1,17 +1,17 @@
-"""How two peers prove themselves to each other, with no socket anywhere.
+"""Mutual authentication and key agreement between peers. No I/O.
 
-Where the cluster has keys: X25519 between keys of this connection alone, mixed with a key of the ring (the shape of Noise's NNpsk0).
+With cluster keys: ephemeral X25519 mixed with a key from the ring, like Noise NNpsk0.
 
     initiator: Hello(nonce, X25519, names of the ring's keys)
     responder: Hello(nonce, X25519, the one that is used), then a sealed empty record
     initiator: a sealed empty record
 
-The keys of either direction are HKDF-SHA256 of the X25519 secret and the ring's key, salted with the hash of both hellos (RFC 5869). So
-each record is of this connection, this direction and this place in it: AES-256-GCM with a counter as nonce, which is not sent. The
-empty records are the proof: nothing is heard before one was opened. What is recorded can be opened by nobody later, the ring's keys
-or not, and cannot be said again. Names of keys are hashes.
+Each direction's key is HKDF-SHA256 (RFC 5869) of the X25519 secret and the ring key, salted with the hash of both hellos. Records use
+AES-256-GCM with an implicit counter as nonce, which binds each to its connection, direction and position. The empty records confirm
+the keys; no data is accepted before one decrypts. Recorded traffic cannot be replayed, nor decrypted later even with the ring keys.
+Key names are hashes.
 
-Without keys (mTLS, or a cluster that is configured to be plain) it is the two hellos alone.
+Without keys (mTLS or a plaintext cluster), only the hellos are exchanged.
 """
 
 import hashlib

@@ -1,4 +1,4 @@
-"""All connections of an agent with its peers: those it keeps up, and those that come."""
+"""Manages an agent's outgoing and incoming peer connections."""
 
 import asyncio
 import contextlib

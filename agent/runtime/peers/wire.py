@@ -1,9 +1,9 @@
-"""Records and frames between peers.
+"""The record and frame format of peer connections.
 
     record = length(4, big endian) body            body: sealed where the cluster has keys (`handshake`), else as it is
     body   = msgpack array of frames               the first records of a connection are the handshake's
 
-A frame is a message of one group, for one of its members or for the agent. What is in it is the group's business: octets here.
+A frame carries one group's opaque message to a member or to the agent.
 """
 
 import struct

@@ -1,7 +1,7 @@
-"""Datagrams and streams between members: the interface, the sockets behind it, and a twin in memory for tests and experiments.
+"""The datagram and stream transport between members, with socket and in-memory implementations.
 
-What travels is octets; frames are `core/swim`'s, bounds and time limits `runtime/streams.py`'s. `tests/contract` holds both kinds to
-the same behaviour.
+It carries raw bytes: `core/swim` does the framing and `runtime/streams.py` enforces limits. `tests/contract` checks both
+implementations.
 """
 
 from typing import Protocol

@@ -1,4 +1,4 @@
-"""The twin of the sockets: a network in this process. It loses nothing but what goes to places where nobody listens."""
+"""An in-process transport that drops only messages to addresses without a listener."""
 
 import asyncio
 from collections import deque

@@ -1,4 +1,4 @@
-"""Certificates are short-lived: files that are looked at again and again, and read anew when one of them has changed."""
+"""Polls certificate files and reloads them when they change."""
 
 import asyncio
 import os

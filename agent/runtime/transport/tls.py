@@ -1,7 +1,7 @@
-"""mTLS between our own agents: who a peer is says the SPIFFE ID in its certificate (SPIFFE X509-SVID, sections 2 to 5).
+"""mTLS between agents, which are identified by the SPIFFE ID in their certificate (SPIFFE X509-SVID, sections 2 to 5).
 
-Certificates are short-lived where they come from SPIRE or cert-manager; so the files are looked at again and again, and each stream
-is opened with what they hold at the time. Listeners and open streams are not touched.
+SPIRE and cert-manager issue short-lived certificates, so the files are polled and each new stream uses the current ones. Listeners
+and open streams are unaffected.
 """
 
 import re

@@ -1,1 +1,1 @@
-"""The write-ahead log and the snapshots on a real disk, written by threads so that the loop never waits for it; and in memory."""
+"""Write-ahead log and snapshot storage, in memory or on disk. Threads do the writing, so the event loop never blocks."""

@@ -1,4 +1,4 @@
-"""What a replica's host sees of its log and its snapshots, whether they are on a disk or in memory."""
+"""The log and snapshot storage interfaces used by the replica host."""
 
 from collections.abc import Callable, Iterator
 from typing import Final, Protocol

@@ -1,4 +1,4 @@
-"""A folder of the file system, as the log's `Disk`."""
+"""Implements the WAL's `Disk` interface on a real directory."""
 
 import errno
 import fcntl

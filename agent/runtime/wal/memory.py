@@ -1,5 +1,7 @@
-"""A log that forgets everything when the process ends, for pods without a volume. Explicit: its member has a new id at each start, and
-joins its group as a new learner; a member that comes back without its log under its old id could break its promises."""
+"""An opt-in volatile log for pods without a volume.
+
+Its member takes a new id at each start and joins as a learner, because reusing an id without its log would be unsafe.
+"""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""Snapshots' files, written by a thread of their own: a long one must not hold the log up."""
+"""Writes snapshot files in a separate thread, so a large snapshot does not delay the log."""
 
 import hashlib
 import threading

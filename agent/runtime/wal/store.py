@@ -1,10 +1,10 @@
-"""A replica's log and snapshots in one folder.
+"""Stores a replica's log and snapshots in one directory.
 
     wal, recovered = Wal.open(Path("consensus/main"), "main", draw_id, log)      (before the loop has work: it reads everything)
     wal.start(host)
     wal.persist(Persist(1, HardState(term=3, vote=me)))      ->  host.stored(1)
 
-One thread writes the log: all that was queued while it was busy goes out in the next write. Another writes snapshots.
+One thread writes the log with group commit; another writes snapshots.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The thread that writes the log: everything that is queued goes to the disk in one write, made durable once."""
+"""The WAL writer thread: commits all queued batches with one write and one sync."""
 
 import errno
 import time

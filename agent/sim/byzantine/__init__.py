@@ -1,0 +1,1 @@
+"""Simulation of PBFT groups with Byzantine members."""

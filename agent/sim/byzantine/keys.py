@@ -1,4 +1,4 @@
-"""Signatures for simulations: keyed hashes, a hundred times as fast as Ed25519. Only who holds a member's secret can sign for it."""
+"""Keyed hashes that replace Ed25519 in simulations and are a hundred times as fast. Signing still requires the member's secret."""
 
 from hashlib import blake2b
 

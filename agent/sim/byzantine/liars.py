@@ -1,5 +1,7 @@
-"""Members that lie, each kind in its own way. A liar runs the real core and what it sends is changed; it has its own key, and those of
-its accomplices, and nobody else's. (Castro and Liskov, 2: an adversary coordinates faulty nodes, delays messages, breaks no keys.)
+"""Byzantine behaviours. Each runs the real core and tampers with its outgoing messages.
+
+A faulty member has only its own and its accomplices' keys. The adversary coordinates faulty nodes and delays messages but cannot
+break cryptography (Castro and Liskov, section 2).
 """
 
 from collections.abc import Callable

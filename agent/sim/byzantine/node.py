@@ -1,4 +1,4 @@
-"""A simulated member of a Byzantine group: its core, its disk, and a state machine that is a hash over what it applied."""
+"""A simulated PBFT member: its core, its disk and a state machine that hashes the applied entries."""
 
 from collections.abc import Callable
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""What a Byzantine group promises, checked at every step of a simulation: agreement, validity, exactly once, no lost answer, reads."""
+"""Checks PBFT invariants at every step: agreement, validity, exactly-once execution, no lost responses and correct reads."""
 
 from msgspec import Struct
 

@@ -1,4 +1,4 @@
-"""Byzantine groups under a seed: clients at the correct members, liars, a bad network until the global stabilization time, crashes."""
+"""Seeded PBFT runs with clients, Byzantine members, crashes and an unreliable network until the global stabilization time."""
 
 from collections.abc import Callable
 from random import Random

@@ -1,4 +1,4 @@
-"""Simulated clients: each asks one thing after the other, through any node, until it is answered; what they saw is a history."""
+"""Simulated clients that send requests sequentially through any node, retry until they get a response, and record a history."""
 
 from collections.abc import Callable
 from random import Random

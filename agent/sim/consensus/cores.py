@@ -1,4 +1,4 @@
-"""The cores that the simulator runs, with timings for short schedules: three elections a simulated second are as good as one in three."""
+"""Factories for simulated consensus cores, with short timeouts to keep runs brief."""
 
 from random import Random
 

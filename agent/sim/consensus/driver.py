@@ -1,4 +1,4 @@
-"""What the agent's host does for a replica, in simulated time: inputs in their order, effects in theirs (`core/replica/io.py`)."""
+"""Implements the replica host contract (`core/replica/io.py`) in simulated time."""
 
 from collections import deque
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""How long nobody can write when a leader is gone: from its crash to the next command that a client is told of."""
+"""Measures write downtime, from a leader's crash to the next acknowledged command."""
 
 from random import Random
 

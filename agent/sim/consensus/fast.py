@@ -1,4 +1,4 @@
-"""Groups whose clients' blind writes take the fast path (`core/raft/fast`), from whatever node they come to."""
+"""Simulates groups whose blind writes take the fast path (`core/raft/fast`) from any node."""
 
 from random import Random
 from typing import Any

@@ -1,4 +1,4 @@
-"""The global group of several regions in simulated time: what a host does for it while it leads its region.
+"""Simulates the global group and the regional leaders that host its replicas.
 
 world = World(Engine(seed), factory, global_factory, regions=3)
 world.start()

@@ -1,4 +1,4 @@
-"""One schedule of misfortunes in regions and between them, from its seed, with the proof in the end that all is well again."""
+"""Runs one seeded schedule of faults within and between regions, then verifies recovery."""
 
 from collections.abc import Callable
 from random import Random

@@ -1,4 +1,4 @@
-"""A simulated machine with one replica on it: what it holds, and what of it a crash takes away."""
+"""A simulated machine with one replica, and its durable and volatile state."""
 
 from collections import deque
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The state machine of simulated replicas, and the commands and questions of simulated clients."""
+"""The state machine, commands and queries used in consensus simulations."""
 
 from typing import Any, Final
 

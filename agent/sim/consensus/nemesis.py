@@ -1,7 +1,7 @@
-"""What befalls a group in one run: a random choice of kinds of misfortune, and random misfortunes of these kinds.
+"""Injects random faults, drawn from a random subset of fault types for each run.
 
-That each run has only some of the kinds finds more than all of them in every run (Groce et al., Swarm Testing, 2012): a crash hides
-what a slow disk alone would show.
+Subsets find more bugs than enabling everything (Groce et al., Swarm Testing, 2012): a crash can hide what a slow disk alone would
+reveal.
 """
 
 from collections.abc import Callable

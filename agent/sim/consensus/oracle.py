@@ -1,12 +1,12 @@
-"""The promises of a replicated log, checked at every step against what all replicas together have done.
+"""Checks the invariants of the replicated log across all replicas at every step.
 
-Ongaro and Ousterhout (2014), figure 3: election safety, leader append-only, log matching, leader completeness, state-machine safety.
-Beside them: a leader commits what is of its own term (figure 8), nobody votes twice in a term, nothing that was synchronised is
-forgotten, the commit index only grows, what is delivered is durable on a majority, and what a client was told stays true (`acked`,
+From Ongaro and Ousterhout (2014), figure 3: election safety, leader append-only, log matching, leader completeness and state machine
+safety. Also: a leader commits only entries of its own term (figure 8), no member votes twice in a term, synced data is never lost,
+the commit index never decreases, delivered entries are durable on a majority, and responses to clients stay true (`acked`,
 `read_at`).
 
-Each check costs the same however long the run: the oracle keeps, for each replica, the terms of its log, and for each place and term
-that ever was in a log, what stood there and the term before it. That logs match then follows by induction.
+Checks take constant time. The oracle keeps each replica's log terms and, for every (index, term), the entry and the preceding term.
+Log matching follows by induction.
 """
 
 from bisect import bisect_right

@@ -1,4 +1,4 @@
-"""Regions, each a group whose state machine has a part of the global group (`core/hierarchy`); and the promises of the global log."""
+"""Simulated regional groups that embed the global log (`core/hierarchy`), and the invariant checker for that log."""
 
 from collections.abc import Callable
 from functools import partial

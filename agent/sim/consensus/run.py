@@ -1,4 +1,4 @@
-"""One schedule from its seed to its report: a group, clients, misfortunes, and in the end the proof that all is well again."""
+"""Runs one seeded schedule with a group, clients and faults, then verifies recovery and reports."""
 
 from collections.abc import Callable
 from random import Random

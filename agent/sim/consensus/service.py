@@ -1,4 +1,4 @@
-"""What a node does for clients: it takes commands and reads, forwards commands to the leader, and answers when it knows."""
+"""A simulated node's client service: accepts reads and commands, forwards commands to the leader and responds."""
 
 from typing import TYPE_CHECKING
 

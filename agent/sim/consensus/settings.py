@@ -1,4 +1,4 @@
-"""What a simulated group stands on: machines, network, disks."""
+"""Machine, network and disk settings of a simulated group."""
 
 from msgspec import Struct
 

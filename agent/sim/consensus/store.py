@@ -1,7 +1,7 @@
-"""A replica's log and snapshots on a simulated disk: the real codec, plans and recovery of `core/wal`, whose operations take time here.
+"""Runs the real WAL code (`core/wal`) on a simulated disk with latency.
 
-What `runtime/wal` does with threads, this does in steps: each operation is begun (`start`: the octets are in the page cache), takes its
-time, and is finished (`finish`: they are on the disk), so that a crash finds any operation half done.
+Each operation has two steps: `start` puts the data in the page cache and `finish` makes it durable. A crash can interrupt any
+operation between them.
 """
 
 from collections.abc import Sequence

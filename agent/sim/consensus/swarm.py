@@ -1,8 +1,7 @@
-"""Replicas on simulated machines, and what can befall them.
+"""A group of replicas on simulated machines, with fault injection.
 
-Generic over the core: `factory(me, random, recovered, now)` makes one, whatever its protocol (`core/replica/io.py` is the contract).
-Everything else is the real thing where it can be: the log's codec and its recovery (`core/wal`) on a disk that loses and tears what
-was not synchronised, and the state machine (`core/machine`).
+`factory(me, random, recovered, now)` creates any core that follows `core/replica/io.py`. The WAL (`core/wal`) and state machine
+(`core/machine`) are the real ones, on a disk that loses and tears unsynced writes.
 
     swarm = ConsensusSwarm(Engine(seed), factory, Settings(voters=3))
     swarm.watch(Oracle(swarm))               # checks the promises at every step
@@ -10,7 +9,7 @@ was not synchronised, and the state machine (`core/machine`).
     swarm.engine.run(2.0)                    # simulated seconds
     swarm.crash(swarm.hosts[0], power=True)  # and restart(), pause(), resume(), wipe(), swarm.network.partition() ...
 
-Each of `swarm.watchers` is told of everything that happens (`watch.py`).
+Every event is passed to `swarm.watchers` (`watch.py`).
 """
 
 from collections.abc import Callable

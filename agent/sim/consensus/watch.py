@@ -1,4 +1,4 @@
-"""Whoever is told of what happens in a simulated group."""
+"""The observer interface for events in a simulated group."""
 
 from agent.core.replica.io import Changed, Persist
 from agent.core.replica.log import Entry, Recovered, SnapshotMeta

@@ -1,5 +1,5 @@
-"""A large fleet under many users, in simulated time: `pilotfish simulate fleet`.
+"""Simulates a large fleet with many users: `pilotfish simulate fleet`.
 
-Every request of every user is an event. Agents and coordinators cost what a small real fleet was measured to cost (`assumed`). Who owns
-a shard, when an agent is dead and how many replicas there should be is decided by the code that decides it in a real fleet (`control`).
+Every request is an event. Costs come from measurements of a small real fleet. Placement, failure detection and scaling use the
+production code (`control`).
 """

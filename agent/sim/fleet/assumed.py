@@ -1,4 +1,4 @@
-"""What the model takes for granted: the cost of requests and of the coordinator, and what is asked of the fleet."""
+"""Inputs of the fleet model: request costs, coordinator costs and workload."""
 
 from typing import Final, Literal
 

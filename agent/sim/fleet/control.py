@@ -1,7 +1,6 @@
-"""What coordinators decide about the model's fleet, with the code that decides it in a real one.
+"""Runs the production coordinator logic on the simulated fleet.
 
-`agent.core.control.lease` says when an agent is dead, `agent.core.placement` who gets its shards, `agent.core.scaling` how many
-replicas there are to be.
+`agent.core.control.lease` detects failures, `agent.core.placement` reassigns shards and `agent.core.scaling` sets replica counts.
 """
 
 from bisect import bisect_right

@@ -1,4 +1,4 @@
-"""The users' requests, one event each."""
+"""Simulates user requests, one event each."""
 
 from array import array
 from bisect import bisect_left

@@ -1,5 +1,4 @@
-"""Histories of what clients saw, and whether a correct system could have answered so: linearizability and exactly-once.
+"""Records client histories and checks them for linearizability and exactly-once execution.
 
-Pure: the simulator, the chaos tests with real processes and the Maelstrom runner record into the same `Recorder` and ask the same
-checkers.
+No I/O. The simulator, the chaos tests and the Maelstrom runner share this `Recorder` and these checkers.
 """

@@ -1,4 +1,4 @@
-"""Exactly once: what was acknowledged took effect, and nothing took effect twice."""
+"""Checks that every acknowledged operation took effect and that none did so twice."""
 
 from collections import Counter
 from collections.abc import Hashable, Iterable

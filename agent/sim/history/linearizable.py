@@ -1,22 +1,20 @@
-"""Is a history linearizable?
+"""A linearizability checker.
 
-Wing and Gong's search (1993) for an order of the operations that a sequential system could have followed, with two improvements.
-Lowe's just-in-time linearization (Testing for Linearizability, 2017): operations are put in order no sooner than a return asks for it.
-And the memory of configurations that led nowhere, as in his and in Porcupine: a configuration is the place in the history, the state,
-and the bit set of the open operations that are already in order; those that have returned are in order anyway. The search goes on where
-it has come furthest, and there with the least that was put in order before it had to be.
+It uses Wing and Gong's search (1993) with two improvements. Just-in-time linearization (Lowe, Testing for Linearizability, 2017)
+orders operations only when a return requires it. As in Lowe and Porcupine, failed configurations are memoized; a configuration is the
+history position, the state and the set of open operations already ordered. The search continues from the furthest position,
+preferring the fewest early linearizations.
 
-Prunings, none of which loses an order:
-- An operation that cannot change the state is put in order at the first state that allows its output: whatever order comes after can
-  do without it later.
-- Of open operations that ask the same and were told the same, the one that returns first comes first: they could change places.
-- One whose outcome is unknown is never put where it changes nothing: it might as well not have happened. And a configuration that has
-  spent more of the unknown ones than another, and is else the same, can do nothing that the other cannot.
-- What the whole history says beforehand (`Model.narrowed`).
-- Before a return, only what has to do with the returning operation, by way of others or straight, is put in order (`Model.touches`).
-  Open reads count among those others: one of two keys may have seen the one change and not yet the other.
+These prunings lose no valid order:
+- A read-only operation is ordered at the first state that allows its output.
+- Among open operations with equal input and output, the first to return goes first.
+- An operation with unknown outcome is never placed where it has no effect. A configuration is dominated by an otherwise equal one
+  that used fewer such operations.
+- `Model.narrowed` applies constraints derived from the whole history.
+- Before a return, only operations related to it, directly or transitively, are ordered (`Model.touches`). Open reads count, since a
+  two-key read may have seen only one of two changes.
 
-Deciding this is NP-complete (Gibbons and Korach, 1997), so that the search has a bound, and a third verdict.
+The problem is NP-complete (Gibbons and Korach, 1997), so the search is bounded and may be inconclusive.
 """
 
 from bisect import insort

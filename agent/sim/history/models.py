@@ -1,7 +1,7 @@
-"""Sequential specifications: what a system without concurrency and faults would answer.
+"""Sequential specifications for the linearizability checker.
 
-A model is a state, and `step`: the state after an operation, or `REFUSED` where the operation cannot have given its output in this
-state. An operation without a known outcome has no output to disagree with. States are hashable and compare by value.
+A model's `step` returns the next state, or `REFUSED` if the operation's output is impossible in this state. An unknown outcome
+matches any output. States are hashable and compare by value.
 """
 
 from collections.abc import Hashable

@@ -1,4 +1,4 @@
-"""An operation as its client saw it, and the recorder of a history."""
+"""A client-observed operation, and the history recorder."""
 
 import json
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""Verdicts for people: what cannot be, what was going on then, and what came before."""
+"""Formats checker verdicts: the violating operation, with concurrent and preceding ones."""
 
 from math import inf
 

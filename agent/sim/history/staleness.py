@@ -1,9 +1,8 @@
-"""How far behind are the reads of a history?
+"""Measures the staleness of reads in a history.
 
-Operations are `put(value)` and `delete()`, whose output is the write's rank, and `get`, whose output is None for a miss or (rank, value).
-Ranks order all writes of a key (of one key, and as the system itself orders them); times are seconds. A read is *behind by* the time
-from the acknowledgement of a write that outranks what it returned to the read's start, the earliest such write counting. A miss is never
-behind: a cache may forget.
+`put(value)` and `delete()` output the write's rank in the system's order for that key. `get` outputs (rank, value), or None for a
+miss. Staleness is the time in seconds from the earliest acknowledgement of a higher-ranked write to the start of the read. A miss is
+never stale, since a cache may evict.
 """
 
 from bisect import bisect_right

@@ -1,6 +1,6 @@
-"""What commands touch, as numbers: two commands conflict if they share a key, unless both commute there with all of one kind.
+"""Conflict detection: commands that share a key conflict, unless both belong to the same commutative class.
 
-A key is its CRC-32 and, in the last 8 bits, the kind of commuting command (0: none). That two keys have one CRC costs a conflict, no more.
+A key is encoded as its CRC-32 plus 8 bits for the class (0: none). A CRC collision causes only a false conflict.
 """
 
 from collections.abc import Iterable

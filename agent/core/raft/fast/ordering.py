@@ -1,5 +1,6 @@
-"""The leader's part of the fast path: it gives commands their place in the log, and says whether they may be answered before that is
-committed; and it replays what its predecessor may have answered."""
+"""The leader's side of the fast path: orders commands, allows responses before commit, and replays those a previous leader may have
+acknowledged.
+"""
 
 from collections.abc import Mapping
 

@@ -1,7 +1,7 @@
-"""What came to this replica to be committed the fast way, and what its own witness accepts.
+"""Tracks fast path commands submitted at this replica, and their acceptance by its witness.
 
-A command goes to all voters at once. It is decided when `keys.needed` of them, the leader among them, have accepted it in one term, each
-durably: then it will stand in the log of every leader to come, before whatever conflicts with it and begins later.
+A command goes to all voters. It is decided once `keys.needed` of them, including the leader, durably accept it in one term. Every
+future leader's log then has it ahead of later conflicting commands.
 """
 
 from collections import deque

@@ -1,7 +1,7 @@
-"""What a voter holds for the leader's successor: commands that it accepted and that it does not know to be committed.
+"""A voter's accepted fast path commands that are not yet known to be committed.
 
-No two of them conflict. They are written with the term and the vote (`HardState.extra`), and a voter says that it accepted one only
-when that is durable: what a decision rests on survives a crash. Who votes shows them to the candidate.
+They never conflict with each other. They are persisted in `HardState.extra` before being acknowledged, and sent to candidates with
+the vote.
 """
 
 from collections.abc import Iterable
