@@ -1,1 +1,1 @@
-"""Puts agents into pods: the webhook that a cluster asks when a pod is made, and what it makes of the pod. docs/kubernetes.md tells it."""
+"""The Kubernetes admission webhook that injects agents into pods. See docs/kubernetes.md."""

@@ -1,4 +1,4 @@
-"""What changes in the application's own containers. Nothing that is there is taken away or overridden."""
+"""Adjusts the application's containers: proxy variables, shutdown delay and probes."""
 
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""What a file says under `injector:`, and what each pod may say otherwise with annotations."""
+"""The `injector:` configuration section, including the defaults that pod annotations override."""
 
 from typing import Annotated, Final, Literal
 

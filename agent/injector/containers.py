@@ -1,4 +1,4 @@
-"""The containers and volumes that a pod gets: the agent, and the one that redirects connections to it."""
+"""Builds the agent container, the redirect init container and their volumes."""
 
 from hashlib import sha256
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""A certificate for the webhook, with an authority that signs nothing else: its key is forgotten at once."""
+"""Issues the webhook's certificate from a single-use CA whose key is discarded."""
 
 import datetime
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Names and ports that injected pods have in common."""
+"""Annotation names, paths and ports shared by all injected pods."""
 
 from typing import Final
 

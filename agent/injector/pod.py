@@ -1,4 +1,4 @@
-"""From a pod to the same pod with an agent. The same again changes nothing more."""
+"""Injects the agent into a pod manifest. Injection is idempotent."""
 
 import copy
 import functools

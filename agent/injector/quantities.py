@@ -1,4 +1,4 @@
-"""Resources as Kubernetes writes them, and what a pod's containers come to."""
+"""Parses and formats Kubernetes resource quantities, and detects the Guaranteed QoS class."""
 
 import re
 from collections.abc import Iterable, Mapping

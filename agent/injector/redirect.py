@@ -1,4 +1,4 @@
-"""The kernel's rules that send a pod's connections to its agent: for nftables, and for iptables where a node has no other."""
+"""Generates the nftables or iptables rules that redirect a pod's connections to its agent."""
 
 import ipaddress
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Keeps the webhook's certificate good in a cluster: in a Secret for the injector, and its authority in the webhook's configuration."""
+"""Renews the webhook's certificate in its Secret, and the CA bundle in the webhook configuration."""
 
 import base64
 import datetime

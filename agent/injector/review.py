@@ -1,4 +1,4 @@
-"""AdmissionReview (admission.k8s.io/v1): what the API server asks and is answered."""
+"""Handles AdmissionReview requests (admission.k8s.io/v1)."""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""The webhook: HTTPS for the API server, with a certificate that may change under it."""
+"""The webhook's HTTPS server, which reloads its certificate when it changes."""
 
 import asyncio
 import ssl

@@ -1,4 +1,4 @@
-"""What of a pod's shape the injector relies on. An API server sends nothing else; a file or somebody at the port may."""
+"""Validates the pod fields that the injector relies on."""
 
 from typing import Any
 

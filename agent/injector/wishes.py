@@ -1,4 +1,4 @@
-"""What a pod's annotations ask for, over the injector's defaults."""
+"""Parses pod annotations and applies them over the injector's defaults."""
 
 import difflib
 import ipaddress

@@ -1,1 +1,1 @@
-"""The cache of the application's own objects: the agent's memory, the region's Redis, the global one. docs/objects.md tells it."""
+"""The application object cache: agent memory (L1), regional Redis (L2) and global Redis (L3). See docs/objects.md."""

@@ -1,7 +1,6 @@
-"""Takes objects into the agent's memory before they are asked for: who read `profile:u9` will read `cart:u9`, and where the tiers or a
-peer have it, it is here by then. Nothing is asked of anybody but them: how to load an object, only the application knows.
+"""Prefetches objects that are often read together, such as `cart:u9` after `profile:u9`, from the tiers or peers into L1.
 
-Reads that the agent's memory answers are followed for one subject in `SAMPLE` alone, so that they stay cheap.
+It never calls the application's loader. To keep L1 hits cheap, it learns from them for only one subject in `SAMPLE`.
 """
 
 import asyncio

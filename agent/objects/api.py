@@ -1,4 +1,4 @@
-"""The objects' operations of the applications' API: /v1/objects."""
+"""HTTP handlers for /v1/objects."""
 
 import asyncio
 from collections.abc import Callable, Coroutine

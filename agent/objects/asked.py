@@ -1,4 +1,4 @@
-"""What requests of objects ask: read once from their heads."""
+"""Parses and validates the path, query and headers of object requests."""
 
 import re
 from typing import Final

@@ -1,8 +1,7 @@
-"""Writes that wait for a tier: those of namespaces that write behind, and those that a tier could not take.
+"""Queues writes for a tier: those of write-behind namespaces, and those that failed.
 
-One entry a tier and key, the newest. An entry waits for `delay_s`, so that writes of one key become one; then it is written with others.
-What the tier does not take is tried again later, and holds up nothing else: of a cluster one node may be down, and the others well.
-What is here is lost when the agent is killed: `oldest_s` says of how long ago that is.
+The queue keeps the newest write per key and waits `delay_s` to coalesce and batch. Failed writes are retried without blocking others,
+because only one cluster node may be down. Killing the agent loses the queue; `oldest_s` measures that window.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Bodies of batches, as JSON, and what they are answered with. Octets stand as text, or as `<name>_base64`."""
+"""JSON bodies of batch requests and responses. Bytes appear as text or as `<name>_base64`."""
 
 from typing import Any, Final
 

@@ -1,8 +1,7 @@
-"""Purges by tag and of whole namespaces as the tiers know them: a stamp each, below which a record is void.
+"""Synchronizes purge stamps with the tiers. A record older than the stamp of its namespace or of one of its tags is invalid.
 
-Other agents' purges are told at once where agents hear of each other (`ObjectService.purged`). Beside that, each purge raises one stamp of
-its namespace (the tag `ANY`), which is looked at once a second: where it has risen, the stamps of all tags that are here are asked for. And
-records of a tier are used only when no stamp of theirs that is more than `CHECK_S` old says otherwise.
+Gossip delivers purges immediately. Each purge also raises the namespace's `ANY` stamp, which is polled once a second; when it rises,
+the stamps of all locally held tags are fetched. Records read from a tier are checked against stamps at most `CHECK_S` old.
 """
 
 import asyncio

@@ -1,6 +1,9 @@
-"""Compression of what goes to the tiers: zstd, loaded with the first value that needs it."""
+"""Compresses values for the tiers with zstd, which is imported on first use."""
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from zstandard import ZstdCompressor, ZstdDecompressor
 
 LEVEL: Final = 3
 """zstd's own default: 300 MB/s and more, at ratios that levels twice as slow hardly better on text."""
@@ -10,8 +13,8 @@ class Zstd:
     def __init__(self, bytes_max: int) -> None:
         self._max = bytes_max
         """Of a value; octets that claim to be more are not opened."""
-        self._compressor: Any = None
-        self._decompressor: Any = None
+        self._compressor: ZstdCompressor | None = None
+        self._decompressor: ZstdDecompressor | None = None
 
     def compress(self, octets: bytes) -> bytes:
         if self._compressor is None:

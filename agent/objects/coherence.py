@@ -1,8 +1,7 @@
-"""What keeps the object caches of a fleet in step: who is told of this agent's writes, and what this agent makes of others'.
+"""Publishes this agent's writes and applies invalidations from other agents.
 
-Ways, by what there is: Redis tells of changes to what was read (`runtime.redis.tracking`); gossip carries every write to every agent;
-the regions' stream takes what another region replaced out of this region's L2 (`far`); the consensus group keeps the floors of
-linearizable keys (`linear`).
+Invalidations arrive by Redis client tracking, gossip and the cross-region stream. The consensus group stores the version floors of
+linearizable keys.
 """
 
 import asyncio

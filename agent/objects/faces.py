@@ -1,4 +1,4 @@
-"""What the object cache answers, and what it needs of others; the wiring hands the latter in."""
+"""Result types of the object cache, and the protocols that it depends on."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol

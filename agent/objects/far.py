@@ -1,9 +1,8 @@
-"""Between regions that share L3: each region's writes go into one stream there, and in each region one agent at a time reads what the
-others wrote and takes it out of the region's L2, which tells the agents' memories by itself (tracking).
+"""Cross-region invalidation through a Redis stream in L3.
 
-What keeps a promise here: the reader's word in L2 that it has carried out all that stood in the stream at a moment lives no longer than
-`region_horizon` from that moment. Every agent looks at it on each beat; where it is not there (no reader, L3 out of reach, a gap that is
-being swept), nothing that L1 and L2 hold of namespaces that regions share counts as fresh, and L3 is asked.
+Every region publishes its writes. One agent per region consumes the stream and invalidates L2, which invalidates L1 through client
+tracking. The consumer keeps a heartbeat key in L2 that expires `region_horizon` after it was last caught up. While that key is missing,
+shared namespaces are not fresh in L1 or L2, and reads go to L3.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What the object cache counts; the metrics are made of it."""
+"""Counters behind the object cache's metrics."""
 
 from typing import Final
 

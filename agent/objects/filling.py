@@ -1,7 +1,7 @@
-"""Who loads what is missing: one request of the fleet gets a lease, the others wait for what it puts, or take over when it does not.
+"""Coordinates cache fills: one request in the fleet gets the lease, and the others wait or take over when it fails.
 
-Within an agent, `core.objects.leases` says who; one asker an agent then asks the nearest tier, whose lease holds for the fleet. Where that
-tier cannot be asked, each agent lets one of its own requests load: degraded, not stopped.
+A local lease selects one request per agent, which then asks the nearest tier for the fleet-wide lease. If that tier is unreachable,
+each agent lets one request load.
 """
 
 import asyncio

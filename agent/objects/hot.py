@@ -1,8 +1,6 @@
-"""What is done about objects that the whole fleet asks for: every agent that knows their namespace holds them, renews them before it must,
-and not all at the same moment; and in the tier they are spread over copies where agents are many.
+"""Detects hot objects, keeps them in every agent's L1 with jittered refreshes, and optionally spreads them over copies in Redis.
 
-Each agent counts a sample of its reads (`core.hot`) and tells the others by gossip which keys it is asked for most. A key whose rates come
-to `objects.hot.rate` together is hot for all of them.
+Agents sample reads and gossip their top keys. A key is hot when its combined rate reaches `objects.hot.rate`.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Reads of linearizable namespaces, and comparisons where there is no tier to make them.
+"""Linearizable reads, and compare-and-set for linearizable namespaces that have no tier.
 
 A write puts its value into the tiers and then raises the key's floor, in the consensus group, to its version; only then is it
 acknowledged. A read learns the floor (a linearizable read of the group) and returns a value of just that version, wherever it finds one.

@@ -1,4 +1,4 @@
-"""The objects' part of the OpenAPI document. Tests hold it against the routes, and every answer that they get against its schema."""
+"""OpenAPI description of the object API. Tests check the routes and responses against it."""
 
 from typing import Any, Final
 

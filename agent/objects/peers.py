@@ -1,8 +1,7 @@
-"""Other agents' memory, as a tier that is read: one question to the key's home, which also says who loads what is missing.
+"""Presents other agents' memory as a read-only tier, queried at the key's owner.
 
-It stands behind the Redis tiers, whose leases decide where they answer; where there are none, the home's do. Writes are not its business:
-what an agent writes or loads it tells the home (`wrote`), which has it for the others. Namespaces whose reads must not be older than a
-write elsewhere do without where there is Redis: nobody vouches for a peer's copy.
+It comes after the Redis tiers, and the owner grants fill leases only if they do not. Peer copies are not tracked, so namespaces with
+Redis use peers only in `ttl` mode.
 """
 
 import asyncio

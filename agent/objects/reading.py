@@ -1,4 +1,4 @@
-"""Reads past the agent's memory: the tiers in their order, what is found judged, kept here and, if it is asked for often, nearer."""
+"""Reads objects from the tiers, checks their freshness, stores them in L1 and promotes popular ones from L3 to L2."""
 
 import asyncio
 from collections.abc import Callable, Sequence

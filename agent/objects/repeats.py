@@ -1,4 +1,4 @@
-"""Requests with an idempotency key: said again, they are answered as before, and not carried out twice."""
+"""Replays the stored response when a request is retried with the same idempotency key."""
 
 import asyncio
 from collections import OrderedDict, deque

@@ -1,4 +1,4 @@
-"""The object cache of one agent: its memory (L1) before the tiers, and all that is asked of it."""
+"""One agent's object cache: combines the L1 store, reader, writer and fill leases."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

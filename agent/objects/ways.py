@@ -1,4 +1,4 @@
-"""Past the agent's memory: which tiers hold a namespace, and what of it is read elsewhere."""
+"""Selects the tiers that a namespace reads from and writes to."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What is to be put, and how far that has come."""
+"""Put parameters and per-tier write progress."""
 
 from collections import deque
 from typing import Final

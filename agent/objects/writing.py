@@ -1,4 +1,4 @@
-"""Writes: stamped above what is known of the key, put into the tiers as the namespace says, and into the agent's memory."""
+"""Assigns versions to puts and deletes, and applies them to the tiers and L1 according to the namespace's policy."""
 
 import asyncio
 import contextlib

@@ -44,21 +44,21 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(name=NAMES, key=KEYS)
     def put_an_older_one(self, name: str, key: bytes) -> None:
-        there = self.store.find(self.parts[name], key)
+        there = self.parts[name].items.get(key)
         if there is not None:
             older = Record(first("eu", there.record.version.newest - 1, "x"), b"old", 0, 0, 0)
             assert not self.store.put(Item(self.parts[name], key, older))
-            assert self.store.find(self.parts[name], key) is there
+            assert self.parts[name].items.get(key) is there
 
     @rule(name=NAMES, key=KEYS)
     def hit(self, name: str, key: bytes) -> None:
-        item = self.store.find(self.parts[name], key)
+        item = self.parts[name].items.get(key)
         if item is not None:
             self.store.on_hit(item)
 
     @rule(name=NAMES, key=KEYS, ahead=st.integers(-1, 1))
     def invalidate(self, name: str, key: bytes, ahead: int) -> None:
-        item = self.store.find(self.parts[name], key)
+        item = self.parts[name].items.get(key)
         epoch = self.store.epoch
         at = item.record.version.newest + ahead if item is not None else 5
         went = self.store.invalidate(self.parts[name], key, first("eu", at, "x"))
@@ -106,10 +106,6 @@ class StoreMachine(RuleBasedStateMachine):
         useful = {(item.part.name, item.key) for item in self.stored() if self.store.state(item, self.now) != GONE}
         self.store.sweep(self.now, budget)
         assert useful <= {(item.part.name, item.key) for item in self.stored()}
-
-    @rule(size=st.integers(30_000, 100_000))
-    def resize(self, size: int) -> None:
-        self.store.resize(size)
 
     def stored(self) -> list[Item]:
         return [item for part in self.store.parts.values() for item in part.items.values()]
@@ -162,8 +158,6 @@ def test_a_quota_keeps_the_others_out_and_its_namespace_in() -> None:
         put(store, own, b"%d" % number, 9_000)
     assert own.stats.bytes <= 1024 * 1024 and own.stats.evictions >= 280
     assert not put(store, own, b"great", 1024 * 1024) and own.stats.rejected == 1
-    store.change(own, resolve(NamespaceConfig()), "own")
-    assert not own.items and store.used_bytes == rest.stats.bytes
 
 
 def test_what_an_object_is_worth_is_what_loading_it_took_times_the_weight_of_its_type() -> None:

@@ -1,4 +1,4 @@
-"""What the fleet's cache is to those who use it: a wish for what is not here, and what becomes of a lease."""
+"""The peer cache's client protocol and result type."""
 
 from typing import Final, Protocol
 

@@ -1,7 +1,6 @@
-"""Which copies of stored responses a purge has made worthless: what was asked of an upstream before it.
+"""Remembers purge times, so that an older response from a peer or tier is rejected.
 
-A copy may come back after the purge, from a peer or from a tier that the purge did not reach. So each agent remembers purges by what
-they named and when; the table is bounded, and when it is full the oldest half of it becomes one moment for everything.
+When the table is full, its older half is replaced by one watermark that applies to every response.
 """
 
 from collections.abc import Iterable

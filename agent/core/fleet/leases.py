@@ -1,8 +1,7 @@
-"""Fill leases at the agent that is home to a key: one loads, the others wait for what it brings (Nishtala et al., NSDI 2013, section 3.2).
+"""Fill leases granted by a key's owner (Nishtala et al., NSDI 2013, section 3.2).
 
-A lease is a token for one key and one agent, until a time. Who has it loads and hands over what came, or says that there is nothing to
-hand over; the others have asked meanwhile and wait. When the holder is gone, gives up or lets the time pass, the next that waits gets a
-lease of its own, and the old token is worth nothing.
+One agent loads while the others wait. If the holder leaves, gives up or times out, its token becomes invalid and the next waiter gets a
+lease.
 """
 
 from collections import deque

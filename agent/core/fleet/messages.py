@@ -1,7 +1,4 @@
-"""What agents say to each other about what they have cached: one question, one answer, and one word in between ("you wait").
-
-A question names a space (`http.<service>`, `objects`) and a key in it. Octets that are cached things are the space's own business.
-"""
+"""Peer cache requests and responses. A request names a space (`http.<service>` or `objects`) and a key; bodies are opaque."""
 
 from typing import Annotated, Final
 

@@ -1,7 +1,7 @@
-"""A stored HTTP response as octets, to go to a peer or a tier and come back as what it was.
+"""Serializes cached HTTP responses for peers and tiers.
 
-Times are of the wall clock of the agent that wrote them; who reads them may move all by what it knows of the other's clock. Where the
-responses of a URL vary, what stands under the URL alone is a signpost: the names of the request fields that tell which one to ask for.
+Times use the writer's wall clock; readers may correct for skew. For a URL with `Vary`, the primary key holds a marker that lists the
+request headers which select the variant.
 """
 
 from typing import Annotated, Final

@@ -1,4 +1,4 @@
-"""Which agent is home to a key: the same answer at every agent that knows the same members, without a word between them.
+"""Maps keys to owners. Agents with the same member list agree without communicating.
 
 Each member has points on a ring (Karger et al., STOC 1997). The ring is cut into slots, and a slot goes to the first member clockwise
 that has not its share of slots yet, the mean and a tenth: consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2018),

@@ -1,1 +1,1 @@
-"""The object cache's rules: what is stored, how versions compare, what may be trusted. No I/O, no clock, no randomness of its own."""
+"""Data structures and rules of the object cache, without I/O, clocks or randomness."""

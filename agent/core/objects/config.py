@@ -1,4 +1,4 @@
-"""What a file says under `objects:`."""
+"""The `objects:` configuration section."""
 
 from typing import Annotated, Literal
 

@@ -1,9 +1,7 @@
-"""The stream on which regions tell each other of their writes: what an entry says, and where its reader stands.
+"""Entry format and cursor of the cross-region invalidation stream.
 
-One stream (Redis Streams) in the tier that the regions share; each region has one reader at a time. A reader always stands on an entry
-that it has seen, and asks for what there is from that entry on, *including* it: so long as the answer begins with it, nothing between it
-and the next has been trimmed; where it does not, entries may have gone unread (a *gap*), and all that the region holds of the
-namespaces that regions share is in doubt. A reader that stands nowhere (the first of a region, or one whose place was lost) is in a gap.
+The consumer reads from its last entry inclusively. If that entry is gone, or there is no cursor, entries may have been trimmed unread.
+After such a gap, the region's copies of shared namespaces cannot be trusted.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""What warrants that a value held here is still the tier's: the rules of a near cache, without its connections.
+"""Decides whether an L1 copy is still valid under Redis client tracking.
 
 A *guard* stands for one life of one connection to a Redis server, on which values are read and on which the server tells of every
 change to a key that was read there (CLIENT TRACKING). Its warranty:

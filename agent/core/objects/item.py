@@ -1,4 +1,4 @@
-"""An object in the agent's own memory (L1)."""
+"""An L1 cache entry, with its memory and eviction costs."""
 
 import sys
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,7 @@
-"""Who is to load a missing object: leases after Nishtala et al., Scaling Memcache at Facebook (NSDI 2013), section 3.2.1.
+"""Local fill leases (Nishtala et al., Scaling Memcache at Facebook, NSDI 2013, section 3.2.1).
 
-The first who misses a key gets a token and is to load it; others wait. A write or a deletion meanwhile voids the token, so that what was
-read before it is not stored after it. A token that is not used in time ends by itself, and the next who asks gets one.
+The first request to miss gets a token and loads the object while others wait. A write or deletion invalidates the token, so an outdated
+load is never stored. Unused tokens expire.
 """
 
 from typing import Final

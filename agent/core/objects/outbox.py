@@ -1,5 +1,4 @@
-"""Writes to objects that the other agents are to hear of, on their way there, within the bounds of `core.cache.outbox`: what is said
-twice is said once, and where too many wait, one word for the whole namespace takes their place."""
+"""Rate-limits outgoing invalidations. Writes to one key are coalesced, and overflow becomes one invalidation of the namespace."""
 
 from agent.core.cache.outbox import Outbox
 from agent.core.objects.version import Version, covers

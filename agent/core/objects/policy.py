@@ -1,4 +1,4 @@
-"""What holds for a namespace: its own settings over those of its data type."""
+"""Resolves a namespace's policy from its settings and the defaults of its data type."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What is kept of an object, and how it stands in Redis and goes between agents.
+"""An object record, and its binary format in Redis and between agents.
 
     0   0xD0
     1   format, 1
@@ -122,11 +122,6 @@ class Record:
             self.affinity,
             self.cost_ms,
         )
-
-    def with_version(self, version: Version) -> "Record":
-        made = self.with_payload(self.payload, self.flags)
-        made.version = version
-        return made
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Record) and encode(self) == encode(other)

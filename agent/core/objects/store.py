@@ -1,4 +1,4 @@
-"""The objects in the agent's own memory: by namespace and key, within a number of bytes that the process really uses."""
+"""The L1 object store, indexed by namespace and key and bounded by actual memory use."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -93,32 +93,11 @@ class ObjectStore:
                 self._share()
         return part
 
-    def resize(self, size_bytes: int) -> None:
-        """Take another size; items that no longer fit go at once."""
-        self.size_bytes = size_bytes
-        self._share()
-
-    def change(self, part: Part, policy: NamespacePolicy, label: str) -> None:
-        """Take other settings for a namespace. With another quota it begins empty."""
-        if policy.quota != part.policy.quota:
-            for item in list(part.items.values()):
-                self.remove(item)
-            self._rooms.pop(part.name, None)
-            part.room = self._shared
-            if policy.quota:
-                part.room = self._rooms[part.name] = make_policy(self.policy_name, policy.quota)
-        part.policy = policy
-        part.label = label
-        self._share()
-
     def _share(self) -> None:
         left = self.size_bytes - sum([room.capacity for room in self._rooms.values()])
         self._evict(self._shared.resize(max(left, min(SHARE_MIN, self.size_bytes))))
 
     # -- look-ups
-
-    def find(self, part: Part, key: bytes) -> Item | None:
-        return part.items.get(key)
 
     def on_hit(self, item: Item) -> None:
         item.hits += 1

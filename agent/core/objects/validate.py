@@ -1,4 +1,4 @@
-"""What `objects:` allows field by field and not as a whole."""
+"""Cross-field validation of the `objects:` section."""
 
 import re
 from typing import Final

@@ -1,4 +1,4 @@
-"""Which of two values of one key is the newer, wherever they were written.
+"""Version vectors that order the writes to a key across agents and regions.
 
 A version is a vector: region → the hybrid logical stamp (`core.clocks.hybrid`) of that region's newest write that this value has seen
 or replaced; and `origin`, the agent that wrote the value. A write takes a stamp above every stamp that its writer has seen of the key

@@ -1,4 +1,4 @@
-"""What agents tell each other of writes to objects, as invalidations of the gossip layer (kind, host, value) carry it.
+"""Encodes object invalidations as gossip messages (kind, host, value).
 
 object   host: the namespace; value: the write's version (`version.encode`), then the key
 objects  host: the namespace; value: a stamp, u64 big-endian, then a tag or nothing. What was written up to the stamp, and has the

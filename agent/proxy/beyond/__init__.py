@@ -1,6 +1,4 @@
-"""Where a response may be that is not stored here: at other agents and in the tiers behind them, before the upstream is asked.
+"""Looks for HTTP responses at peers and in Redis before a local miss goes upstream.
 
-`service` is what the data path calls, `search` one fill's way through the layers, `copies` stored responses as they come from elsewhere,
-`shelf` what this agent has for others, `remote` responses in tiers. Nothing of it is loaded, and a miss pays one comparison, where no
-service has `cache.tiers`.
+If no service sets `cache.tiers`, a miss costs one extra comparison.
 """

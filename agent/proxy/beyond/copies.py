@@ -1,4 +1,4 @@
-"""Stored responses that come from elsewhere: whether one may be used here, and what was purged while it was away."""
+"""Encodes responses for sharing, and validates received copies against freshness and known purges."""
 
 import time
 from typing import Final

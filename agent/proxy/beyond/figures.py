@@ -1,4 +1,4 @@
-"""What looking beyond the own store counts."""
+"""Counters behind the remote cache's metrics."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The list of what a service's clients ask for most, kept in the nearest tier: for a new agent that finds no peer to ask."""
+"""Keeps each service's most requested keys in the nearest tier, to warm up a new agent that has no peers."""
 
 import asyncio
 import time

@@ -1,8 +1,8 @@
-"""Stored responses in tiers (Redis): read with a lease to load them, written behind, and void once a purge has passed over them.
+"""Reads, writes and purges HTTP responses in the Redis tiers.
 
-A response stands under its primary key or, where responses vary, a signpost does and each under the key and its variant. Its version is
-the moment at which the upstream was asked, so that a later answer stays. A purge moves clocks in the tier that readers compare with that
-moment: of the URL, the host, the tag or the service. It lasts as long as any response may.
+A response is stored under its primary key or, with `Vary`, under key and variant. Its version is the time of the upstream request, so
+the later response wins. A purge raises a stamp for the URL, host, tag or service, which outlives any response; readers compare it with
+the version.
 """
 
 import asyncio

@@ -1,14 +1,15 @@
-"""One fill's way through the layers: other agents, then the tiers, then the upstream."""
+"""One cache fill's lookup at peers and then in the tiers."""
 
 import random
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from agent.core.cache.vary import variant_of
 from agent.core.fleet.face import UNHEARD, Outcome
 from agent.core.fleet.leases import BUSY, FOUND, LEASED, OVER, PASS
 from agent.core.fleet.response import Copy
 from agent.proxy.beyond.remote import TierLease
+from agent.proxy.fill import Fill
 from agent.runtime.redis.face import TOKEN_MAX
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ class Ticket:
 class Search:
     """`run` once. Afterwards: `copy` and `layer`, or the `ticket` to ask the upstream with; `down`: some layer did not answer."""
 
-    def __init__(self, beyond: "Beyond", fill: Any) -> None:
+    def __init__(self, beyond: "Beyond", fill: Fill) -> None:
         self._beyond = beyond
         self._fill = fill
         self._service: str = fill.policy.cluster.name

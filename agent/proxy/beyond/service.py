@@ -1,11 +1,10 @@
-"""What the data path calls where a response that is not stored may be had from other agents or from tiers."""
+"""The data path's entry point to the remote cache."""
 
 import asyncio
 import time
 import traceback
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from agent.core.cache.entry import Entry
 from agent.core.fleet.face import Fellows
@@ -15,6 +14,9 @@ from agent.proxy.beyond.remote import Remote
 from agent.proxy.beyond.search import Search, Ticket
 from agent.proxy.beyond.shelf import Shelf
 from agent.proxy.datapath import DataPath
+from agent.proxy.exchange import Exchange
+from agent.proxy.fill import Fill
+from agent.proxy.lookup import Lookup
 from agent.runtime.log import Logger
 from agent.runtime.redis.face import Tier
 
@@ -100,13 +102,13 @@ class Beyond:
 
     # -- the data path's calls
 
-    def seek(self, lookup: Any, fill: Any, exchange: Any) -> None:
+    def seek(self, lookup: Lookup, fill: Fill, exchange: Exchange) -> None:
         """Find a fill's response elsewhere, or let it ask the upstream. exchange: the request that it was made for."""
         task = asyncio.ensure_future(self._seek(lookup, fill, exchange))
         self._searches.add(task)
         task.add_done_callback(self._searches.discard)
 
-    async def _seek(self, lookup: Any, fill: Any, exchange: Any) -> None:
+    async def _seek(self, lookup: Lookup, fill: Fill, exchange: Exchange) -> None:
         began = time.monotonic()
         search = Search(self, fill)
         found = False
@@ -129,7 +131,7 @@ class Beyond:
         if found or not self._depart(lookup, fill, exchange, search.ticket):
             search.ticket.lost(False)
 
-    def _depart(self, lookup: Any, fill: Any, exchange: Any, ticket: Ticket) -> bool:
+    def _depart(self, lookup: Lookup, fill: Fill, exchange: Exchange, ticket: Ticket) -> bool:
         """Off to the upstream. False: nobody wants it any more."""
         if not fill.waits:
             return False
@@ -138,7 +140,7 @@ class Beyond:
         lookup.depart(fill, exchange)
         return True
 
-    async def _enter(self, ticket: Ticket, fill: Any) -> None:
+    async def _enter(self, ticket: Ticket, fill: Fill) -> None:
         policy = fill.policy.cache
         cap = self._caps.setdefault(ticket.service, Cap())
         if cap.under_way >= policy.tiers_down_max:

@@ -1,4 +1,4 @@
-"""What this agent's store has for others: one service's responses."""
+"""Serves one service's cached responses to peers, and stores those that they send."""
 
 from typing import Final
 

@@ -1,2 +1,1 @@
-"""The tiers behind an agent's own memory: records in Redis, guarded. Nothing here is loaded where no tier is configured, but for
-`face` and `config`, which import nothing of Redis."""
+"""The Redis client behind cache tiers L2 and L3. Without a tier, only its configuration and interfaces are imported."""

@@ -1,5 +1,4 @@
-"""Many calls at once, without a task for each: what goes to one node leaves in one write, and the answers are awaited in turn. Where all is
-well that is all there is to it; what meets anything else (no connection, an open breaker, an error) is asked again the long way."""
+"""Pipelines many commands without a task for each. A command that meets an error or an unavailable node falls back to `Client.call`."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,9 +1,7 @@
-"""Whether a node is worth asking. Pure: the time and the random numbers are handed in.
+"""Circuit breaker for a Redis node, with injected time and randomness.
 
-Closed, open, half-open (Nygard, Release It!), with four rules for a service that answers in milliseconds. It opens within a second of
-trouble, however few the calls are. Calls that fail together fail once: of those that were under way when one failed, no other counts as
-one more in a row, so that a single pause of the server, which all of them meet, is no trouble yet. Only a probe ends an open phase, so
-that no call is spent on finding out. And a phase that follows soon after another is longer.
+It opens within a second of failure even at low traffic. Concurrent failures count once, so a single server pause does not open it. Only
+a probe ends the open state, and the backoff grows if it reopens soon.
 """
 
 from collections.abc import Callable

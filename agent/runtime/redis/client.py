@@ -1,5 +1,7 @@
-"""Calls to Redis, wherever the key's primary is now: one server, the one that Sentinels name, or a cluster's nodes. A redirection is
-followed at once, and learnt; what a call does may be done twice (its connection broke before the answer), so each must bear that."""
+"""Routes commands to a key's primary in standalone, Sentinel or Cluster mode, following redirections.
+
+A command is retried if its connection breaks, so it must be idempotent.
+"""
 
 import asyncio
 import contextlib

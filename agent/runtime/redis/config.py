@@ -1,4 +1,4 @@
-"""What a file says under `tiers:`. This module and `validate` are all of the tiers that an agent without one loads."""
+"""The `tiers:` configuration section."""
 
 from typing import Annotated, Literal
 

@@ -1,4 +1,4 @@
-"""Making a connection to a Redis node or a Sentinel: TCP or TLS, RESP3, user and password."""
+"""Opens a connection to Redis or a Sentinel: TCP or TLS, RESP3 and authentication."""
 
 import asyncio
 import ssl

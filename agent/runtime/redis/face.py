@@ -1,8 +1,7 @@
-"""What a tier is to those who use it, and what it answers. Imports nothing of Redis: who has no tier loads this and no more.
+"""The `Tier` protocol, its results and errors. Imports no Redis code.
 
-A tier keeps records (see `layout` for the part of one that it reads) by key and never lets an older one replace a newer one. A *fill
-lease* says who is to load what is missing (Nishtala et al., Scaling Memcache at Facebook, NSDI 2013, section 3.2.1): one asker gets it
-and the others wait, and a delete or a newer write meanwhile makes the holder's fill void.
+A tier never lets an older record replace a newer one. A fill lease lets one caller load a missing key while others wait; a delete or
+newer write invalidates it (Nishtala et al., Scaling Memcache at Facebook, NSDI 2013, section 3.2.1).
 """
 
 from collections.abc import Sequence

@@ -1,11 +1,9 @@
-"""What a tier counts."""
+"""Counters behind a tier's metrics."""
 
 from typing import Final
 
 from agent.core.histogram import Histogram
 
-OPERATIONS: Final = ("get", "lease", "put", "delete", "tag")
-OUTCOMES: Final = ("hit", "miss", "leased", "wait", "stored", "older", "void", "mismatch", "done", "error")
 LATENCY_BOUNDS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 
 

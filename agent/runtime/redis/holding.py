@@ -1,5 +1,4 @@
-"""Keeps fill leases for as long as they were asked for, in short steps: in Redis a lease lasts a second, and the agent that has it renews
-it. So one that is killed holds up nobody for longer than that, however long its lease was to be."""
+"""Renews fill leases in one-second steps, so that a killed agent blocks others for at most a second."""
 
 import asyncio
 from typing import Final

@@ -1,8 +1,7 @@
-"""One connection to Redis that carries any number of calls at a time: what is asked in one turn of the loop leaves in one write, and the
-answers, which come in the order of the questions, go to who asked.
+"""A pipelined Redis connection. Commands issued in one event-loop iteration are sent in one write.
 
-Who gives up (a timeout, a cancelled task) leaves its place in that order behind: its answer is read and thrown away, so that no call
-ever gets another's. A connection that has answered nothing for too long is given up with all that waits on it.
+A cancelled or timed-out command keeps its place in the queue and its reply is discarded. A stalled connection is closed, failing all
+pending commands.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""What stands in Redis, as octets: keys, the part of a record that a tier reads, and a lease. `scripts` has the same in Lua.
+"""Redis key names, and the binary layout of record headers and leases. `scripts` implements the same layout in Lua.
 
 A record's first octets: 0xD0, format, flags, reserved; then its version from the fifth on, as `core.objects.version` lays it out. While
 a lease stands, what is under the key is

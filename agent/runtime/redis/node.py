@@ -1,5 +1,4 @@
-"""One Redis node as calls see it: its connections, a breaker for reads and one for writes, and the keeper that connects, probes and
-finds out what has gone quiet."""
+"""One Redis node: its connections, read and write circuit breakers, and the task that reconnects and probes."""
 
 import asyncio
 import contextlib

@@ -1,7 +1,7 @@
-"""The nodes that serve the keys now, kept up to date.
+"""Tracks which Redis node serves each key.
 
-The topology is asked for at the start, every `refresh` seconds, and at once when something hints that it changed: MOVED, a node that
-broke off, does not answer or takes no writes. While a node is in trouble it is asked for again and again, as another may take over."""
+The topology is fetched at startup, every `refresh` seconds, after MOVED or a node failure, and repeatedly while a node is unhealthy.
+"""
 
 import asyncio
 import contextlib

@@ -1,6 +1,8 @@
-"""What a tier does in Redis in one step, in Lua. Each script has one key, so it works on a slot that is being moved. The octets are those
-of `layout`; stamps are compared as two numbers of 32 bits, since Lua's have 53, and origins octet by octet, since `<` on strings
-follows the server's locale."""
+"""Lua scripts for atomic tier operations. Each uses one key, so it works during slot migration.
+
+Stamps are compared as two 32-bit numbers because Lua has 53-bit precision, and origins byte by byte because string comparison depends
+on the locale.
+"""
 
 from hashlib import sha1
 from typing import Final

@@ -1,4 +1,4 @@
-"""Taking records out of a tier by what they are: its keys are walked (SCAN), node by node, without holding the servers up."""
+"""Deletes matching records from a tier with an incremental SCAN of each node."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""A tier on Redis: one server, one behind Sentinels, or a cluster."""
+"""Implements `Tier` on Redis."""
 
 import asyncio
 from collections.abc import Awaitable, Sequence

@@ -1,5 +1,4 @@
-"""Who is primary, and of what: as the configuration, the Sentinels or the cluster itself say. Connections of its own to Sentinels; the
-nodes' own for a cluster, and new ones where none of those is left."""
+"""Discovers primaries and slot ranges from the configuration, the Sentinels or the cluster."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What is wrong with a `tiers:` section that its types allow."""
+"""Cross-field validation of the `tiers:` section."""
 
 from typing import Final
 

@@ -188,7 +188,9 @@ def test_a_floor_in_the_near_tier_sends_the_read_on_and_keeps_older_values_out(m
     b = rig.agent("b", "eu")
     assert rig.get(b, b"k") == ("miss", None)  # what L3 has is older
     record = records.decode(rig.run(rig.l3.get(Key("n", b"k"))))
-    rig.run(rig.l3.put(Key("n", b"k"), records.encode(record.with_version(newer)), 60_000))
+    record = record.with_payload(record.payload, record.flags)
+    record.version = newer
+    rig.run(rig.l3.put(Key("n", b"k"), records.encode(record), 60_000))
     assert rig.get(b, b"k") == ("l3", b"1")
 
 
