@@ -16,7 +16,7 @@ import uvloop
 
 from agent.core.objects.version import encode, first
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import Key
+from agent.runtime.redis.interfaces import Key
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.redis import RedisServer
 

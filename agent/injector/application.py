@@ -5,10 +5,10 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from agent.core.probes import GRPC_PATH, HTTPS_PATH, TCP_PATH, Probe
-from agent.injector import places
+from agent.injector import constants
 from agent.injector.config import SidecarConfig
 
-_EGRESS: Final = f"http://127.0.0.1:{places.EGRESS_PORT}"
+_EGRESS: Final = f"http://127.0.0.1:{constants.EGRESS_PORT}"
 _DIRECT: Final = "localhost,127.0.0.1,::1,169.254.169.254,169.254.170.23,metadata.google.internal"
 """The pod itself, and where clouds give pods their credentials: AWS, Azure and Google refuse a request there that has passed a proxy
 (X-Forwarded-For)."""
@@ -65,9 +65,9 @@ def rewrite_probes(container: dict[str, Any], port: int) -> None:
         probe = container.get(kind) or {}
         for handler in ("httpGet", "tcpSocket", "grpc"):
             target = probe.get(handler)
-            if target and not target.get("host") and (target["port"] in {*names, places.PROBE_PORT} or str(target["port"]) == str(port)):
+            if target and not target.get("host") and (target["port"] in {*names, constants.PROBE_PORT} or str(target["port"]) == str(port)):
                 rest = {name: value for name, value in probe.items() if name != handler}
-                container[kind] = {**rest, "httpGet": {**_as_http(handler, target), "port": places.PROBE_PORT}}
+                container[kind] = {**rest, "httpGet": {**_as_http(handler, target), "port": constants.PROBE_PORT}}
 
 
 def _as_http(handler: str, target: dict[str, Any]) -> dict[str, Any]:
@@ -89,7 +89,7 @@ def declared_probes(containers: Iterable[dict[str, Any]]) -> tuple[Probe, ...]:
     timeouts: dict[tuple[str, tuple[tuple[str, str], ...]], int] = {}
     for probe in (container.get(kind) or {} for container in containers for kind in PROBES):
         target = probe.get("httpGet")
-        if target and not target.get("host") and target["port"] == places.PROBE_PORT:
+        if target and not target.get("host") and target["port"] == constants.PROBE_PORT:
             request = _path(target), tuple((one["name"], one["value"].strip()) for one in target.get("httpHeaders") or ())
             timeouts[request] = max(timeouts.get(request, 1), probe.get("timeoutSeconds") or 1)
     return tuple(Probe(path, headers, timeout_s) for (path, headers), timeout_s in timeouts.items())

@@ -3,7 +3,7 @@
 from hashlib import sha256
 from typing import Any, Final
 
-from agent.injector import places
+from agent.injector import constants
 from agent.injector.config import MEMORY_BESIDE_CACHE, InjectorConfig, SidecarConfig
 from agent.injector.quantities import amount
 
@@ -74,21 +74,21 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
         "PILOTFISH_AGENT_ID": f"{agent_name(pod_name)}.$(POD_NAMESPACE)",
         # There where the cluster copies it from the node (Kubernetes 1.35); empty elsewhere.
         "PILOTFISH_AGENT_ZONE": _field("metadata.labels['topology.kubernetes.io/zone']"),
-        "PILOTFISH_LISTEN_EGRESS": f"127.0.0.1:{places.EGRESS_PORT}",
-        "PILOTFISH_LISTEN_ADMIN": f"127.0.0.1:{places.ADMIN_PORT}",
-        "PILOTFISH_LISTEN_HEALTH": _everywhere(config, places.HEALTH_PORT),
+        "PILOTFISH_LISTEN_EGRESS": f"127.0.0.1:{constants.EGRESS_PORT}",
+        "PILOTFISH_LISTEN_ADMIN": f"127.0.0.1:{constants.ADMIN_PORT}",
+        "PILOTFISH_LISTEN_HEALTH": _everywhere(config, constants.HEALTH_PORT),
         "PILOTFISH_CACHE_SIZE": str(wanted.cache_size),
         "PILOTFISH_LOG_LEVEL": wanted.log_level,
     }
     if wanted.admin == "agent":
-        found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{places.DATA_FOLDER}/admin.sock"
+        found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{constants.DATA_FOLDER}/admin.sock"
     if config.region:
         found["PILOTFISH_AGENT_REGION"] = config.region
     if wanted.mode == "transparent":
         hosts = {"ipv4": "127.0.0.1", "ipv6": "[::1]"}
-        found["PILOTFISH_LISTEN_TRANSPARENT"] = ",".join(f"{hosts[family]}:{places.TRANSPARENT_PORT}" for family in config.ip_families)
+        found["PILOTFISH_LISTEN_TRANSPARENT"] = ",".join(f"{hosts[family]}:{constants.TRANSPARENT_PORT}" for family in config.ip_families)
     if wanted.inbound_port:
-        found["PILOTFISH_LISTEN_INGRESS"] = _everywhere(config, places.INGRESS_PORT)
+        found["PILOTFISH_LISTEN_INGRESS"] = _everywhere(config, constants.INGRESS_PORT)
         found["PILOTFISH_APPLICATION_ENDPOINTS"] = f"127.0.0.1:{wanted.inbound_port}"
     if wanted.inbound_port and wanted.ingress_policy:
         found["PILOTFISH_INGRESS_POLICY"] = ",".join(wanted.ingress_policy)
@@ -99,22 +99,22 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
 
 def agent_container(config: InjectorConfig, wanted: SidecarConfig, native: bool, pod_name: str = "") -> dict[str, Any]:
     """The agent's container. native: as an init container that goes on; else one of the pod's containers, the first."""
-    ports = [{"name": "pilotfish-http", "containerPort": places.HEALTH_PORT, "protocol": "TCP"}]
+    ports = [{"name": "pilotfish-http", "containerPort": constants.HEALTH_PORT, "protocol": "TCP"}]
     if wanted.inbound_port:
-        ports.append({"name": "pilotfish-in", "containerPort": places.INGRESS_PORT, "protocol": "TCP"})
+        ports.append({"name": "pilotfish-in", "containerPort": constants.INGRESS_PORT, "protocol": "TCP"})
     leave = ["pilotfish", "pod", "leave"]
     container: dict[str, Any] = {
-        "name": places.AGENT,
+        "name": constants.AGENT,
         **_image(config),
-        "command": ["pilotfish", "agent", "--config", f"{places.CONFIG_FOLDER}/{places.CONFIG_FILE}"],
+        "command": ["pilotfish", "agent", "--config", f"{constants.CONFIG_FOLDER}/{constants.CONFIG_FILE}"],
         "env": environment(config, wanted, pod_name),
         "ports": ports,
         "resources": resources(wanted),
         "securityContext": _restricted(config.user),
         "volumeMounts": [
-            {"name": places.CONFIG_VOLUME, "mountPath": places.CONFIG_FOLDER, "readOnly": True},
-            {"name": places.DATA_VOLUME, "mountPath": places.DATA_FOLDER},
-            *([{"name": places.SECRET_VOLUME, "mountPath": places.SECRET_FOLDER, "readOnly": True}] if wanted.secret else []),
+            {"name": constants.CONFIG_VOLUME, "mountPath": constants.CONFIG_FOLDER, "readOnly": True},
+            {"name": constants.DATA_VOLUME, "mountPath": constants.DATA_FOLDER},
+            *([{"name": constants.SECRET_VOLUME, "mountPath": constants.SECRET_FOLDER, "readOnly": True}] if wanted.secret else []),
         ],
         "startupProbe": _probe("/readyz/outbound", 1, START_S),
         "readinessProbe": _probe("/readyz", 2, 2),
@@ -135,7 +135,7 @@ def agent_container(config: InjectorConfig, wanted: SidecarConfig, native: bool,
 
 def _probe(path: str, period_s: int, failures: int) -> dict[str, Any]:
     return {
-        "httpGet": {"path": path, "port": places.HEALTH_PORT, "scheme": "HTTP"},
+        "httpGet": {"path": path, "port": constants.HEALTH_PORT, "scheme": "HTTP"},
         "periodSeconds": period_s,
         "timeoutSeconds": 2,
         "failureThreshold": failures,
@@ -157,7 +157,7 @@ def redirect_command(config: InjectorConfig, wanted: SidecarConfig) -> list[str]
 def redirect_container(config: InjectorConfig, wanted: SidecarConfig) -> dict[str, Any]:
     """The one that needs a privilege: it changes the pod's network, and ends."""
     return {
-        "name": places.REDIRECT,
+        "name": constants.REDIRECT,
         **_image(config),
         "command": redirect_command(config, wanted),
         "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}},
@@ -176,12 +176,12 @@ def volumes(wanted: SidecarConfig, common_secret: str = "") -> list[dict[str, An
     if wanted.config:
         source = {"configMap": {"name": wanted.config}}  # all of it: a plugin's file may be there too
     else:
-        annotation = _field(f"metadata.annotations['{places.AGENT_CONFIG}']")
-        source = {"downwardAPI": {"items": [{"path": places.CONFIG_FILE, **annotation}]}}
-    found = [{"name": places.CONFIG_VOLUME, **source}, {"name": places.DATA_VOLUME, "emptyDir": {"sizeLimit": "256Mi"}}]
+        annotation = _field(f"metadata.annotations['{constants.AGENT_CONFIG}']")
+        source = {"downwardAPI": {"items": [{"path": constants.CONFIG_FILE, **annotation}]}}
+    found = [{"name": constants.CONFIG_VOLUME, **source}, {"name": constants.DATA_VOLUME, "emptyDir": {"sizeLimit": "256Mi"}}]
     if not wanted.secret:
         return found
     if common_secret in ("", wanted.secret):
-        return [*found, {"name": places.SECRET_VOLUME, "secret": {"secretName": wanted.secret}}]
+        return [*found, {"name": constants.SECRET_VOLUME, "secret": {"secretName": wanted.secret}}]
     sources = [{"secret": {"name": common_secret, "optional": True}}, {"secret": {"name": wanted.secret}}]
-    return [*found, {"name": places.SECRET_VOLUME, "projected": {"sources": sources}}]
+    return [*found, {"name": constants.SECRET_VOLUME, "projected": {"sources": sources}}]

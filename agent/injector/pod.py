@@ -11,12 +11,12 @@ import yaml
 
 from agent import __version__
 from agent.core.probes import ProbeConfig
-from agent.injector import containers, places
+from agent.injector import constants, containers
+from agent.injector.annotations import BadPod, is_wanted, parse_annotations
 from agent.injector.application import GRACE_S, declared_probes, rewrite_probes, stop_later, tell_of_proxy
 from agent.injector.config import InjectorConfig, SidecarConfig
+from agent.injector.pod_schema import shape_problem
 from agent.injector.quantities import amount, is_guaranteed, written
-from agent.injector.shape import shape_problem
-from agent.injector.wishes import BadPod, is_wanted, wishes
 
 MIRROR: Final = "kubernetes.io/config.mirror"
 NATIVE_SINCE: Final = 29
@@ -47,35 +47,35 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL) -> In
     metadata = pod.get("metadata") or {}
     annotations = metadata.get("annotations") or {}
     if not is_wanted(annotations, metadata.get("labels") or {}):
-        return Injected(pod, f"{places.INJECT} is false")
+        return Injected(pod, f"{constants.INJECT} is false")
     reason = "it is the mirror of a pod that its node made" if MIRROR in annotations else _unfit(pod["spec"])
     if reason:
         return Injected(pod, reason, (f"pilotfish: no agent: {reason}",))
-    if places.AGENT_CONFIG in annotations and places.INJECTED not in annotations:
-        raise BadPod(f"annotation {places.AGENT_CONFIG} is the injector's to write; name a ConfigMap with {places.PREFIX}config")
-    wanted = wishes(annotations, config.defaults)
+    if constants.AGENT_CONFIG in annotations and constants.INJECTED not in annotations:
+        raise BadPod(f"annotation {constants.AGENT_CONFIG} is the injector's to write; name a ConfigMap with {constants.PREFIX}config")
+    wanted = parse_annotations(annotations, config.defaults)
     new = copy.deepcopy(pod)
     spec = new["spec"]
-    if places.INJECTED in annotations:
+    if constants.INJECTED in annotations:
         _strip(spec)
         if not spec.get("containers"):
             raise BadPod("the pod has no container of its own beside the agent's")
-    _refuse_conflicts(spec, places.OWN_PORTS if wanted.config else places.OWN_PORTS | bound_ports(agent_config))
+    _refuse_conflicts(spec, constants.OWN_PORTS if wanted.config else constants.OWN_PORTS | bound_ports(agent_config))
     native = _minor(config) >= NATIVE_SINCE if wanted.sidecar == "auto" else wanted.sidecar == "native"
     warnings = _application(spec, config, wanted, native)
     warnings += _add(spec, config, wanted, native, metadata.get("name") or "")
-    marks = {places.INJECTED: __version__, places.EXPENDABLE: _expendable(annotations.get(places.EXPENDABLE) or "")}
+    marks = {constants.INJECTED: __version__, constants.EXPENDABLE: _expendable(annotations.get(constants.EXPENDABLE) or "")}
     if not wanted.config:
-        marks[places.AGENT_CONFIG] = agent_config
-    labels = {**(metadata.get("labels") or {}), places.INJECTED: "true"}
+        marks[constants.AGENT_CONFIG] = agent_config
+    labels = {**(metadata.get("labels") or {}), constants.INJECTED: "true"}
     new["metadata"] = {**metadata, "labels": labels, "annotations": {**annotations, **marks}}
     return Injected(new, "", tuple(warnings))
 
 
 def _expendable(volumes: str) -> str:
     """The same volumes and the agent's."""
-    others = [name for name in volumes.split(",") if name not in ("", places.DATA_VOLUME)]
-    return ",".join([*others, places.DATA_VOLUME])
+    others = [name for name in volumes.split(",") if name not in ("", constants.DATA_VOLUME)]
+    return ",".join([*others, constants.DATA_VOLUME])
 
 
 def _all(spec: dict[str, Any]) -> list[dict[str, Any]]:
@@ -94,11 +94,11 @@ def _unfit(spec: dict[str, Any]) -> str:
 
 def _strip(spec: dict[str, Any]) -> None:
     """Take out what an earlier call put in."""
-    before = [one for one in _all(spec) if one["name"] == places.AGENT]
+    before = [one for one in _all(spec) if one["name"] == constants.AGENT]
     for kind, names in (
-        ("initContainers", (places.AGENT, places.REDIRECT)),
-        ("containers", (places.AGENT,)),
-        ("volumes", places.VOLUMES),
+        ("initContainers", (constants.AGENT, constants.REDIRECT)),
+        ("containers", (constants.AGENT,)),
+        ("volumes", constants.VOLUMES),
     ):
         if spec.get(kind):
             spec[kind] = [one for one in spec[kind] if one["name"] not in names]
@@ -126,8 +126,8 @@ def bound_ports(agent_config: str) -> frozenset[int]:
 def _refuse_conflicts(spec: dict[str, Any], ports: frozenset[int]) -> None:
     """Raises BadPod where the pod has what the agent needs for itself."""
     for kind, taken, own in (
-        ("container", _all(spec), (places.AGENT, places.REDIRECT)),
-        ("volume", spec.get("volumes") or (), places.VOLUMES),
+        ("container", _all(spec), (constants.AGENT, constants.REDIRECT)),
+        ("volume", spec.get("volumes") or (), constants.VOLUMES),
     ):
         for one in taken:
             if one["name"] in own:
@@ -174,7 +174,7 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
     if redirect and wanted.inbound_port and (probes := declared_probes(_all(spec))):
         hosts = tuple("::" if family == "ipv6" else "0.0.0.0" for family in config.ip_families)
-        agent["command"] += ["--probes", ProbeConfig(hosts, places.PROBE_PORT, wanted.inbound_port, probes).argument()]
+        agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes).argument()]
     if is_guaranteed(_all(spec)):
         for one in (agent, *redirect):  # else the whole pod would lose its class
             one["resources"]["requests"] = dict(one["resources"]["limits"])
@@ -198,7 +198,7 @@ def _end_with_others(spec: dict[str, Any], agent: dict[str, Any]) -> list[str]:
     """A pod of a Job ends when all its containers have: so the agent has to see the others' processes, and end after them. A container that
     is started again after it failed may be away for as long as the kubelet's longest pause."""
     if spec.get("hostPID") or spec.get("shareProcessNamespace") is False:  # it would see itself alone, or everybody on the node
-        close = f"POST http://127.0.0.1:{places.ADMIN_PORT}/drain (pilotfish.io/admin: pod)"
+        close = f"POST http://127.0.0.1:{constants.ADMIN_PORT}/drain (pilotfish.io/admin: pod)"
         return [f"pilotfish: the agent cannot see the Job's containers end: let the last one {close}"]
     spec["shareProcessNamespace"] = True
     alone_s = 3 if spec["restartPolicy"] == "Never" else RESTART_PAUSE_S

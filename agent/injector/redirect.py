@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from agent.injector.places import INGRESS_PORT, TRANSPARENT_PORT
+from agent.injector.constants import INGRESS_PORT, TRANSPARENT_PORT
 
 TABLE = "pilotfish"
 

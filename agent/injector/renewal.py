@@ -5,7 +5,7 @@ import datetime
 from collections.abc import Sequence
 from typing import Any
 
-from agent.injector.issue import believed, is_good, issue
+from agent.injector.certificates import believed, is_good, issue
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
 
 

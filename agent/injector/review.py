@@ -5,9 +5,9 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
+from agent.injector.annotations import BadPod
 from agent.injector.patch import patch
 from agent.injector.pod import Injected
-from agent.injector.wishes import BadPod
 
 API_VERSION: Final = "admission.k8s.io/v1"
 WARNING_LENGTH_MAX: Final = 256

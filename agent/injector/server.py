@@ -21,7 +21,7 @@ REVIEW_BYTES_MAX: Final = 8 * 1024 * 1024
 """The API server takes requests of 3 MiB; a review holds one twice at most."""
 
 
-class Figures:
+class WebhookStats:
     """For metrics."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Webhook:
     without; render: metrics as text, and its type."""
 
     def __init__(
-        self, config: InjectorConfig, agent_configs: tuple[str, str], log: Logger, render: Callable[[Figures], tuple[bytes, str]]
+        self, config: InjectorConfig, agent_configs: tuple[str, str], log: Logger, render: Callable[[WebhookStats], tuple[bytes, str]]
     ) -> None:
         self._config = config
         self._agent_configs = agent_configs
@@ -60,7 +60,7 @@ class Webhook:
         self._render = render
         self._runner: web.AppRunner | None = None
         self._watching: asyncio.Task[None] | None = None
-        self.figures = Figures()
+        self.figures = WebhookStats()
         self.address = ""
 
     async def start(self) -> None:

@@ -10,11 +10,11 @@ import msgspec
 from agent.core.objects import version as versions
 from agent.core.objects.item import Item
 from agent.core.objects.record import JSON, MSGPACK, Record
-from agent.objects.asked import Asked, checked_tags, named, read_asked, token_of, wish_of
 from agent.objects.bodies import BATCH_BYTES_MAX, BatchBody, answer_json, key_of, outcome_json
-from agent.objects.faces import L1, Answer, Outcome, Refused
+from agent.objects.idempotency import IdempotencyCache, IdempotentRequest
+from agent.objects.interfaces import L1, ReadResult, Refused, WriteResult
 from agent.objects.reading import as_new
-from agent.objects.repeats import Repeat, Repeats
+from agent.objects.request_options import RequestOptions, checked_tags, parse_get, parse_path, parse_put, token_of
 from agent.objects.service import ObjectService
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
@@ -51,7 +51,7 @@ class ObjectsApi:
         """Answered from the agent's memory without a wait."""
         self.works: set[asyncio.Task[None]] = set()
         """Requests that wait."""
-        self.repeats = Repeats()
+        self.repeats = IdempotencyCache()
         for method, handler in (("GET", get), ("PUT", put), ("DELETE", delete), ("POST", batch)):
             server.router.add(method, "objects", ONE, handler, self, whole_path=True)
         server.router.add("GET", "objects", ALL, status, self)
@@ -61,7 +61,7 @@ class ObjectsApi:
 
     # -- work that waits
 
-    def begin(self, call: Call, work: Coroutine[Any, Any, None], waits: bool = False, repeat: Repeat | None = None) -> None:
+    def begin(self, call: Call, work: Coroutine[Any, Any, None], waits: bool = False, repeat: IdempotentRequest | None = None) -> None:
         """Answer the call by that work, which may raise ApiError and Refused. waits: for somebody else; a client that goes away ends it.
         repeat: of the request, where it may come again."""
         if len(self.works) >= WORKS_MAX:
@@ -93,7 +93,7 @@ class ObjectsApi:
 
     # -- answers
 
-    def answer(self, call: Call, asked: Asked, answer: Answer) -> None:
+    def answer(self, call: Call, asked: RequestOptions, answer: ReadResult) -> None:
         """A read's."""
         record = answer.record
         if not answer.found or record is None or (asked.fresh and answer.layer == "stale"):
@@ -132,7 +132,7 @@ class ObjectsApi:
             )
         )
 
-    def miss(self, call: Call, answer: Answer) -> None:
+    def miss(self, call: Call, answer: ReadResult) -> None:
         fields = b"Pilotfish-Cache: %b\r\n" % answer.layer.encode("ascii")
         if answer.record is not None and answer.record.negative:
             error = ApiError(404, "known_absent", "there is no such object: a loader said so, and that is still remembered")
@@ -153,7 +153,7 @@ class ObjectsApi:
             fields += b"Pilotfish-Degraded: %b\r\n" % answer.degraded.encode("ascii")
         call.reply(404, wire.JSON, wire.to_json(error.document()), fields)
 
-    def wrote(self, call: Call, outcome: Outcome, repeat: Repeat | None = None) -> None:
+    def wrote(self, call: Call, outcome: WriteResult, repeat: IdempotentRequest | None = None) -> None:
         text = versions.text(outcome.version).encode("ascii")
         fields = b'ETag: "%b"\r\nPilotfish-Version: %b\r\n' % (text, text)
         if outcome.degraded:
@@ -163,7 +163,7 @@ class ObjectsApi:
             repeat.document, repeat.fields = document, fields
         call.answer(document, fields=fields)
 
-    def repeated(self, call: Call, repeat: Repeat | None, handler: "Callable[[ObjectsApi, Call], None]") -> bool:
+    def repeated(self, call: Call, repeat: IdempotentRequest | None, handler: "Callable[[ObjectsApi, Call], None]") -> bool:
         """Whether the same request came before and is answered as that one was, at once or when that is done. Where it failed, this one is
         to be tried."""
         if repeat is None:
@@ -188,7 +188,7 @@ def get(api: ObjectsApi, call: Call) -> None:
     asked = plan.memo
     try:
         if asked is None:
-            asked = read_asked(api.service, plan)
+            asked = parse_get(api.service, plan)
             if not asked.key:
                 raise bad("path", plan.name.decode("latin-1")[:80], "/v1/objects/<namespace>/<key>")
             plan.memo = asked
@@ -204,7 +204,7 @@ def get(api: ObjectsApi, call: Call) -> None:
                     api.service.figures.took(L1, perf_counter() - began)
                 return
             if item is not None:
-                api.miss(call, Answer(L1, item.record, item))
+                api.miss(call, ReadResult(L1, item.record, item))
                 return
             if not api.service.tiers(asked.part) and api.service.version_oracle is None:
                 api.answer(call, asked, api.service.get_here(asked.part, asked.key, asked.seen))
@@ -214,7 +214,7 @@ def get(api: ObjectsApi, call: Call) -> None:
     api.begin(call, _get(api, call, asked), asked.leases)
 
 
-async def _get(api: ObjectsApi, call: Call, asked: Asked) -> None:
+async def _get(api: ObjectsApi, call: Call, asked: RequestOptions) -> None:
     service = api.service
     if not asked.leases:
         api.answer(call, asked, await service.get(asked.part, asked.key, asked.seen))
@@ -236,7 +236,7 @@ def put(api: ObjectsApi, call: Call) -> None:
         repeat = api.repeats.of(call)
         if api.repeated(call, repeat, put):
             return
-        wish = wish_of(call, api.service.config.value_bytes_max)
+        wish = parse_put(call, api.service.config.value_bytes_max)
         if repeat is not None:
             wish.tried = repeat.tried
         outcome = api.service.put_now(asked.part, asked.key, wish)
@@ -256,7 +256,7 @@ def delete(api: ObjectsApi, call: Call) -> None:
     """One object; those with a tag; a whole namespace; or the right to load an object, given up."""
     plan = call.plan
     try:
-        asked = named(api.service, plan.name)
+        asked = parse_path(api.service, plan.name)
         repeat = api.repeats.of(call)
         if api.repeated(call, repeat, delete):
             return
@@ -290,7 +290,7 @@ def batch(api: ObjectsApi, call: Call) -> None:
     body.check()
     service = api.service
     try:
-        asked = named(service, call.plan.name)
+        asked = parse_path(service, call.plan.name)
     except Refused as refused:
         raise _error(refused) from None
     if asked.key:
@@ -316,7 +316,7 @@ def batch(api: ObjectsApi, call: Call) -> None:
     api.begin(call, work())
 
 
-def _result(outcome: Outcome | BaseException) -> dict[str, Any]:
+def _result(outcome: WriteResult | BaseException) -> dict[str, Any]:
     if isinstance(outcome, Refused):
         return _error(outcome).document()
     if isinstance(outcome, BaseException):
@@ -336,8 +336,8 @@ def status(api: ObjectsApi, call: Call) -> None:
     call.answer(api.service.stats())
 
 
-def _with_key(api: ObjectsApi, call: Call) -> Asked:
-    asked = named(api.service, call.plan.name)
+def _with_key(api: ObjectsApi, call: Call) -> RequestOptions:
+    asked = parse_path(api.service, call.plan.name)
     if not asked.key:
         raise bad("path", call.plan.name.decode("latin-1")[:80], "/v1/objects/<namespace>/<key>")
     return asked

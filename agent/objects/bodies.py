@@ -8,9 +8,9 @@ from msgspec import UNSET, UnsetType
 from agent.core.objects import version as versions
 from agent.core.objects.policy import TTL_S_MAX
 from agent.core.objects.record import JSON, MSGPACK, NEGATIVE
-from agent.objects.asked import checked_affinity, checked_key, checked_tags, checked_type, checked_value
-from agent.objects.faces import Answer, Outcome
-from agent.objects.wishes import Wish
+from agent.objects.interfaces import ReadResult, WriteResult
+from agent.objects.put_request import PutRequest
+from agent.objects.request_options import checked_affinity, checked_key, checked_tags, checked_type, checked_value
 from agent.runtime.api.bodies import Body, Duration, Text, octets
 from agent.runtime.api.errors import bad
 from agent.runtime.api.plan import duration
@@ -44,7 +44,7 @@ class PutBody(KeyBody, kw_only=True):
     affinity: str | None = None
     cost: Duration = None
 
-    def wish(self, value_bytes_max: int) -> Wish:
+    def wish(self, value_bytes_max: int) -> PutRequest:
         """Raises ApiError."""
         if self.kind not in KINDS:
             raise bad("kind", self.kind, ", ".join(KINDS))
@@ -55,7 +55,7 @@ class PutBody(KeyBody, kw_only=True):
             payload, flags = _encoder.encode(self.json), JSON
         else:
             payload = octets("value", self.value, self.value_base64)
-        return Wish(
+        return PutRequest(
             checked_value(payload, value_bytes_max),
             flags,
             ttl_s=None if self.ttl is None else duration("ttl", self.ttl, TTL_S_MAX),
@@ -87,7 +87,7 @@ def key_of(item: str | KeyBody) -> bytes:
     return checked_key(item.encode()) if isinstance(item, str) else item.octets()
 
 
-def answer_json(key: bytes, answer: Answer, now_ms: int) -> dict[str, Any]:
+def answer_json(key: bytes, answer: ReadResult, now_ms: int) -> dict[str, Any]:
     """Of one that was asked for; `value` where it was found."""
     document: dict[str, Any] = octets_json("key", key)
     record = answer.record
@@ -106,7 +106,7 @@ def answer_json(key: bytes, answer: Answer, now_ms: int) -> dict[str, Any]:
     return document
 
 
-def outcome_json(outcome: Outcome) -> dict[str, Any]:
+def outcome_json(outcome: WriteResult) -> dict[str, Any]:
     document: dict[str, Any] = {"version": versions.text(outcome.version), "stored": list(outcome.stored)}
     if outcome.degraded:
         document["degraded"] = outcome.degraded

@@ -11,20 +11,20 @@ from time import perf_counter
 from typing import Final
 
 from agent.core.clocks.hybrid import ClockTooFarAheadError, physical_ms
+from agent.core.objects import invalidation
 from agent.core.objects import record as records
-from agent.core.objects import words
-from agent.core.objects.guards import Mark, Seal
+from agent.core.objects.guards import PendingRead, TrackingToken
+from agent.core.objects.invalidation import Invalidation
 from agent.core.objects.outbox import WrittenOutbox
 from agent.core.objects.policy import LOCAL, resolve
-from agent.core.objects.store import Part
+from agent.core.objects.store import Namespace
 from agent.core.objects.version import Version, VersionError
-from agent.core.objects.words import Word
-from agent.objects.clocks import raise_clock
-from agent.objects.faces import L3
-from agent.objects.far import FarFigures, Listener, Speaker
-from agent.objects.figures import CoherenceFigures
+from agent.objects.interfaces import L3
+from agent.objects.purge_stamps import raise_clock
+from agent.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
 from agent.objects.service import ObjectService
-from agent.runtime.redis.face import Key, Tier
+from agent.objects.stats import CoherenceStats
+from agent.runtime.redis.interfaces import Key, Tier
 from agent.runtime.redis.tracking import Tracker
 
 FLOOR_MS: Final = 10_000
@@ -52,16 +52,16 @@ class Coherence:
 
     def __init__(self, service: ObjectService, tell: Tell | None) -> None:
         self.service = service
-        self.figures = CoherenceFigures()
+        self.figures = CoherenceStats()
         self.watches: list[Watch] = []
-        self.speaker: Speaker | None = None
-        self.listener: Listener | None = None
-        self.far = FarFigures()
+        self.speaker: StreamPublisher | None = None
+        self.listener: StreamConsumer | None = None
+        self.far = StreamStats()
         self._tell = tell
         self._outbox = WrittenOutbox()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._marks: dict[Mark, tuple[Watch, bool]] = {}
+        self._marks: dict[PendingRead, tuple[Watch, bool]] = {}
         service.on_written = self.on_written
         service.on_purged = self.on_purged
         service.reader.doubted = self.doubted
@@ -76,18 +76,18 @@ class Coherence:
         if self.listener is not None:
             self.listener.start()
 
-    def shared(self, part: Part) -> bool:
+    def shared(self, part: Namespace) -> bool:
         """Whether other regions' writes to it concern this region."""
         policy = part.policy
         return policy.coherence != "ttl" and policy.affinity != LOCAL and any(tier.name == L3 for tier in self.service.tiers(part))
 
-    def doubted(self, part: Part) -> bool:
+    def doubted(self, part: Namespace) -> bool:
         """Whether other regions may have replaced what the region's tier has, unheard."""
         return self.listener is not None and not self.listener.trusted and self.shared(part)
 
     # -- warrants
 
-    def begin(self, key: Key) -> Mark:
+    def begin(self, key: Key) -> PendingRead:
         part = self.service.open(key.namespace)
         names = [tier.name for tier in self.service.tiers(part)]
         watch = next((watch for watch in self.watches if watch.tier in names), self.watches[0])
@@ -95,14 +95,14 @@ class Coherence:
         self._marks[mark] = (watch, self.listener is not None and self.shared(part))
         return mark
 
-    def end(self, mark: Mark) -> Seal | None:
+    def end(self, mark: PendingRead) -> TrackingToken | None:
         watch, shared = self._marks.pop(mark)
         seal = watch.tracker.end(mark)
         if seal is not None:
             seal.shared = shared
         return seal
 
-    def trusts(self, seal: Seal) -> bool:
+    def trusts(self, seal: TrackingToken) -> bool:
         if seal.shared and self.listener is not None and not self.listener.trusted:
             return False
         return self.watches[0].tracker.trusts(seal)
@@ -126,7 +126,7 @@ class Coherence:
         part = self.service.open(namespace)
         if part.policy.coherence == "ttl":
             return None
-        word = Word(namespace, key, version)
+        word = Invalidation(namespace, key, version)
         if self._tell is not None:
             self._outbox.put(namespace, key, version, self._loop.time())
             self._flush_soon()
@@ -140,7 +140,7 @@ class Coherence:
 
     def on_purged(self, namespace: str, tag: str, stamp: int) -> Awaitable[None] | None:
         """The same of a purge, which every agent hears of, whatever the mode."""
-        word = Word(namespace, b"", None, stamp, tag.encode("latin-1"))
+        word = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
         self._say(word)
         if self.speaker is not None and self.shared(self.service.open(namespace)):
             self.figures.told(STREAM)
@@ -154,17 +154,17 @@ class Coherence:
     def _flush(self) -> None:
         self._timer = None
         for written in self._outbox.due(self._loop.time()):
-            self._say(Word(written.namespace, written.key, written.version))
+            self._say(Invalidation(written.namespace, written.key, written.version))
         if len(self._outbox):
             self._timer = self._loop.call_later(max(self._outbox.wait_s(self._loop.time()), 0.005), self._flush)
 
-    def _say(self, word: Word) -> None:
+    def _say(self, word: Invalidation) -> None:
         if self._tell is None:
             return
         try:
-            self._tell(*words.say(word))
+            self._tell(*invalidation.say(word))
         except ValueError:  # a key or tag that no packet holds
-            self._tell(*words.say(Word(word.namespace, b"", None)))
+            self._tell(*invalidation.say(Invalidation(word.namespace, b"", None)))
         self.figures.told(GOSSIP)
 
     # -- others' writes
@@ -172,7 +172,7 @@ class Coherence:
     def heard(self, kind: str, host: bytes, value: bytes) -> None:
         """Another agent said so by gossip."""
         try:
-            word = words.hear(kind, host, value)
+            word = invalidation.hear(kind, host, value)
         except VersionError:
             self.figures.malformed += 1
             return
@@ -195,7 +195,7 @@ class Coherence:
         """What others said by gossip until then (`time.perf_counter`) may have been missed."""
         self._doubt(self.service.store.parts.values(), older_than - perf_counter() + self._loop.time())
 
-    def _doubt(self, parts: Iterable[Part], older_than: float) -> None:
+    def _doubt(self, parts: Iterable[Namespace], older_than: float) -> None:
         """What gossip alone keeps in step is to be validated; where a tier tells of changes, nothing was missed."""
         for part in parts:
             if part.policy.coherence not in ("ttl", "linearizable") and not part.guarded:
@@ -204,7 +204,7 @@ class Coherence:
                         item.fresh_until = 0.0
                         self.figures.doubted += 1
 
-    async def carry_out(self, tier: Tier, found: Sequence[Word]) -> None:
+    async def carry_out(self, tier: Tier, found: Sequence[Invalidation]) -> None:
         """Other regions wrote these: what the region's tier has of them goes. Raises TierError."""
         now_ms = round(self.service.wall_s() * 1000)
         work: list[Awaitable[object]] = []

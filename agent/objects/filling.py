@@ -11,12 +11,12 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.core.objects.leases import Leases
-from agent.core.objects.store import ObjectStore, Part, name_of
-from agent.objects.faces import L3, MISS, STALE, Answer
-from agent.objects.figures import ObjectFigures
+from agent.core.objects.store import Namespace, ObjectStore, name_of
+from agent.objects.interfaces import L3, MISS, STALE, ReadResult
 from agent.objects.peers import PeerTier
 from agent.objects.reading import Lease, Reader
-from agent.runtime.redis.face import TOKEN_MAX, Key, TierError
+from agent.objects.stats import ObjectStats
+from agent.runtime.redis.interfaces import TOKEN_MAX, Key, TierError
 
 POLL_S: Final = 0.01
 POLL_S_MAX: Final = 0.1
@@ -30,8 +30,8 @@ class Filler:
         store: ObjectStore,
         reader: Reader,
         leases: Leases,
-        figures: ObjectFigures,
-        peek: Callable[[Part, bytes], Answer | None],
+        figures: ObjectStats,
+        peek: Callable[[Namespace, bytes], ReadResult | None],
         waiters_max: int,
     ) -> None:
         self.store = store
@@ -45,7 +45,7 @@ class Filler:
         self._waiters: dict[bytes, set[asyncio.Future[None]]] = {}
         self.waiting = 0
 
-    def wake(self, part: Part, key: bytes) -> None:
+    def wake(self, part: Namespace, key: bytes) -> None:
         """There may be a value of the key now, or its lease is free."""
         waiters = self._waiters.get(name_of(part.name, key))
         if waiters:
@@ -53,8 +53,8 @@ class Filler:
                 if not waiter.done():
                     waiter.set_result(None)
 
-    async def get_or_lease(self, part: Part, key: bytes, lease_s: float, wait_s: float, *, refresh: bool = False) -> Answer:
-        """What there is; or the right to load it (`Answer.token`); or, when the wait is over, how long another still may (`left_ms`).
+    async def get_or_lease(self, part: Namespace, key: bytes, lease_s: float, wait_s: float, *, refresh: bool = False) -> ReadResult:
+        """What there is; or the right to load it (`ReadResult.token`); or, when the wait is over, how long another still may (`left_ms`).
 
         What is stale is answered at once; with a token, where nobody is loading it anew. refresh: also what is fresh is to be loaded."""
         token = random.randint(1, TOKEN_MAX)
@@ -64,7 +64,7 @@ class Filler:
             self._free(part, key, token)
             raise
 
-    async def _get_or_lease(self, part: Part, key: bytes, token: int, lease_s: float, wait_s: float, refresh: bool) -> Answer:
+    async def _get_or_lease(self, part: Namespace, key: bytes, token: int, lease_s: float, wait_s: float, refresh: bool) -> ReadResult:
         name = name_of(part.name, key)
         began = self.loop.time()
         waited = False
@@ -87,7 +87,7 @@ class Filler:
                 if mine:
                     self._free(part, key, token)
                 self.figures.waits_over += waited
-                answer = answer or Answer(MISS)
+                answer = answer or ReadResult(MISS)
                 answer.left_ms = max(round(left_s * 1000), 1)
                 return answer
             if not waited:
@@ -97,7 +97,7 @@ class Filler:
                 left_s = min(left_s, random.uniform(0.5, 1.0) * min(POLL_S_MAX, max(POLL_S, passed_s / 2)))
             await self._wait(name, min(left_s, wait_s - passed_s))
 
-    async def _ask(self, part: Part, key: bytes, token: int, lease_s: float, refresh: bool) -> tuple[Answer, float]:
+    async def _ask(self, part: Namespace, key: bytes, token: int, lease_s: float, refresh: bool) -> tuple[ReadResult, float]:
         """Ask the tiers for it, or for the right to load it. The second: for how many seconds another has that; 0.0: it is settled."""
         behind = self._stale(part, key)
         seen = behind.record.version if behind is not None and behind.record is not None else None
@@ -126,17 +126,17 @@ class Filler:
         answer.token = token
         return answer, 0.0
 
-    def _stale(self, part: Part, key: bytes) -> Answer | None:
+    def _stale(self, part: Namespace, key: bytes) -> ReadResult | None:
         item = part.items.get(key)
         if item is None or item.record.tombstone or not self.reader.usable(item):
             return None
-        return Answer(STALE, item.record, item)
+        return ReadResult(STALE, item.record, item)
 
-    def _free(self, part: Part, key: bytes, token: int) -> None:
+    def _free(self, part: Namespace, key: bytes, token: int) -> None:
         if self.leases.give_up(name_of(part.name, key), token):
             self.wake(part, key)
 
-    async def release(self, part: Part, key: bytes, token: int) -> bool:
+    async def release(self, part: Namespace, key: bytes, token: int) -> bool:
         """Who has the lease cannot load: the next who asks gets it, at once."""
         name = name_of(part.name, key)
         held = self.leases.give_up(name, token)

@@ -14,10 +14,10 @@ from agent.core.objects import record as records
 from agent.core.objects.config import HotConfig
 from agent.core.objects.item import Item
 from agent.core.objects.record import RecordError
-from agent.core.objects.store import GONE, Part, name_of
-from agent.objects.faces import L1, L2, L3, MISS
+from agent.core.objects.store import GONE, Namespace, name_of
+from agent.objects.interfaces import L1, L2, L3, MISS
 from agent.objects.service import ObjectService
-from agent.runtime.redis.face import Key, Tier, TierError
+from agent.runtime.redis.interfaces import Key, Tier, TierError
 
 SAMPLE: Final = 8
 """One read in so many is counted…"""
@@ -142,7 +142,7 @@ class HotObjects:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _renew(self, part: Part, key: bytes, missing: bool) -> None:
+    async def _renew(self, part: Namespace, key: bytes, missing: bool) -> None:
         copy = spread(key, self.config.copies, self._mine) if part.policy.coherence == "ttl" else key
         tiers = self.service.tiers(part)
         if not tiers:
@@ -160,7 +160,7 @@ class HotObjects:
             with contextlib.suppress(TierError):  # a copy that is not there costs the key one more read
                 await tiers[0].put(Key(part.name, copy), octets, max(round(self.config.renew * 1000), 1))
 
-    async def _from_copy(self, part: Part, key: bytes, copy: bytes, tier: Tier) -> bool:
+    async def _from_copy(self, part: Namespace, key: bytes, copy: bytes, tier: Tier) -> bool:
         """Whether a copy of the key in the tier had something. It is no older than the time between two renewals, and dated so."""
         store, reader = self.service.store, self.service.reader
         epoch = store.epoch

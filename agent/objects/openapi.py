@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from agent.core.objects.policy import DATA_TYPES
 from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation, or_null
-from agent.objects.faces import LAYERS
+from agent.objects.interfaces import LAYERS
 
 DURATION: Final[Schema] = {"anyOf": [NUMBER, TEXT]}
 _KEY: Final = {"key_": TEXT, "key_base64_": TEXT}

@@ -3,20 +3,20 @@
 from typing import Final
 
 from agent.core.cache.hot import likely
-from agent.core.fleet.face import Outcome
-from agent.core.fleet.leases import FOUND
 from agent.core.objects import record as records
 from agent.core.objects.item import Item
 from agent.core.objects.record import RecordError
 from agent.core.objects.store import name_of
-from agent.objects.faces import PEER, Refused
+from agent.core.peer_cache.interfaces import Outcome
+from agent.core.peer_cache.leases import FOUND
+from agent.objects.interfaces import PEER, Refused
 from agent.objects.service import ObjectService
 
 HITS_LEAST: Final = 2
 LOOKED_AT_MAX: Final = 4_096
 
 
-class ObjectShelf:
+class PeerObjectStore:
     """What this agent's memory has for others: a space of the fleet's (agent.cluster.fleet.home)."""
 
     def __init__(self, service: ObjectService) -> None:

@@ -9,14 +9,14 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from agent.core.fleet.face import ALONE, Fellows, Outcome
-from agent.core.fleet.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT
 from agent.core.objects import record as records
 from agent.core.objects.record import Record, RecordError
-from agent.core.objects.store import Part, name_of
+from agent.core.objects.store import Namespace, name_of
 from agent.core.objects.version import Version
-from agent.objects.faces import PEER
-from agent.runtime.redis.face import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
+from agent.core.peer_cache.interfaces import ALONE, Outcome, PeerCacheClient
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT
+from agent.objects.interfaces import PEER
+from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
 
 SPACE: Final = "objects"
 HELD_MAX: Final = 65_536
@@ -32,7 +32,9 @@ class PeerTier:
 
     name = PEER
 
-    def __init__(self, fellows: Fellows, lease_ms: int, came: Callable[[bytes, Outcome], None] = lambda place, outcome: None) -> None:
+    def __init__(
+        self, fellows: PeerCacheClient, lease_ms: int, came: Callable[[bytes, Outcome], None] = lambda place, outcome: None
+    ) -> None:
         """came: called when something comes of what another loads: the object, or leave for us to load it."""
         self._fellows = fellows
         self._lease_ms = lease_ms
@@ -129,7 +131,7 @@ class PeerTier:
 
     # -- what became of it
 
-    def wrote(self, part: Part, key: bytes, record: Record, stored: bool) -> None:
+    def wrote(self, part: Namespace, key: bytes, record: Record, stored: bool) -> None:
         """Here is a new record. stored: in a tier, where others find it."""
         place = name_of(part.name, key)
         held = self._held.pop(place, None)

@@ -6,16 +6,16 @@ from typing import Final
 
 from agent.core.cache.eviction.wtinylfu import Sketch
 from agent.core.objects import record as records
-from agent.core.objects.guards import Seal
+from agent.core.objects.guards import TrackingToken
 from agent.core.objects.item import Item
 from agent.core.objects.record import Record, RecordError
-from agent.core.objects.store import FRESH, GONE, ObjectStore, Part
+from agent.core.objects.store import FRESH, GONE, Namespace, ObjectStore
 from agent.core.objects.version import Version, covers
-from agent.objects.clocks import PurgeClocks
 from agent.objects.codec import Zstd
-from agent.objects.faces import L1, L2, L3, MISS, PEER, STALE, Answer, Warrants
-from agent.objects.figures import ObjectFigures
-from agent.runtime.redis.face import Found, Key, Leased, Tier, TierError, Wait
+from agent.objects.interfaces import L1, L2, L3, MISS, PEER, STALE, ReadResult, ReadTracker
+from agent.objects.purge_stamps import PurgeStamps
+from agent.objects.stats import ObjectStats
+from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 
 SKETCH_WIDTH: Final = 8_192
 """Keys whose askings of L3 are told apart; counts are halved when ten times as many have come."""
@@ -49,9 +49,9 @@ class Reader:
     def __init__(
         self,
         store: ObjectStore,
-        figures: ObjectFigures,
+        figures: ObjectStats,
         codec: Zstd,
-        tiers: Callable[[Part], Sequence[Tier]],
+        tiers: Callable[[Namespace], Sequence[Tier]],
         region: str,
         wall_s: Callable[[], float],
         promote_after: int,
@@ -60,12 +60,12 @@ class Reader:
         self.figures = figures
         self.codec = codec
         self.tiers = tiers
-        self.warrants: Warrants | None = None
-        self.doubted: Callable[[Part], bool] = lambda part: False
+        self.warrants: ReadTracker | None = None
+        self.doubted: Callable[[Namespace], bool] = lambda part: False
         """Whether other regions may have replaced what the region's tier has: L3 is to be asked as well then."""
         self.waiting: Callable[[Key], bytes | None] = lambda key: None
         """The octets of this agent's write that waits for a tier."""
-        self.clocks = PurgeClocks(store)
+        self.clocks = PurgeStamps(store)
         self.promote_after = promote_after
         self.loop = asyncio.get_running_loop()
         self._region = region
@@ -73,7 +73,7 @@ class Reader:
         self._asked = Sketch(SKETCH_WIDTH)
         self._promoting: set[asyncio.Task[None]] = set()
 
-    async def look(self, part: Part, key: bytes, lease: Lease | None = None, least: Version | None = None) -> Answer:
+    async def look(self, part: Namespace, key: bytes, lease: Lease | None = None, least: Version | None = None) -> ReadResult:
         """Ask the tiers. The best that there is: fresh, else within its grace (`stale`), else a miss. least: tiers are asked until one has
         this or newer."""
         name = Key(part.name, key)
@@ -94,31 +94,37 @@ class Reader:
         return answer
 
     def _judged(
-        self, part: Part, key: bytes, best: tuple[Record | None, str], degraded: str, asked: tuple[int, float], seal: Seal | None
-    ) -> Answer:
+        self,
+        part: Namespace,
+        key: bytes,
+        best: tuple[Record | None, str],
+        degraded: str,
+        asked: tuple[int, float],
+        seal: TrackingToken | None,
+    ) -> ReadResult:
         """The best that the tiers have, beside what is here; kept here where it may be. asked: the store's epoch and the time, before."""
         found, layer = best
         own = part.items.get(key)
         if own is not None and (found is None or own.record.version.rank > found.version.rank):
             if found is None and not degraded and self._orphaned(own, asked[1]):
                 self.store.remove(own)
-                return Answer(MISS)
+                return ReadResult(MISS)
             return self.own(own, found is not None, degraded)
         if found is None or found.tombstone:
             if own is not None and found is not None:
                 self.store.invalidate(part, key, found.version)  # where nobody tells of deletions, this is how one is heard of
-            return Answer(MISS, None, None, degraded)
+            return ReadResult(MISS, None, None, degraded)
         now_ms = round(self._wall_s() * 1000)
         if now_ms >= found.stale_until_ms:
-            return Answer(MISS, None, None, degraded)
+            return ReadResult(MISS, None, None, degraded)
         epoch, asked_at = asked
         item: Item | None = Item(part, key, found, asked_at, seal, layer)
         if item is None or self.store.voided(part, key, epoch) or not self.store.put(item):
             item = None
         fresh = now_ms < found.fresh_until_ms and not (degraded and layer != L3 and self.doubted(part))
         if not fresh and not found.allows_stale:
-            return Answer(MISS, None, None, degraded)
-        return Answer(layer if fresh else STALE, found, item, degraded)
+            return ReadResult(MISS, None, None, degraded)
+        return ReadResult(layer if fresh else STALE, found, item, degraded)
 
     def _orphaned(self, own: Item, read_at: float) -> bool:
         """Whether the tiers should have had this L1 copy. If they do not, it may have been deleted and its tombstone lost."""
@@ -126,17 +132,17 @@ class Reader:
             return False
         return self.waiting(Key(own.part.name, own.key)) is None
 
-    def own(self, own: Item, newer: bool, degraded: str) -> Answer:
+    def own(self, own: Item, newer: bool, degraded: str) -> ReadResult:
         """What is here is newer than what the tiers have, or they have nothing. A write of this agent that waits for them was the newest
         when it was made, so that it is within the bound for so long; of anything else that they do not have any more, or cannot be asked
         about, others may have written a newer."""
         state = self.store.state(own, self._wall_s())
         if state == GONE or own.record.tombstone:
-            return Answer(MISS, None, None, degraded)
+            return ReadResult(MISS, None, None, degraded)
         fresh = state == FRESH and ((newer and not degraded) or not own.part.guarded or self._just_written(own))
         if not fresh and not own.record.allows_stale:
-            return Answer(MISS, None, None, degraded)
-        return Answer(L1 if fresh else STALE, own.record, own, degraded)
+            return ReadResult(MISS, None, None, degraded)
+        return ReadResult(L1 if fresh else STALE, own.record, own, degraded)
 
     def _just_written(self, own: Item) -> bool:
         octets = self.waiting(Key(own.part.name, own.key))
@@ -150,13 +156,13 @@ class Reader:
             return False
         return not item.record.tombstone and self.store.state(item, self._wall_s()) != GONE
 
-    async def newest(self, part: Part, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
+    async def newest(self, part: Namespace, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
         """The newest record that these tiers have and that counts, and the layer."""
         best, layer, _ = await self._ask(part, name, tiers, None, None)
         return best, layer
 
     async def _ask(
-        self, part: Part, name: Key, tiers: Sequence[Tier], lease: Lease | None, least: Version | None
+        self, part: Namespace, name: Key, tiers: Sequence[Tier], lease: Lease | None, least: Version | None
     ) -> tuple[Record | None, str, str]:
         """The newest record that the tiers have (where one has what is enough, no further one is asked), the layer, and who failed."""
         best: Record | None = None
@@ -178,13 +184,13 @@ class Reader:
                 break
         return best, layer, ", ".join(failed)
 
-    def _enough(self, part: Part, tier: Tier, best: Record, least: Version | None) -> bool:
+    def _enough(self, part: Namespace, tier: Tier, best: Record, least: Version | None) -> bool:
         """Whether no further tier needs to be asked."""
         if best.floor or not as_new(best, least) or (tier.name == L2 and self.doubted(part)):
             return False
         return best.tombstone or round(self._wall_s() * 1000) < best.fresh_until_ms
 
-    async def _ask_one(self, part: Part, tier: Tier, name: Key, lease: Lease | None) -> Record | None:
+    async def _ask_one(self, part: Namespace, tier: Tier, name: Key, lease: Lease | None) -> Record | None:
         if not self.clocks.recent(part, tier):
             await self.clocks.learn(part, tier)
         if lease is None:
@@ -218,13 +224,13 @@ class Reader:
             return None
         return record if await self.clocks.allows(part, tier, record) else None
 
-    async def look_many(self, part: Part, keys: Sequence[bytes]) -> dict[bytes, Answer]:
+    async def look_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
         """`look` for many keys: each tier is asked once, for all of which those before it did not know enough."""
         names = {key: Key(part.name, key) for key in keys}
         sealed = self.warrants if part.policy.coherence != "ttl" else None
         marks = {key: sealed.begin(name) for key, name in names.items()} if sealed is not None else {}
         asked = self.store.epoch, self.loop.time()
-        seals: dict[bytes, Seal | None] = {}
+        seals: dict[bytes, TrackingToken | None] = {}
         try:
             best, degraded = await self._ask_many(part, names)
         finally:
@@ -232,7 +238,7 @@ class Reader:
                 seals = {key: sealed.end(mark) for key, mark in marks.items()}
         return {key: self._judged(part, key, best.get(key, (None, "")), degraded, asked, seals.get(key)) for key in names}
 
-    async def _ask_many(self, part: Part, names: dict[bytes, Key]) -> tuple[dict[bytes, tuple[Record, str]], str]:
+    async def _ask_many(self, part: Namespace, names: dict[bytes, Key]) -> tuple[dict[bytes, tuple[Record, str]], str]:
         """The newest record of each key and its layer, as `_ask` finds them; and who failed."""
         best: dict[bytes, tuple[Record, str]] = {}
         failed: list[str] = []
@@ -267,7 +273,7 @@ class Reader:
 
     # -- nearer, where it is asked for often enough
 
-    def _promote(self, part: Part, name: Key, record: Record, lease: Lease | None) -> None:
+    def _promote(self, part: Namespace, name: Key, record: Record, lease: Lease | None) -> None:
         """An object found in L3. Who asked for the right to load it has no need of it: the tier that gave it gets the object."""
         self._asked.add(hash(name))
         if lease is not None and lease.held:
@@ -281,7 +287,7 @@ class Reader:
             if self._copy(item.part, Key(item.part.name, item.key), item.record, 0):
                 self.figures.demoted += 1
 
-    def _copy(self, part: Part, name: Key, record: Record, token: int) -> bool:
+    def _copy(self, part: Namespace, name: Key, record: Record, token: int) -> bool:
         if record.affinity not in ("", self._region) and not token:
             return False  # its home is elsewhere: no copies in this region's tier
         near = [tier for tier in self.tiers(part) if tier.name == L2]
@@ -292,7 +298,7 @@ class Reader:
         task.add_done_callback(self._promoting.discard)
         return True
 
-    async def _put(self, part: Part, tier: Tier, name: Key, record: Record, token: int) -> None:
+    async def _put(self, part: Namespace, tier: Tier, name: Key, record: Record, token: int) -> None:
         left_ms = record.stale_until_ms - round(self._wall_s() * 1000)
         if left_ms <= 0:
             return

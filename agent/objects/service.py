@@ -10,23 +10,35 @@ from agent.core.objects.config import ObjectsConfig
 from agent.core.objects.item import Item
 from agent.core.objects.leases import Leases
 from agent.core.objects.policy import resolve
-from agent.core.objects.store import FRESH, ObjectStore, Part
+from agent.core.objects.store import FRESH, Namespace, ObjectStore
 from agent.core.objects.version import Version, covers
-from agent.objects.behind import Behind
 from agent.objects.codec import Zstd
-from agent.objects.faces import L1, MISS, Answer, HotListing, Observer, Oracle, Outcome, Purged, Refused, Warrants, Written
-from agent.objects.figures import ObjectFigures
 from agent.objects.filling import Filler
-from agent.objects.linear import LinearizableAccess
+from agent.objects.interfaces import (
+    L1,
+    MISS,
+    HotListing,
+    Observer,
+    Purged,
+    ReadResult,
+    ReadTracker,
+    Refused,
+    VersionOracle,
+    WriteResult,
+    Written,
+)
+from agent.objects.linearizable import LinearizableAccess
 from agent.objects.peers import PeerTier
+from agent.objects.put_request import PutRequest
 from agent.objects.reading import Reader, as_new
-from agent.objects.ways import Ways
-from agent.objects.wishes import Wish
+from agent.objects.stats import ObjectStats
+from agent.objects.tier_selector import TierSelector
+from agent.objects.write_behind import WriteBehindQueue
 from agent.objects.writing import Writer
-from agent.runtime.redis.face import Key, Tier
+from agent.runtime.redis.interfaces import Key, Tier
 
 if TYPE_CHECKING:
-    from agent.objects.ahead import Ahead
+    from agent.objects.prefetch import ObjectPrefetcher
 
 OTHER: Final = "other"
 """The label of namespaces that nobody configured."""
@@ -46,16 +58,16 @@ class ObjectService:
     ) -> None:
         self.config = config
         self.all_tiers = list(tiers)
-        self.ways = Ways(self.all_tiers)
+        self.ways = TierSelector(self.all_tiers)
         self.stores, self.tiers = self.ways.stores, self.ways.tiers
         self.wall_s = wall_s
         self.loop = asyncio.get_running_loop()
-        self.figures = ObjectFigures()
+        self.figures = ObjectStats()
         self.store = ObjectStore(config.size, config.policy)
         self.leases = Leases()
         codec = self.codec = Zstd(config.value_bytes_max)
         self.queues = {
-            tier.name: Behind(
+            tier.name: WriteBehindQueue(
                 tier,
                 self.figures,
                 config.behind_delay,
@@ -78,12 +90,12 @@ class ObjectService:
         self.store.on_evicted = self.reader.demoted
         self.on_purged: Purged | None = None
         self.observers: list[Observer] = []
-        self.ahead: Ahead | None = None
+        self.ahead: ObjectPrefetcher | None = None
         self.hot: HotListing | None = None
         self.endings: list[Callable[[], Awaitable[None]]] = []
         """Called when the service stops, by whoever works for it."""
-        self._oracle: Oracle | None = None
-        self._flights: dict[tuple[str, bytes], asyncio.Future[Answer | None]] = {}
+        self._oracle: VersionOracle | None = None
+        self._flights: dict[tuple[str, bytes], asyncio.Future[ReadResult | None]] = {}
         self._telling: set[asyncio.Future[None]] = set()
         self._unnamed = 0
         self._sampled = 0
@@ -94,7 +106,7 @@ class ObjectService:
 
     # -- namespaces
 
-    def open(self, name: str) -> Part:
+    def open(self, name: str) -> Namespace:
         """The namespace of that name. Raises Refused."""
         part = self.store.parts.get(name)
         if part is not None:
@@ -127,19 +139,19 @@ class ObjectService:
         self.writer.on_written = told
 
     @property
-    def version_oracle(self) -> Oracle | None:
+    def version_oracle(self) -> VersionOracle | None:
         return self._oracle
 
     @version_oracle.setter
-    def version_oracle(self, oracle: Oracle | None) -> None:
+    def version_oracle(self, oracle: VersionOracle | None) -> None:
         self._oracle = self.writer.oracle = oracle
 
     @property
-    def warrants(self) -> Warrants | None:
+    def warrants(self) -> ReadTracker | None:
         return self.reader.warrants
 
     @warrants.setter
-    def warrants(self, warrants: Warrants | None) -> None:
+    def warrants(self, warrants: ReadTracker | None) -> None:
         self.reader.warrants = warrants
         for part in self.store.parts.values():
             self._guard(part)
@@ -147,12 +159,12 @@ class ObjectService:
     def _waiting(self, key: Key) -> bytes | None:
         return next((octets for queue in self.queues.values() if (octets := queue.peek(key)) is not None), None)
 
-    def _guard(self, part: Part) -> None:
+    def _guard(self, part: Namespace) -> None:
         part.guarded = self.reader.warrants is not None and part.policy.coherence != "ttl" and bool(self.stores(part))
 
     # -- reads
 
-    def peek(self, part: Part, key: bytes, seen: Version | None = None, *, peer: bool = False) -> Item | None:
+    def peek(self, part: Namespace, key: bytes, seen: Version | None = None, *, peer: bool = False) -> Item | None:
         """The object (or that there is none) where the agent's memory alone can say so, now. A read that ends here is counted, unless a
         peer asks: whoever reads it there is counted there."""
         item = part.items.get(key)
@@ -171,11 +183,11 @@ class ObjectService:
             self.count(part, key, L1, item.record)
         return item
 
-    def _peek(self, part: Part, key: bytes) -> Answer | None:
+    def _peek(self, part: Namespace, key: bytes) -> ReadResult | None:
         item = self.peek(part, key)
-        return Answer(L1, item.record, item) if item is not None else None
+        return ReadResult(L1, item.record, item) if item is not None else None
 
-    async def get(self, part: Part, key: bytes, seen: Version | None = None) -> Answer:
+    async def get(self, part: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
         """The object, wherever it is. seen: an answer that is older is none. Raises Refused."""
         if self.version_oracle is not None and part.policy.coherence == "linearizable":
             answer = await self._linearizable.read(part, key, self.version_oracle)
@@ -183,23 +195,23 @@ class ObjectService:
             return answer
         item = self.peek(part, key, seen)
         if item is not None:
-            return Answer(L1, item.record, item)
+            return ReadResult(L1, item.record, item)
         answer = await self.flight(part, key, seen)
         if not as_new(answer.record, seen):
-            answer = Answer(MISS, None, None, answer.degraded)
+            answer = ReadResult(MISS, None, None, answer.degraded)
         self.count(part, key, answer.layer, answer.record)
         return answer
 
-    def get_here(self, part: Part, key: bytes, seen: Version | None = None) -> Answer:
+    def get_here(self, part: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
         """`get` where there is nobody to ask: what is stale, or nothing."""
         item = part.items.get(key)
-        answer = Answer(MISS)
+        answer = ReadResult(MISS)
         if item is not None and self.reader.usable(item) and as_new(item.record, seen):
             answer = self.reader.own(item, False, "")
         self.count(part, key, answer.layer, answer.record)
         return answer
 
-    async def flight(self, part: Part, key: bytes, seen: Version | None) -> Answer:
+    async def flight(self, part: Namespace, key: bytes, seen: Version | None) -> ReadResult:
         """One question to the tiers at a time about a key; who comes meanwhile shares the answer, unless it must be newer."""
         name = (part.name, key)
         while (under_way := self._flights.get(name)) is not None:
@@ -209,9 +221,9 @@ class ObjectService:
                 if as_new(shared.record, seen):
                     return shared
                 break
-        landing: asyncio.Future[Answer | None] = self.loop.create_future()
+        landing: asyncio.Future[ReadResult | None] = self.loop.create_future()
         self._flights[name] = landing
-        answer: Answer | None = None
+        answer: ReadResult | None = None
         try:
             answer = await self.reader.look(part, key, None, seen)
             return answer
@@ -221,16 +233,16 @@ class ObjectService:
             if not landing.done():
                 landing.set_result(answer)  # None: it failed or was given up; who waits for it asks
 
-    async def get_many(self, part: Part, keys: Sequence[bytes]) -> dict[bytes, Answer]:
+    async def get_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
         """Each tier is asked once for all that is missing. Raises Refused."""
         if self.version_oracle is not None and part.policy.coherence == "linearizable":
             return dict(zip(keys, await asyncio.gather(*(self.get(part, key) for key in keys)), strict=True))
-        found: dict[bytes, Answer] = {}
+        found: dict[bytes, ReadResult] = {}
         missing = []
         for key in keys:
             item = self.peek(part, key)
             if item is not None:
-                found[key] = Answer(L1, item.record, item)
+                found[key] = ReadResult(L1, item.record, item)
             else:
                 missing.append(key)
         if missing:
@@ -240,8 +252,8 @@ class ObjectService:
         return found
 
     async def get_or_lease(
-        self, part: Part, key: bytes, lease_s: float | None = None, wait_s: float | None = None, *, refresh: bool = False
-    ) -> Answer:
+        self, part: Namespace, key: bytes, lease_s: float | None = None, wait_s: float | None = None, *, refresh: bool = False
+    ) -> ReadResult:
         """See `Filler.get_or_lease`. Seconds; None: as configured."""
         lease_s = self.config.fill_lease if lease_s is None else lease_s
         wait_s = self.config.fill_wait if wait_s is None else wait_s
@@ -253,11 +265,11 @@ class ObjectService:
             self.count(part, key, answer.layer, answer.record)
         return answer
 
-    async def release(self, part: Part, key: bytes, token: int) -> bool:
+    async def release(self, part: Namespace, key: bytes, token: int) -> bool:
         """Who has the lease cannot load it."""
         return await self.filler.release(part, key, token)
 
-    def count(self, part: Part, key: bytes, layer: str, record: records.Record | None) -> None:
+    def count(self, part: Namespace, key: bytes, layer: str, record: records.Record | None) -> None:
         figures = self.figures.space(part.label, part.policy.data_type)
         size = 0
         cost = 0
@@ -270,7 +282,7 @@ class ObjectService:
 
     # -- writes
 
-    async def put(self, part: Part, key: bytes, wish: Wish) -> Outcome:
+    async def put(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult:
         """Raises Refused."""
         oracle = self.version_oracle if part.policy.coherence == "linearizable" and not self.stores(part) else None
         if oracle is not None and wish.expect is not None:
@@ -280,7 +292,7 @@ class ObjectService:
         self._wrote(part, wish)
         return outcome
 
-    def put_now(self, part: Part, key: bytes, wish: Wish) -> Outcome | None:
+    def put_now(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult | None:
         """`put`, where nobody has to be waited for; None elsewhere. Raises Refused."""
         if part.policy.write == "aside" or wish.token or not self.writer.simple(part):
             return None
@@ -288,18 +300,18 @@ class ObjectService:
         self._wrote(part, wish)
         return outcome
 
-    def _wrote(self, part: Part, wish: Wish) -> None:
+    def _wrote(self, part: Namespace, wish: PutRequest) -> None:
         figures = self.figures.space(part.label, part.policy.data_type)
         figures.writes += 1
         figures.write_bytes += len(wish.payload)
 
-    async def delete(self, part: Part, key: bytes) -> Outcome:
+    async def delete(self, part: Namespace, key: bytes) -> WriteResult:
         """Raises Refused."""
         outcome = await self.writer.delete(part, key)
         self.figures.space(part.label, part.policy.data_type).deletes += 1
         return outcome
 
-    async def purge(self, part: Part, tag: bytes = b"") -> tuple[int, str]:
+    async def purge(self, part: Namespace, tag: bytes = b"") -> tuple[int, str]:
         """All objects with the tag (empty: of the namespace) that were written before now, in every layer. How many were here, and the
         tiers that could not be told."""
         stamp = self.writer.stamp()
@@ -322,7 +334,7 @@ class ObjectService:
         self.filler.wake(part, key)
         return gone
 
-    def purged(self, part: Part, tag: bytes, stamp: int) -> int:
+    def purged(self, part: Namespace, tag: bytes, stamp: int) -> int:
         """There was a purge, here or elsewhere."""
         return self.store.purge_tag(part, tag, stamp) if tag else self.store.purge_all(part, stamp)
 

@@ -11,18 +11,18 @@ from agent.core.objects.item import Item
 from agent.core.objects.leases import Leases
 from agent.core.objects.policy import LOCAL, typed
 from agent.core.objects.record import NEGATIVE, TOMBSTONE, Record, RecordError, tombstone
-from agent.core.objects.store import GONE, ObjectStore, Part, name_of
+from agent.core.objects.store import GONE, Namespace, ObjectStore, name_of
 from agent.core.objects.version import Version, first, succeed
-from agent.objects.behind import Behind
 from agent.objects.codec import Zstd
-from agent.objects.faces import L1, L2, L3, Oracle, Outcome, Refused, Written
-from agent.objects.figures import ObjectFigures
+from agent.objects.interfaces import L1, L2, L3, Refused, VersionOracle, WriteResult, Written
 from agent.objects.peers import PeerTier
-from agent.objects.wishes import STAMPS_MAX, Expect, Wish, Writes
-from agent.runtime.redis.face import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError, Void
+from agent.objects.put_request import STAMPS_MAX, Expect, PutRequest, WriteProgress
+from agent.objects.stats import ObjectStats
+from agent.objects.write_behind import WriteBehindQueue
+from agent.runtime.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError, Void
 
 DIFFERS: Final = "it is not of the version that was expected"
-Newest = Callable[[Part, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
+Newest = Callable[[Namespace, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
 """The newest record that these tiers have and that counts, and which has it."""
 
 
@@ -32,10 +32,10 @@ class Writer:
     def __init__(
         self,
         store: ObjectStore,
-        figures: ObjectFigures,
+        figures: ObjectStats,
         codec: Zstd,
-        tiers: Callable[[Part], Sequence[Tier]],
-        queues: dict[str, Behind],
+        tiers: Callable[[Namespace], Sequence[Tier]],
+        queues: dict[str, WriteBehindQueue],
         leases: Leases,
         region: str,
         origin: str,
@@ -50,10 +50,10 @@ class Writer:
         self.leases = leases
         self.clock = HybridClock()
         self.on_written: Written | None = None
-        self.oracle: Oracle | None = None
+        self.oracle: VersionOracle | None = None
         self.peers: PeerTier | None = None
-        self.wake: Callable[[Part, bytes], None] = _nobody
-        self.give_up: Callable[[Part, bytes, int], Awaitable[bool]]
+        self.wake: Callable[[Namespace, bytes], None] = _nobody
+        self.give_up: Callable[[Namespace, bytes, int], Awaitable[bool]]
         self.newest: Newest = _nothing
         self.loop = asyncio.get_running_loop()
         self._region = region
@@ -72,11 +72,11 @@ class Writer:
 
     # -- put
 
-    def simple(self, part: Part) -> bool:
+    def simple(self, part: Namespace) -> bool:
         """Whether nobody needs to be waited for: `put_here` will do."""
         return not self.tiers(part) and self.on_written is None
 
-    def put_here(self, part: Part, key: bytes, wish: Wish) -> Outcome:
+    def put_here(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult:
         """Put into the agent's memory alone. Raises Refused."""
         if wish.expect is not None:
             check(wish.expect, self._alive(part, key))
@@ -85,7 +85,7 @@ class Writer:
         record = self.record(part, wish, self.version(part, wish.tags, seen))
         return self.settled(part, key, record, [], [])
 
-    async def put(self, part: Part, key: bytes, wish: Wish) -> Outcome:
+    async def put(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult:
         """Raises Refused."""
         lease = self.leases.get(name_of(part.name, key), wish.token, self.loop.time()) if wish.token else None
         if lease is not None:
@@ -107,7 +107,7 @@ class Writer:
             return await self._put_behind(part, key, self.record(part, wish, self.version(part, wish.tags, seen)), tiers)
         return await self._put_through(part, key, wish, tiers, seen)
 
-    async def _put_through(self, part: Part, key: bytes, wish: Wish, tiers: Sequence[Tier], seen: Version | None) -> Outcome:
+    async def _put_through(self, part: Namespace, key: bytes, wish: PutRequest, tiers: Sequence[Tier], seen: Version | None) -> WriteResult:
         name = Key(part.name, key)
         token = 0
         if wish.token:
@@ -120,7 +120,7 @@ class Writer:
         expect = await self._expected(part, name, tiers, wish)
         for _ in range(STAMPS_MAX):
             record = self.record(part, wish, self.version(part, wish.tags, seen))
-            writes = Writes(name, self._octets(part, record), self._left_ms(record))
+            writes = WriteProgress(name, self._octets(part, record), self._left_ms(record))
             try:
                 newer = await self._round(part, writes, first_of_all, token, expect)
             except Refused as refused:
@@ -133,7 +133,7 @@ class Writer:
                     self.leases.give_up(name_of(part.name, key), wish.token)
                     raise
                 record, newer = there, None
-                writes = Writes(name, self._octets(part, record), self._left_ms(record))
+                writes = WriteProgress(name, self._octets(part, record), self._left_ms(record))
                 writes.stored.append(tiers[0].name)
             if newer is None and len(first_of_all) < len(tiers):
                 newer = await self._round(part, writes, tiers[1:], 0, None)
@@ -149,7 +149,7 @@ class Writer:
             self.leases.void(name_of(part.name, key))
         return await self._finish(part, writes, record)
 
-    async def _expected(self, part: Part, name: Key, tiers: Sequence[Tier], wish: Wish) -> Expect:
+    async def _expected(self, part: Namespace, name: Key, tiers: Sequence[Tier], wish: PutRequest) -> Expect:
         """Before a comparison, which the nearest tier makes: it is to have what waits for it, and not to take for new what only a farther
         one has. Raises Refused."""
         if wish.expect is None:
@@ -165,7 +165,7 @@ class Writer:
         return wish.expect
 
     async def _instead(
-        self, part: Part, name: Key, tiers: Sequence[Tier], expect: Expect, there: Record | None, seen: Version | None
+        self, part: Namespace, name: Key, tiers: Sequence[Tier], expect: Expect, there: Record | None, seen: Version | None
     ) -> Expect:
         """The nearest tier has something else. What to expect there all the same: a record that does not count (it says that there is no
         such object, or was purged), or nothing, where a farther tier has what was expected. Raises Refused."""
@@ -182,7 +182,7 @@ class Writer:
         self._keep_newer(part, name.key, living, layer)
         raise Refused("compare_failed", DIFFERS, living)
 
-    async def _finish(self, part: Part, writes: Writes, record: Record) -> Outcome:
+    async def _finish(self, part: Namespace, writes: WriteProgress, record: Record) -> WriteResult:
         """What a tier did not take waits for it; then the write is done."""
         for tier, error in writes.failed:
             if part.policy.coherence == "linearizable":
@@ -195,7 +195,7 @@ class Writer:
         await self.tell(part, writes.name.key, record.version, record.affinity)
         return outcome
 
-    async def _round(self, part: Part, writes: Writes, tiers: Sequence[Tier], token: int, expect: Expect) -> Version | None:
+    async def _round(self, part: Namespace, writes: WriteProgress, tiers: Sequence[Tier], token: int, expect: Expect) -> Version | None:
         """Put into these tiers. The version to rank above, where one of them has a newer record."""
         puts = [tier.put(writes.name, writes.octets, writes.ttl_ms, token=token, expect=expect) for tier in tiers]
         newer: Version | None = None
@@ -222,7 +222,7 @@ class Writer:
             return newest
         return found if found is not None and (newest is None or found.rank > newest.rank) else newest
 
-    def _note(self, writes: Writes, tier: Tier, answer: object) -> bytes | None:
+    def _note(self, writes: WriteProgress, tier: Tier, answer: object) -> bytes | None:
         """Where a write stands with a tier. The octets of the newer record that is there instead."""
         if isinstance(answer, TierError):
             writes.failed.append((tier, answer))
@@ -235,12 +235,12 @@ class Writer:
             self.queues[tier.name].forget(writes.name)
         return None
 
-    async def _release(self, part: Part, name: Key, token: int) -> None:
+    async def _release(self, part: Namespace, name: Key, token: int) -> None:
         for tier in self.tiers(part)[:1]:
             with contextlib.suppress(TierError):  # it ends by itself
                 await tier.release(name, token)
 
-    async def _put_behind(self, part: Part, key: bytes, record: Record, tiers: Sequence[Tier]) -> Outcome:
+    async def _put_behind(self, part: Namespace, key: bytes, record: Record, tiers: Sequence[Tier]) -> WriteResult:
         name, octets, ttl_ms = Key(part.name, key), self._octets(part, record), self._left_ms(record)
         degraded: list[str] = []
         for tier in tiers:
@@ -256,13 +256,13 @@ class Writer:
 
     # -- delete
 
-    async def delete(self, part: Part, key: bytes) -> Outcome:
+    async def delete(self, part: Namespace, key: bytes) -> WriteResult:
         """A tombstone everywhere. Raises Refused."""
         seen = await self._above(part, key, self.seen(part, key))
         tiers = self.tiers(part)
         for _ in range(STAMPS_MAX):
             record = tombstone(self.version(part, (), seen), round(self._wall_s() * 1000), self._tombstone_ms)
-            writes = Writes(Key(part.name, key), records.encode(record), self._tombstone_ms)
+            writes = WriteProgress(Key(part.name, key), records.encode(record), self._tombstone_ms)
             newer: Version | None = None
             deletes = [tier.delete(writes.name, writes.octets, writes.ttl_ms) for tier in tiers]
             for tier, answer in zip(tiers, await asyncio.gather(*deletes, return_exceptions=True), strict=True):
@@ -276,7 +276,7 @@ class Writer:
 
     # -- what both need
 
-    def _targets(self, part: Part, affinity: str | None) -> Sequence[Tier]:
+    def _targets(self, part: Namespace, affinity: str | None) -> Sequence[Tier]:
         """Where an object of that affinity is written to."""
         place = part.policy.affinity if affinity is None else affinity
         tiers = self.tiers(part)
@@ -286,7 +286,7 @@ class Writer:
             return tiers
         return [tier for tier in tiers if tier.name != L2] if any(tier.name == L3 for tier in tiers) else tiers
 
-    def record(self, part: Part, wish: Wish, version: Version) -> Record:
+    def record(self, part: Namespace, wish: PutRequest, version: Version) -> Record:
         policy = typed(part.policy, wish.data_type) if wish.data_type else part.policy
         now_ms = round(self._wall_s() * 1000)
         default_s = policy.negative_s if wish.flags & NEGATIVE else policy.ttl_s
@@ -296,21 +296,21 @@ class Writer:
         place = part.policy.affinity if wish.affinity is None else wish.affinity
         return Record(version, wish.payload, now_ms, fresh_ms, stale_ms, wish.flags, wish.tags, policy.data_type, place, wish.cost_ms)
 
-    def version(self, part: Part, tags: tuple[bytes, ...], seen: Version | None) -> Version:
+    def version(self, part: Namespace, tags: tuple[bytes, ...], seen: Version | None) -> Version:
         """Above what is known of the key, and of purges of its tags, whatever this agent's clock says."""
         purged = max(part.clock, *(part.clocks.get(tag, 0) for tag in tags)) if tags and part.clocks else part.clock
         stamp = max(self.stamp(max(purged, seen.newest if seen is not None else 0)), purged + 1)
         return first(self._region, stamp, self._origin) if seen is None else succeed(seen, self._region, stamp, self._origin)
 
-    def _known(self, part: Part, key: bytes) -> Record | None:
+    def _known(self, part: Namespace, key: bytes) -> Record | None:
         item = part.items.get(key)
         return item.record if item is not None else None
 
-    def _alive(self, part: Part, key: bytes) -> Record | None:
+    def _alive(self, part: Namespace, key: bytes) -> Record | None:
         item = part.items.get(key)
         return item.record if item is not None and self.store.state(item, self._wall_s()) != GONE else None
 
-    def seen(self, part: Part, key: bytes, token: int = 0) -> Version | None:
+    def seen(self, part: Namespace, key: bytes, token: int = 0) -> Version | None:
         """The newest version of the key that this agent knows of: what is written must rank above it."""
         there = self._known(part, key)
         seen = there.version if there is not None else None
@@ -319,14 +319,14 @@ class Writer:
             return lease.behind
         return seen
 
-    async def _above(self, part: Part, key: bytes, seen: Version | None) -> Version | None:
+    async def _above(self, part: Namespace, key: bytes, seen: Version | None) -> Version | None:
         """What a write must rank above: in a linearizable namespace also what was acknowledged anywhere. Raises Refused."""
         if self.oracle is None or part.policy.coherence != "linearizable":
             return seen
         floor = await self.oracle.floor(part.name, key)
         return floor if floor is not None and (seen is None or floor.rank > seen.rank) else seen
 
-    def _octets(self, part: Part, record: Record) -> bytes:
+    def _octets(self, part: Namespace, record: Record) -> bytes:
         return records.encode(records.packed(record, part.policy.compress_above, self.codec.compress))
 
     def _left_ms(self, record: Record) -> int:
@@ -339,11 +339,11 @@ class Writer:
             self.figures.malformed += 1
             return None
 
-    def _keep_newer(self, part: Part, key: bytes, record: Record | None, layer: str) -> None:
+    def _keep_newer(self, part: Namespace, key: bytes, record: Record | None, layer: str) -> None:
         if record is not None and not record.absent:
             self.store.put(Item(part, key, record, self.loop.time(), None, layer))
 
-    def _use_lease(self, part: Part, key: bytes, wish: Wish) -> None:
+    def _use_lease(self, part: Namespace, key: bytes, wish: PutRequest) -> None:
         if not wish.token:
             self.leases.void(name_of(part.name, key))
         elif self.leases.use(name_of(part.name, key), wish.token, self.loop.time()):
@@ -357,7 +357,7 @@ class Writer:
             "fill_void", "not stored: the lease to load it has ended, or a write came meanwhile; use what you loaded, or read again"
         )
 
-    def settled(self, part: Part, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> Outcome:
+    def settled(self, part: Namespace, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> WriteResult:
         """Have it here as well, and wake who waits for it."""
         item = Item(part, key, record, self.loop.time())
         if record.flags & TOMBSTONE:
@@ -367,9 +367,9 @@ class Writer:
         if self.peers is not None:
             self.peers.wrote(part, key, record, bool(self.tiers(part)))
         layers = (L1, *stored) if kept and not record.tombstone else tuple(stored)
-        return Outcome(record.version, layers, ", ".join(degraded))
+        return WriteResult(record.version, layers, ", ".join(degraded))
 
-    async def tell(self, part: Part, key: bytes, version: Version, affinity: str) -> None:
+    async def tell(self, part: Namespace, key: bytes, version: Version, affinity: str) -> None:
         if self.on_written is not None:
             waiting = self.on_written(part.name, key, version, affinity)
             if waiting is not None:
@@ -387,9 +387,9 @@ def _unavailable(tier: Tier, error: TierError) -> str:
     return f"{tier.name} does not answer ({error.reason}), and nobody knows whether it has the write: read, or try again"
 
 
-def _nobody(part: Part, key: bytes) -> None:
+def _nobody(part: Namespace, key: bytes) -> None:
     """Nobody waits."""
 
 
-async def _nothing(part: Part, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
+async def _nothing(part: Namespace, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
     return None, ""

@@ -141,7 +141,7 @@ class DataPath:
         self.visits: Any = None
         """Told of look-ups in the store, where any service fetches ahead (agent.proxy.prefetch)."""
         self.beyond: Any = None
-        """Where a response may be that is not stored here: other agents and tiers (agent.proxy.beyond), where any are configured."""
+        """Where a response may be that is not stored here: other agents and tiers (agent.proxy.remote_cache), where any are configured."""
         self.draining = False
         self.connections: set[Any] = set()
         """Open client connections, for draining."""

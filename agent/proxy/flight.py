@@ -69,7 +69,7 @@ class Flight(Source):
         """Why the request went to the upstream, in the words of RFC 9211."""
         self.status_value = b""
         self.ticket: Any = None
-        """What is owed to those who wait for the response elsewhere (agent.proxy.beyond)."""
+        """What is owed to those who wait for the response elsewhere (agent.proxy.remote_cache)."""
 
     # -- readers
 

@@ -22,7 +22,7 @@ from agent.client import (
 )
 from agent.client.objects import Namespace
 from agent.core.objects.config import NamespaceConfig
-from agent.runtime.redis.face import Key
+from agent.runtime.redis.interfaces import Key
 from tests.harness.memory_tier import MemoryTier
 from tests.harness.objects_api import ObjectsThread
 from tests.harness.sidecar import Lossy, StateThread, run

@@ -6,9 +6,9 @@ import pytest
 
 from agent.cluster.fleet import home as homes
 from agent.cluster.fleet.channel import AskError
-from agent.core.fleet.face import ALONE, UNHEARD, Outcome
-from agent.core.fleet.leases import FOUND, LEASED, NOT_MINE, PASS
-from agent.core.fleet.messages import FILL, LOOK, OFFER, Ask
+from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS
+from agent.core.peer_cache.messages import FILL, LOOK, OFFER, Ask
 from tests.harness.fleet import SPACE, Fleets, run
 from tests.harness.wait import until
 

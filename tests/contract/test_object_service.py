@@ -8,10 +8,10 @@ import pytest
 
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import NEGATIVE
-from agent.objects.faces import Refused
+from agent.objects.interfaces import Refused
 from agent.objects.service import ObjectService
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import ABSENT, Key, Tier
+from agent.runtime.redis.interfaces import ABSENT, Key, Tier
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.objects_rig import ObjectsRig
 from tests.harness.redis import RedisServer

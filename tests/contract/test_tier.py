@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from agent.runtime.redis.face import ABSENT, Found, Key, Leased, Mismatch, Older, Stored, Tier, Void, Wait
+from agent.runtime.redis.interfaces import ABSENT, Found, Key, Leased, Mismatch, Older, Stored, Tier, Void, Wait
 from agent.runtime.redis.layout import split
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.memory_tier import MemoryTier

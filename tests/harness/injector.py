@@ -16,7 +16,7 @@ from typing import Any
 import jsonpatch  # type: ignore[import-untyped]
 import yaml
 
-from agent.injector.issue import Issued, issue
+from agent.injector.certificates import Issued, issue
 from tests.harness.agent import build_directory
 from tests.harness.wait import wait_until
 

@@ -5,8 +5,8 @@ from time import time
 
 from agent.core.objects.version import Version
 from agent.runtime.redis import layout
-from agent.runtime.redis.face import Absent, Found, Key, Leased, Mismatch, Older, Reason, Stored, TierError, Void, Wait
-from agent.runtime.redis.figures import TierFigures
+from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Reason, Stored, TierError, Void, Wait
+from agent.runtime.redis.stats import TierStats
 
 
 class MemoryTier:
@@ -14,7 +14,7 @@ class MemoryTier:
 
     def __init__(self, name: str = "l2", wall_s: Callable[[], float] = time) -> None:
         self.name = name
-        self.figures = TierFigures()
+        self.figures = TierStats()
         self.failing: Reason | None = None
         self.failing_writes: Reason | None = None
         self._wall_s = wall_s

@@ -12,7 +12,7 @@ from agent.objects.service import ObjectService
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.document import document
 from agent.runtime.api.server import ApiServer
-from agent.runtime.redis.face import Tier
+from agent.runtime.redis.interfaces import Tier
 from tests.harness.client import RawClient, Reply
 from tests.harness.memory_tier import MemoryTier
 from tests.harness.sidecar import LoopThread

@@ -7,10 +7,10 @@ from typing import Any, TypeVar
 import uvloop
 
 from agent.core.objects.config import NamespaceConfig, ObjectsConfig
-from agent.core.objects.store import Part
+from agent.core.objects.store import Namespace
+from agent.objects.put_request import PutRequest
 from agent.objects.service import ObjectService
-from agent.objects.wishes import Wish
-from agent.runtime.redis.face import Tier
+from agent.runtime.redis.interfaces import Tier
 from tests.harness.memory_tier import MemoryTier
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class ObjectsRig:
         return self._runner.run(begin())
 
     def put(self, agent: ObjectService, key: bytes, value: bytes, namespace: str = "n", **wish: Any) -> Any:
-        return self.run(agent.put(agent.open(namespace), key, Wish(value, **wish)))
+        return self.run(agent.put(agent.open(namespace), key, PutRequest(value, **wish)))
 
     def get(self, agent: ObjectService, key: bytes, namespace: str = "n") -> tuple[str, bytes | None]:
         """The layer and the value."""
@@ -79,8 +79,8 @@ class ObjectsRig:
         self._runner.close()
 
 
-def space(rig: ObjectsRig, agent: str = "a", name: str = "n") -> Part:
+def space(rig: ObjectsRig, agent: str = "a", name: str = "n") -> Namespace:
     return rig.agent(agent).open(name)
 
 
-__all__ = ["NamespaceConfig", "ObjectsRig", "Wish", "space"]
+__all__ = ["NamespaceConfig", "ObjectsRig", "PutRequest", "space"]

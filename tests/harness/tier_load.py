@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable
 from random import Random
 
-from agent.runtime.redis.face import Key, Older, Stored, TierError
+from agent.runtime.redis.interfaces import Key, Older, Stored, TierError
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.tiers import new_key, record, version
 

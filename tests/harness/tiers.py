@@ -9,7 +9,7 @@ import uvloop
 
 from agent.core.objects.version import Version, encode, first
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import Key, Tier
+from agent.runtime.redis.interfaces import Key, Tier
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.redis import GROUP, RedisCluster, RedisSentinel, RedisServer
 

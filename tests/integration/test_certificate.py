@@ -10,7 +10,7 @@ import jsonpatch  # type: ignore[import-untyped]
 import pytest
 from aiohttp import web
 
-from agent.injector.issue import Issued, is_good, issue
+from agent.injector.certificates import Issued, is_good, issue
 from agent.injector.renewal import renew
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
 from tests.harness.command import pilotfish

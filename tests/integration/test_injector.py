@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.injector.issue import issue
+from agent.injector.certificates import issue
 from tests.harness.command import pilotfish
 from tests.harness.injector import SERVICE, InjectorProcess, applied
 from tests.harness.kubernetes import problems

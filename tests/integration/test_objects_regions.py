@@ -9,9 +9,9 @@ import pytest
 
 from agent.core.objects.config import NamespaceConfig, ObjectsConfig
 from agent.objects.coherence import Coherence
-from agent.objects.far import READER_MS, FarFigures, Listener, Speaker
+from agent.objects.put_request import PutRequest
+from agent.objects.region_stream import READER_MS, StreamConsumer, StreamPublisher, StreamStats
 from agent.objects.service import ObjectService
-from agent.objects.wishes import Wish
 from agent.runtime.redis.sweep import sweep
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.redis import RedisServer
@@ -32,10 +32,10 @@ class Region:
         self.l3 = RedisTier("l3", settings(l2, nodes=(l3,), **timeout))
         config = ObjectsConfig(namespaces={"ttl": NamespaceConfig(coherence="ttl")})
         self.service = ObjectService(config, [self.l2, self.l3], name, f"{name}{agent}")
-        self.figures = FarFigures()
+        self.figures = StreamStats()
         coherence = self.coherence = Coherence(self.service, None)
-        coherence.speaker = Speaker(name, self.l3.client, self.l3.names.stream, entries, self.figures)
-        coherence.listener = Listener(
+        coherence.speaker = StreamPublisher(name, self.l3.client, self.l3.names.stream, entries, self.figures)
+        coherence.listener = StreamConsumer(
             name,
             f"{name}{agent}",
             self.l2.client,
@@ -58,7 +58,7 @@ class Region:
         await sweep(self.l2, lambda key: self.coherence.swept(key.namespace))
 
     async def put(self, key: bytes, value: bytes, namespace: str = "n") -> None:
-        await self.service.put(self.service.open(namespace), key, Wish(value))
+        await self.service.put(self.service.open(namespace), key, PutRequest(value))
 
     async def get(self, key: bytes, namespace: str = "n") -> bytes | None:
         """Past the agent's memory."""
@@ -216,7 +216,7 @@ def test_what_cannot_be_said_at_once_is_said_later(clean: list[RedisServer]) -> 
 
 def test_more_than_can_be_said_later_is_said_as_one(clean: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
     """Then nobody knows of which keys, and the other region gives up all that they share."""
-    monkeypatch.setattr("agent.objects.far.WAITING_MAX", 4)
+    monkeypatch.setattr("agent.objects.region_stream.WAITING_MAX", 4)
     keys = [b"k%d" % number for number in range(40)]
 
     async def story() -> None:

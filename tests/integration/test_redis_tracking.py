@@ -7,9 +7,9 @@ from typing import Any, TypeVar
 
 import pytest
 
-from agent.core.objects.guards import Guards, Seal
+from agent.core.objects.guards import Guards, TrackingToken
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import Key, TierError
+from agent.runtime.redis.interfaces import Key, TierError
 from agent.runtime.redis.sweep import sweep
 from agent.runtime.redis.tier import RedisTier
 from agent.runtime.redis.tracking import Tracker
@@ -50,7 +50,7 @@ class Cache:
     def name(self, key: Key) -> bytes:
         return self.tier.names.record(*key)
 
-    async def read(self, key: Key) -> Seal | None:
+    async def read(self, key: Key) -> TrackingToken | None:
         """As a cache does. The value counts for nothing here."""
         mark = self.tracker.begin(self.name(key))
         try:
@@ -60,7 +60,7 @@ class Cache:
             seal = self.tracker.end(mark)
         return seal
 
-    async def read_until_kept(self, key: Key, by: str = "") -> Seal:
+    async def read_until_kept(self, key: Key, by: str = "") -> TrackingToken:
         """by: the server whose connection is to stand for it."""
         async with asyncio.timeout(60):
             while True:

@@ -10,7 +10,7 @@ import pytest
 from redis import Redis
 
 from agent.core.objects.version import first
-from agent.proxy.beyond.remote import make_record, open_record
+from agent.proxy.remote_cache.tiers import make_record, open_record
 from tests.harness.agent import AgentProcess
 from tests.harness.redis import RedisServer
 from tests.harness.sharing import HOST, Sharing, burst, get, with_tiers

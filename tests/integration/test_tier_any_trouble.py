@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from agent.runtime.redis.config import TierBreaker, TierConfig
-from agent.runtime.redis.face import REASONS
+from agent.runtime.redis.interfaces import REASONS
 from tests.harness.redis import RedisServer
 from tests.harness.slow_link import SlowLink
 from tests.harness.tier_load import Load

@@ -12,8 +12,8 @@ import uvloop
 
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import connect
-from agent.runtime.redis.face import Leased, Stored, TierError
-from agent.runtime.redis.lane import Lane
+from agent.runtime.redis.connection import Connection
+from agent.runtime.redis.interfaces import Leased, Stored, TierError
 from tests.harness.agent import ROOT
 from tests.harness.authority import Authority
 from tests.harness.redis import RedisSentinel, RedisServer
@@ -179,7 +179,7 @@ def test_calls_wait_in_line_and_too_much_to_send_is_refused() -> None:
         server = await asyncio.start_server(swallow, "127.0.0.1", 0, limit=1024)
         loop = asyncio.get_running_loop()
         ended: asyncio.Future[str] = loop.create_future()
-        lane = Lane(loop, 0.3, lambda lane, why: ended.set_result(why))
+        lane = Connection(loop, 0.3, lambda lane, why: ended.set_result(why))
         await loop.create_connection(lambda: lane, *server.sockets[0].getsockname()[:2])
         block = b"x" * 4_000_000
         calls = [lane.call("SET", "key", block) for _ in range(20)]
@@ -200,7 +200,7 @@ def test_a_late_answer_is_nobody_elses() -> None:
     async def scenario() -> None:
         server = await asyncio.start_server(answer_the_third, "127.0.0.1", 0)
         loop = asyncio.get_running_loop()
-        lane = Lane(loop, 20.0, lambda lane, why: None)
+        lane = Connection(loop, 20.0, lambda lane, why: None)
         await loop.create_connection(lambda: lane, *server.sockets[0].getsockname()[:2])
         with pytest.raises(TierError, match="timeout"):
             await lane.call("PING", timeout_s=0.02)

@@ -7,7 +7,7 @@ import pytest
 import uvloop
 
 from agent.core.rediscluster.slots import key_slot
-from agent.runtime.redis.face import Leased, Stored, TierError
+from agent.runtime.redis.interfaces import Leased, Stored, TierError
 from agent.runtime.redis.topology import parse_slots
 from tests.harness.redis import RedisCluster, RedisSentinel
 from tests.harness.tier_load import Load

@@ -81,7 +81,7 @@ def test_without_tiers_nothing_of_redis_is_loaded() -> None:
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert loaded.strip() in (
         "['agent.runtime.redis', 'agent.runtime.redis.config', 'agent.runtime.redis.validate']",
-        "['agent.runtime.redis', 'agent.runtime.redis.config', 'agent.runtime.redis.face', 'agent.runtime.redis.validate']",
+        "['agent.runtime.redis', 'agent.runtime.redis.config', 'agent.runtime.redis.interfaces', 'agent.runtime.redis.validate']",
     )
 
 

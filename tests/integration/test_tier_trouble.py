@@ -14,7 +14,7 @@ from agent.features.tiers.metrics import METRICS, tier_metrics
 from agent.framework.metrics import Families
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.config import TierBreaker, TierConfig
-from agent.runtime.redis.face import Found, TierError
+from agent.runtime.redis.interfaces import Found, TierError
 from agent.runtime.redis.tier import RedisTier
 from tests.harness.redis import RedisServer
 from tests.harness.slow_link import SlowLink

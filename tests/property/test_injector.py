@@ -7,11 +7,11 @@ import jsonpatch  # type: ignore[import-untyped]
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.injector.annotations import FIELDS, BadPod
 from agent.injector.config import InjectorConfig
 from agent.injector.patch import patch
 from agent.injector.pod import inject
 from agent.injector.review import answer
-from agent.injector.wishes import FIELDS, BadPod
 from tests.harness.budget import examples
 from tests.harness.kubernetes import VERSIONS, problems
 

@@ -5,9 +5,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from agent.core.objects.config import NamespaceConfig
-from agent.objects.faces import Refused
+from agent.objects.interfaces import Refused
 from agent.objects.service import ObjectService
-from agent.runtime.redis.face import ABSENT
+from agent.runtime.redis.interfaces import ABSENT
 from tests.harness.budget import examples
 from tests.harness.memory_tier import MemoryTier
 from tests.harness.objects_rig import ObjectsRig

@@ -8,7 +8,7 @@ from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.item import Item, worth
 from agent.core.objects.policy import resolve
 from agent.core.objects.record import Record
-from agent.core.objects.store import FRESH, GONE, STALE, ObjectStore, Part
+from agent.core.objects.store import FRESH, GONE, STALE, Namespace, ObjectStore
 from agent.core.objects.version import first
 from tests.harness.budget import examples
 
@@ -139,7 +139,7 @@ StoreMachine.TestCase.settings = settings(max_examples=examples(60), stateful_st
 TestStore = StoreMachine.TestCase
 
 
-def put(store: ObjectStore, part: Part, key: bytes, size: int, stamp: int = 1) -> bool:
+def put(store: ObjectStore, part: Namespace, key: bytes, size: int, stamp: int = 1) -> bool:
     return store.put(Item(part, key, Record(first("eu", stamp, "x"), bytes(size), 0, 1 << 50, 1 << 50)))
 
 

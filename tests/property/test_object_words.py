@@ -5,37 +5,37 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from agent.core.gossip.invalidation import OBJECT_KINDS
-from agent.core.objects import words
+from agent.core.objects import invalidation
+from agent.core.objects.invalidation import Invalidation
 from agent.core.objects.version import VersionError, first
-from agent.core.objects.words import Word
 
 NAMES = st.text(st.characters(exclude_categories=("Cs",)), max_size=20)
 
 
 @given(NAMES, st.binary(max_size=40), st.integers(1, (1 << 64) - 1))
 def test_a_write_is_heard_as_it_was_said(namespace: str, key: bytes, stamp: int) -> None:
-    heard = words.hear(*words.say(Word(namespace, key, first("eu", stamp, "a"))))
+    heard = invalidation.hear(*invalidation.say(Invalidation(namespace, key, first("eu", stamp, "a"))))
     assert (heard.namespace, heard.key, heard.version) == (namespace, key, first("eu", stamp, "a"))
 
 
 @given(NAMES, st.binary(max_size=40), st.integers(0, (1 << 64) - 1))
 def test_a_purge_is_heard_as_it_was_said(namespace: str, tag: bytes, stamp: int) -> None:
-    heard = words.hear(*words.say(Word(namespace, b"", None, stamp, tag)))
+    heard = invalidation.hear(*invalidation.say(Invalidation(namespace, b"", None, stamp, tag)))
     assert (heard.namespace, heard.version, heard.stamp, heard.tag) == (namespace, None, stamp, tag)
 
 
-@given(st.sampled_from([*words.KINDS, "url"]), st.binary(max_size=12), st.binary(max_size=60))
+@given(st.sampled_from([*invalidation.KINDS, "url"]), st.binary(max_size=12), st.binary(max_size=60))
 @example("objects", b"n", b"1234567")
 @example("object", b"\xff", b"")
 def test_any_octets_are_a_word_or_a_version_error(kind: str, host: bytes, value: bytes) -> None:
     try:
-        heard = words.hear(kind, host, value)
+        heard = invalidation.hear(kind, host, value)
     except VersionError:
         return
-    assert words.say(heard) == (kind, host, value)
+    assert invalidation.say(heard) == (kind, host, value)
 
 
 def test_gossip_carries_these_kinds() -> None:
-    assert OBJECT_KINDS == words.KINDS
+    assert OBJECT_KINDS == invalidation.KINDS
     with pytest.raises(VersionError):
-        words.hear("fence", b"", b"")
+        invalidation.hear("fence", b"", b"")

@@ -4,18 +4,18 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from agent.core.objects import far
-from agent.core.objects.far import Reader
+from agent.core.objects import region_stream
+from agent.core.objects.invalidation import Invalidation
+from agent.core.objects.region_stream import StreamCursor
 from agent.core.objects.version import VersionError, first
-from agent.core.objects.words import Word
 
 ACTS = st.lists(st.sampled_from(["add", "add", "read", "trim", "wipe", "restart", "forget"]), max_size=40)
 
 
 @given(ACTS, st.integers(1, 4))
 def test_what_goes_unread_is_a_gap(acts: list[str], count: int) -> None:
-    stream: list[far.Entry] = []
-    reader, number = Reader(), 0
+    stream: list[region_stream.Entry] = []
+    reader, number = StreamCursor(), 0
     unread: set[bytes] = set()
     """Added, neither read nor announced as a gap."""
 
@@ -33,9 +33,9 @@ def test_what_goes_unread_is_a_gap(acts: list[str], count: int) -> None:
         elif act == "wipe":
             stream.clear()
         elif act == "restart":
-            reader = Reader(reader.place)
+            reader = StreamCursor(reader.place)
         elif act == "forget":
-            reader = Reader()
+            reader = StreamCursor()
         else:
             begin = 0
             if reader.place:
@@ -54,10 +54,10 @@ def test_what_goes_unread_is_a_gap(acts: list[str], count: int) -> None:
 
 @given(st.text(st.characters(exclude_categories=("Cs",)), max_size=8), st.binary(max_size=20))
 def test_an_entry_is_told_as_it_was_said(region: str, key: bytes) -> None:
-    heard_of, word = far.told(far.fields(region, Word("n", key, first(region, 7, "a"))))
+    heard_of, word = region_stream.told(region_stream.fields(region, Invalidation("n", key, first(region, 7, "a"))))
     assert word is not None
     assert (heard_of, word.namespace, word.key, word.version) == (region, "n", key, first(region, 7, "a"))
-    assert far.told(far.fields(region, None)) == (region, None)
+    assert region_stream.told(region_stream.fields(region, None)) == (region, None)
 
 
 @given(st.lists(st.sampled_from([b"r", b"k", b"h", b"v", b"object", b"objects", b"\xff"]) | st.binary(max_size=16), max_size=9))
@@ -66,16 +66,16 @@ def test_an_entry_is_told_as_it_was_said(region: str, key: bytes) -> None:
 @example([b"r", b"eu", b"k", b"object"])
 def test_any_fields_are_an_entry_or_a_version_error(given_fields: list[bytes]) -> None:
     try:
-        region, _ = far.told(given_fields)
+        region, _ = region_stream.told(given_fields)
     except VersionError:
         return
     assert isinstance(region, str)
 
 
 def test_a_reader_that_stands_nowhere_is_in_a_gap() -> None:
-    reader = Reader()
+    reader = StreamCursor()
     assert reader.start == b"-" and reader.take([(b"1-0", ())]) == (True, [(b"1-0", ())])
     assert reader.start == b"1-0" and reader.take([(b"1-0", ()), (b"2-0", ())]) == (False, [(b"2-0", ())])
     assert reader.take([(b"5-0", ())]) == (True, [(b"5-0", ())]) and reader.gaps == 2
     with pytest.raises(VersionError):
-        far.told([])
+        region_stream.told([])

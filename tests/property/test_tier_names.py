@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.runtime.redis.face import Key
+from agent.runtime.redis.interfaces import Key
 from agent.runtime.redis.layout import Names
 
 TEXTS = st.text(st.characters(exclude_categories=("Cs",)) | st.sampled_from("{}%:2573BD"), max_size=12)

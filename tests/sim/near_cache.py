@@ -5,7 +5,7 @@ import heapq
 from collections.abc import Callable
 from random import Random
 
-from agent.core.objects.guards import Guard, Guards, Seal
+from agent.core.objects.guards import Guard, Guards, TrackingToken
 
 EVERY = 1.0
 TIMEOUT = 1.0
@@ -43,7 +43,7 @@ class World:
         """As the agent knows it."""
         self._values = dict.fromkeys(KEYS, 0)
         self._writes: dict[bytes, list[tuple[float, int]]] = {key: [(0.0, 0)] for key in KEYS}
-        self._cache: dict[bytes, tuple[int, Seal]] = {}
+        self._cache: dict[bytes, tuple[int, TrackingToken]] = {}
         self._wires: dict[str, Connection] = {}
         for server in SERVERS:
             self._connect(server)

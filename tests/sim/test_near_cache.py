@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.core.objects.guards import Guard, Guards, Mark, Seal
+from agent.core.objects.guards import Guard, Guards, PendingRead, TrackingToken
 from tests.sim.near_cache import World
 
 SEEDS = range(30)
@@ -54,7 +54,7 @@ class OneGuardForAllLives(World):
 class TrustsForever(Guards):
     """What nobody has noticed is no reason for distrust: no horizon."""
 
-    def trusts(self, seal: Seal, now: float) -> bool:
+    def trusts(self, seal: TrackingToken, now: float) -> bool:
         return seal.epoch == seal.guard.epoch and seal.guard.up
 
 
@@ -68,10 +68,10 @@ class LivesThroughAFlush(Guards):
 class KeepsAcrossAFlush(Guards):
     """A flush between question and answer goes unnoticed."""
 
-    def end(self, mark: Mark) -> Seal | None:
+    def end(self, mark: PendingRead) -> TrackingToken | None:
         seal = super().end(mark)
         guard = mark.guard
-        return Seal(guard, guard.epoch) if seal is None and guard is not None and guard.up and not mark.dirty else seal
+        return TrackingToken(guard, guard.epoch) if seal is None and guard is not None and guard.up and not mark.dirty else seal
 
 
 @pytest.mark.slow
@@ -95,7 +95,7 @@ def test_a_rule_left_out_is_caught(broken: type[Guards], world: type[World]) -> 
     assert any(breaks(seed) for seed in SEEDS)
 
 
-def sealed(guards: Guards, key: bytes, guard: Guard) -> Seal | None:
+def sealed(guards: Guards, key: bytes, guard: Guard) -> TrackingToken | None:
     mark = guards.begin(key)
     guards.ask(key, guard)
     return guards.end(mark)

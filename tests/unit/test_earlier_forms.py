@@ -31,7 +31,12 @@ KEPT = {
 }
 """Structures with named fields that are kept or sent; those that are arrays are found."""
 
-RENAMED: dict[str, str] = {}
+RENAMED: dict[str, str] = {
+    "agent.core.fleet.messages.Ask": "agent.core.peer_cache.messages.Ask",
+    "agent.core.fleet.messages.Answer": "agent.core.peer_cache.messages.Answer",
+    "agent.core.fleet.response.Signpost": "agent.core.peer_cache.response.VaryMarker",
+    "agent.core.fleet.response.Written": "agent.core.peer_cache.response.StoredResponse",
+}
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
 
 

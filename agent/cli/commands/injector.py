@@ -12,10 +12,10 @@ import yaml
 
 from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn
 from agent.app.yaml_walk import Problem
+from agent.injector.annotations import BadPod
 from agent.injector.config import InjectorConfig
 from agent.injector.containers import environment
 from agent.injector.pod import PASS_ALL, inject
-from agent.injector.wishes import BadPod
 from agent.runtime.log import Logger
 
 AGENT_CONFIG_BYTES_MAX: Final = 128 * 1024

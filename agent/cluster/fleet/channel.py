@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from agent.core.fleet.leases import LEASED, WAIT
-from agent.core.fleet.messages import FILL, RELEASE, Answer, Ask, Unreadable, decode, encode
+from agent.core.peer_cache.leases import LEASED, WAIT
+from agent.core.peer_cache.messages import FILL, RELEASE, Answer, Ask, Unreadable, decode, encode
 from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.config import Breaker
 from agent.core.swim.messages import Place

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from agent.core.fleet.messages import OUTCOMES, Answer
 from agent.core.histogram import Histogram
+from agent.core.peer_cache.messages import OUTCOMES, Answer
 
 BOUNDS_S: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 

@@ -5,8 +5,8 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from agent.core.fleet.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT, FillLeases, Verdict
-from agent.core.fleet.messages import FILL, HOTTEST, LOOK, NOTHING, OFFER, STORED, VOID, Answer, Ask, encode_page
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT, FillLeases, Verdict
+from agent.core.peer_cache.messages import FILL, HOTTEST, LOOK, NOTHING, OFFER, STORED, VOID, Answer, Ask, encode_page
 
 LOOK_S: Final = 0.05
 """Leases and waits are looked at so often while there are any."""

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 from agent.cluster.fleet.channel import AskError, Channel
 from agent.cluster.fleet.figures import FleetFigures
 from agent.cluster.fleet.home import Home, Space
-from agent.core.fleet.face import ALONE, UNHEARD, Outcome
-from agent.core.fleet.leases import FOUND, LEASED, NOT_MINE, PASS, WAIT
-from agent.core.fleet.messages import BODY_BYTES_MAX, FILL, HOTTEST, LOOK, OFFER, RELEASE, STORED, Answer, Ask, Unreadable, decode_page
-from agent.core.fleet.ring import Ring
 from agent.core.gossip.facts import Shares, encode
+from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
+from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS, WAIT
+from agent.core.peer_cache.messages import BODY_BYTES_MAX, FILL, HOTTEST, LOOK, OFFER, RELEASE, STORED, Answer, Ask, Unreadable, decode_page
+from agent.core.peer_cache.ring import Ring
 from agent.core.swim.messages import Place
 
 if TYPE_CHECKING:

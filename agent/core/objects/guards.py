@@ -33,7 +33,7 @@ class Guard:
         """When the last answered beat was sent."""
 
 
-class Seal:
+class TrackingToken:
     """A kept value's warrant: the guard, and the guard's epoch in which the value was read. shared: other regions write it too."""
 
     __slots__ = ("epoch", "guard", "shared")
@@ -44,7 +44,7 @@ class Seal:
         self.shared = False
 
 
-class Mark:
+class PendingRead:
     """A read in flight. guard: of the connection on which it was asked; None: not yet. dirty: its value is not to be kept."""
 
     __slots__ = ("dirty", "epoch", "guard", "key")
@@ -68,7 +68,7 @@ class Guards:
         """Changes of keys that were told."""
         self.fills_dropped = 0
         """Values that were not kept, since their key changed or their guard was lost while they were read."""
-        self._flights: dict[bytes, list[Mark]] = {}
+        self._flights: dict[bytes, list[PendingRead]] = {}
 
     # -- what the connections say
 
@@ -114,13 +114,13 @@ class Guards:
 
     # -- what the cache asks
 
-    def begin(self, key: bytes) -> Mark:
+    def begin(self, key: bytes) -> PendingRead:
         """Before the tier is asked for the key. `end` must follow, whatever happens."""
-        mark = Mark(key)
+        mark = PendingRead(key)
         self._flights.setdefault(key, []).append(mark)
         return mark
 
-    def end(self, mark: Mark) -> Seal | None:
+    def end(self, mark: PendingRead) -> TrackingToken | None:
         """The value is about to be kept (or none came). None: it is not to be trusted later."""
         marks = self._flights[mark.key]
         marks.remove(mark)
@@ -130,9 +130,9 @@ class Guards:
         if guard is None or mark.dirty or guard.epoch != mark.epoch or not guard.up:
             self.fills_dropped += 1
             return None
-        return Seal(guard, mark.epoch)
+        return TrackingToken(guard, mark.epoch)
 
-    def trusts(self, seal: Seal, now: float) -> bool:
+    def trusts(self, seal: TrackingToken, now: float) -> bool:
         """Whether a value may be served under its seal: it is then at most `horizon` seconds behind the tier."""
         return seal.epoch == seal.guard.epoch and self.stands(seal.guard, now)
 

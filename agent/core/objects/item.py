@@ -8,8 +8,8 @@ from agent.core.objects.policy import DATA_TYPES
 from agent.core.objects.record import Record
 
 if TYPE_CHECKING:
-    from agent.core.objects.guards import Seal
-    from agent.core.objects.store import Part
+    from agent.core.objects.guards import TrackingToken
+    from agent.core.objects.store import Namespace
 
 INDEX_BYTES: Final = 240
 """Places in the dictionaries of keys (on average half full) and of ghosts."""
@@ -31,7 +31,7 @@ class Item(Node):
     __slots__ = ("asked_at", "fresh_until", "head", "hits", "key", "layer", "part", "record", "seal", "stale_until")
 
     def __init__(
-        self, part: "Part", key: bytes, record: Record, asked_at: float = 0.0, seal: "Seal | None" = None, layer: str = ""
+        self, part: "Namespace", key: bytes, record: Record, asked_at: float = 0.0, seal: "TrackingToken | None" = None, layer: str = ""
     ) -> None:
         super().__init__(hash((part.name, key)) & IDENT_MASK, 0)
         self.part = part

@@ -21,7 +21,7 @@ SHARE_MIN: Final = 1024 * 1024
 """What all namespaces without a quota have together, at least."""
 
 
-class Part:
+class Namespace:
     """A namespace here."""
 
     __slots__ = ("clock", "clocks", "guarded", "items", "label", "name", "policy", "room", "stats", "sweep", "tags")
@@ -51,7 +51,7 @@ class ObjectStore:
     def __init__(self, size_bytes: int, policy: str = "adaptive") -> None:
         self.size_bytes = size_bytes
         self.policy_name = policy
-        self.parts: dict[str, Part] = {}
+        self.parts: dict[str, Namespace] = {}
         self._shared = make_policy(policy, size_bytes)
         self._rooms: dict[str, Policy] = {}
         """Of namespaces with a quota."""
@@ -79,7 +79,7 @@ class ObjectStore:
 
     # -- namespaces
 
-    def open(self, name: str, policy: NamespacePolicy, label: str) -> Part:
+    def open(self, name: str, policy: NamespacePolicy, label: str) -> Namespace:
         """The namespace of that name, made where it is not there."""
         part = self.parts.get(name)
         if part is None:
@@ -87,7 +87,7 @@ class ObjectStore:
             if policy.quota:
                 room = make_policy(self.policy_name, policy.quota)
                 self._rooms[name] = room
-            part = Part(name, policy, room, label)
+            part = Namespace(name, policy, room, label)
             self.parts[name] = part
             if policy.quota:
                 self._share()
@@ -183,7 +183,7 @@ class ObjectStore:
 
     # -- what must not be used any more
 
-    def invalidate(self, part: Part, key: bytes, version: Version | None = None) -> bool:
+    def invalidate(self, part: Namespace, key: bytes, version: Version | None = None) -> bool:
         """There is a write to this key: what is stored, or on its way into the store, and has not seen it goes. None: whatever is there."""
         item = part.items.get(key)
         if item is not None and version is not None and covers(item.record.version, version):
@@ -194,7 +194,7 @@ class ObjectStore:
         part.stats.purged += 1
         return self.remove(item)
 
-    def purge_tag(self, part: Part, tag: bytes, stamp: int) -> int:
+    def purge_tag(self, part: Namespace, tag: bytes, stamp: int) -> int:
         """All that was written up to `stamp` and has the tag goes, also what is still on its way here (`purged`). Returns how many went."""
         if stamp <= part.clocks.get(tag, 0):
             return 0
@@ -205,7 +205,7 @@ class ObjectStore:
         part.clocks[tag] = stamp
         return self._purge([node for node in part.tags.of(tag) if isinstance(node, Item)], stamp)
 
-    def purge_all(self, part: Part, stamp: int) -> int:
+    def purge_all(self, part: Namespace, stamp: int) -> int:
         """`purge_tag` of a whole namespace."""
         if stamp <= part.clock:
             return 0
@@ -223,7 +223,7 @@ class ObjectStore:
                 count += 1
         return count
 
-    def purged(self, part: Part, record: Record) -> bool:
+    def purged(self, part: Namespace, record: Record) -> bool:
         """Whether a purge that is known here means this record, wherever it comes from."""
         newest = record.version.newest
         if newest <= part.clock:
@@ -235,11 +235,11 @@ class ObjectStore:
                     return True
         return False
 
-    def purged_since(self, part: Part, tags: tuple[bytes, ...], stamp: int) -> bool:
+    def purged_since(self, part: Namespace, tags: tuple[bytes, ...], stamp: int) -> bool:
         """Whether there has been a purge of the namespace, or of one of these tags, since that moment."""
         return part.clock >= stamp or any(part.clocks.get(tag, 0) >= stamp for tag in tags)
 
-    def voided(self, part: Part, key: bytes, epoch: int) -> bool:
+    def voided(self, part: Namespace, key: bytes, epoch: int) -> bool:
         """Whether what a fill that began at `epoch` brings must not be stored: there was a write or a purge of the key meanwhile."""
         marks = self._marks
         if marks.epoch == epoch:

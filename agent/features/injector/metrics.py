@@ -10,7 +10,7 @@ from prometheus_client.registry import Collector, CollectorRegistry
 from agent.framework.metrics import Families, MetricDefinitions
 
 if TYPE_CHECKING:
-    from agent.injector.server import Figures
+    from agent.injector.server import WebhookStats
 
 PREFIX: Final = "pilotfish_injector_"
 METRICS: Final[MetricDefinitions] = {
@@ -24,7 +24,7 @@ METRICS: Final[MetricDefinitions] = {
 }
 
 
-def render_injector(figures: "Figures") -> tuple[bytes, str]:
+def render_injector(figures: "WebhookStats") -> tuple[bytes, str]:
     """Prometheus' text, and its type. figures: of `agent.injector.server`."""
 
     class Injector(Collector):

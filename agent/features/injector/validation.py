@@ -2,7 +2,7 @@
 
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
-from agent.injector.wishes import contradictions as injector_problems
+from agent.injector.annotations import contradictions as injector_problems
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:

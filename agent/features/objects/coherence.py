@@ -10,7 +10,7 @@ from agent.features.consensus.spec import STATE
 from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
 from agent.objects.coherence import Coherence, Watch
-from agent.objects.far import FarFigures, Listener, Speaker
+from agent.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
 from agent.objects.service import ObjectService
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def _join_regions(
     from agent.runtime.redis.sweep import sweep
 
     l3 = tiers["l3"]
-    figures = coherence.far = FarFigures()
+    figures = coherence.far = StreamStats()
 
     def told(event: str) -> None:
         if event == "gap":
@@ -68,7 +68,7 @@ def _join_regions(
             agent.log.info("reads other regions' writes", region=region)
 
     figures.told = told
-    coherence.speaker = Speaker(region, l3.client, l3.names.stream, config.coherence.stream_entries, figures)
+    coherence.speaker = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, figures)
     l2 = tiers.get("l2")
     if l2 is None:
         return  # every agent's reads are of L3 itself, which tells of changes
@@ -77,7 +77,7 @@ def _join_regions(
     async def sweep_near() -> None:
         await sweep(near, lambda key: coherence.swept(key.namespace))
 
-    coherence.listener = Listener(
+    coherence.listener = StreamConsumer(
         region,
         origin,
         l2.client,

@@ -64,9 +64,9 @@ def start_objects(agent: AgentContext, config: "ObjectsConfig", server: "ApiServ
     if config.hot.keys:
         start_hot(agent, config.hot, service)
     if config.ahead is not None:
-        from agent.objects.ahead import Ahead
+        from agent.objects.prefetch import ObjectPrefetcher
 
-        ahead = service.ahead = Ahead(service, config.ahead, SystemRandom().randrange)
+        ahead = service.ahead = ObjectPrefetcher(service, config.ahead, SystemRandom().randrange)
         service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
         service.endings.append(ahead.stop)
     ObjectsApi(service, server)

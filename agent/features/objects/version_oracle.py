@@ -10,7 +10,7 @@ from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
 from agent.core.objects import version as v
 from agent.core.objects.version import Version, VersionError
-from agent.objects.faces import Refused
+from agent.objects.interfaces import Refused
 from agent.runtime.api.errors import ApiError
 from agent.state.api import StateApi
 from agent.state.questions import Told

@@ -79,7 +79,7 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
 
 
 def _fleet(families: Families, fleet: "Fleet") -> None:
-    from agent.core.fleet.messages import KINDS, OUTCOMES
+    from agent.core.peer_cache.messages import KINDS, OUTCOMES
 
     figures, home = fleet.figures, fleet.home
     for (kind, outcome), count in sorted(figures.asks.items()):

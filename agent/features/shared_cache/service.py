@@ -19,13 +19,13 @@ from agent.features.shared_cache.warmup import CacheWarmer
 from agent.features.tiers.spec import TIERS
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
-from agent.proxy.beyond.hotlist import PLACE, HotList
-from agent.proxy.beyond.service import Beyond
+from agent.proxy.remote_cache.hotlist import PLACE, HotList
+from agent.proxy.remote_cache.service import RemoteCache
 from agent.runtime.discovery import parse_place
 
 if TYPE_CHECKING:
     from agent.cluster.fabric import Fabric
-    from agent.runtime.redis.face import Tier
+    from agent.runtime.redis.interfaces import Tier
 
 DIGEST_MEMBERS_MAX: Final = 64
 """In a larger fleet the digests of hot keys are not looked through at a miss."""
@@ -46,7 +46,7 @@ class SharedCache:
             Fleet(self.peers, fabric, self._own_place, random.SystemRandom()) if self.peers is not None and fabric is not None else None
         )
         origin = f"{agent.agent_id[:48]}~{random.SystemRandom().getrandbits(40):x}"
-        self.beyond = Beyond(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
+        self.beyond = RemoteCache(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
         if self.beyond.remote is not None and self.peers is not None:
             self.beyond.remote.lease_ms = int(self.peers.lease * 1000)
         region = settings.agent.region
@@ -81,10 +81,10 @@ class SharedCache:
             spaces: dict[str, Space] = dict(shelves)
             objects = self._objects
             if objects is not None:
-                from agent.objects.peer_store import ObjectShelf
+                from agent.objects.peer_store import PeerObjectStore
                 from agent.objects.peers import SPACE, PeerTier
 
-                shelf = spaces[SPACE] = ObjectShelf(objects)
+                shelf = spaces[SPACE] = PeerObjectStore(objects)
                 objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), shelf.came)
             self.fleet.share(spaces)
 

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from agent.cluster.fleet.channel import AskError
 from agent.runtime.log import Logger
-from agent.runtime.redis.face import TierError
+from agent.runtime.redis.interfaces import TierError
 
 if TYPE_CHECKING:
     from agent.cluster.config import ClusterWarm
     from agent.cluster.fleet.service import Fleet
-    from agent.proxy.beyond.hotlist import HotList
+    from agent.proxy.remote_cache.hotlist import HotList
 
 LOOK_S: Final = 0.05
 PEERS_MAX: Final = 3

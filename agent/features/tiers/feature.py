@@ -8,7 +8,7 @@ from agent.framework.metrics import Families
 from agent.runtime.log import Logger
 from agent.runtime.redis.breaker import STATE_NAMES
 from agent.runtime.redis.config import TiersConfig
-from agent.runtime.redis.face import TierError
+from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node
 from agent.runtime.redis.tier import RedisTier
 

@@ -8,11 +8,11 @@ from hiredis import ReplyError
 
 from agent.runtime.redis.breaker import CLOSED, Breaker
 from agent.runtime.redis.client import Client
-from agent.runtime.redis.face import TierError
-from agent.runtime.redis.lane import Answer, Word
+from agent.runtime.redis.connection import Argument, Reply
+from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node
 
-Call = tuple[bytes, tuple[Word, ...]]
+Call = tuple[bytes, tuple[Argument, ...]]
 """A key and the command."""
 AT_ONCE_MAX: Final = 256
 """Of a longer batch, the rest waits: the answers to others' calls come in between."""
@@ -21,25 +21,25 @@ AT_ONCE_MAX: Final = 256
 class _Sent:
     __slots__ = ("breaker", "future", "node", "ticket")
 
-    def __init__(self, future: "asyncio.Future[Answer]", node: Node, breaker: Breaker, ticket: int) -> None:
+    def __init__(self, future: "asyncio.Future[Reply]", node: Node, breaker: Breaker, ticket: int) -> None:
         self.future = future
         self.node = node
         self.breaker = breaker
         self.ticket = ticket
 
 
-async def call_each(client: Client, calls: Sequence[Call], write: bool, remember: bool = False) -> list[Answer | TierError]:
+async def call_each(client: Client, calls: Sequence[Call], write: bool, remember: bool = False) -> list[Reply | TierError]:
     """What each is answered (`Client.call`), or the TierError in its place."""
-    answers: list[Answer | TierError] = []
+    answers: list[Reply | TierError] = []
     for start in range(0, len(calls), AT_ONCE_MAX):
         answers += await _some(client, calls[start : start + AT_ONCE_MAX], write, remember)
     _say_failed(client, [key for key, _ in calls], answers, remember)
     return answers
 
 
-async def get_each(client: Client, names: Sequence[bytes], remember: bool = False) -> list[Answer | TierError]:
+async def get_each(client: Client, names: Sequence[bytes], remember: bool = False) -> list[Reply | TierError]:
     """What is under each name, or the TierError in its place. One MGET where one node has all; a cluster has one for a slot alone."""
-    answers: list[Answer | TierError] = []
+    answers: list[Reply | TierError] = []
     for start in range(0, len(names), AT_ONCE_MAX):
         some = names[start : start + AT_ONCE_MAX]
         found = await _get_together(client, some, remember) if len(some) > 1 and client.config.mode != "cluster" else None
@@ -48,7 +48,7 @@ async def get_each(client: Client, names: Sequence[bytes], remember: bool = Fals
     return answers
 
 
-def _say_failed(client: Client, keys: Sequence[bytes], answers: Sequence[Answer | TierError], remember: bool) -> None:
+def _say_failed(client: Client, keys: Sequence[bytes], answers: Sequence[Reply | TierError], remember: bool) -> None:
     tracker = client.roster.tracker
     if remember and tracker is not None:
         for key, answer in zip(keys, answers, strict=True):
@@ -56,7 +56,7 @@ def _say_failed(client: Client, keys: Sequence[bytes], answers: Sequence[Answer 
                 tracker.failed(key)
 
 
-async def _get_together(client: Client, names: Sequence[bytes], remember: bool) -> list[Answer | TierError] | None:
+async def _get_together(client: Client, names: Sequence[bytes], remember: bool) -> list[Reply | TierError] | None:
     """None: the long way."""
     try:
         client.enter()
@@ -77,9 +77,9 @@ async def _get_together(client: Client, names: Sequence[bytes], remember: bool) 
     return answer if type(answer) is list and len(answer) == len(names) else None
 
 
-async def _some(client: Client, calls: Sequence[Call], write: bool, remember: bool) -> list[Answer | TierError]:
+async def _some(client: Client, calls: Sequence[Call], write: bool, remember: bool) -> list[Reply | TierError]:
     sent: list[_Sent | None] = []
-    answers: list[Answer | TierError] = []
+    answers: list[Reply | TierError] = []
     again: list[int] = []
     try:
         client.enter()
@@ -109,7 +109,7 @@ async def _some(client: Client, calls: Sequence[Call], write: bool, remember: bo
     return answers
 
 
-def _send(client: Client, keys: Sequence[bytes], words: tuple[Word, ...], write: bool, remember: bool) -> _Sent | None:
+def _send(client: Client, keys: Sequence[bytes], words: tuple[Argument, ...], write: bool, remember: bool) -> _Sent | None:
     """keys: all of one node. None: the long way."""
     node = client.roster.of(keys[0])
     if node is None:
@@ -125,7 +125,7 @@ def _send(client: Client, keys: Sequence[bytes], words: tuple[Word, ...], write:
     return _Sent(lane.call(*words, remember=remembered), node, breaker, breaker.admit())
 
 
-async def _answer(client: Client, sent: _Sent, began: float) -> Answer | TierError:
+async def _answer(client: Client, sent: _Sent, began: float) -> Reply | TierError:
     """A ReplyError, or what stands for one: ask again."""
     try:
         answer = await sent.future

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.runtime.redis.config import TierBreaker
-from agent.runtime.redis.face import Reason
+from agent.runtime.redis.interfaces import Reason
 
 CLOSED: Final = 0
 OPEN: Final = 1

@@ -14,10 +14,10 @@ from hiredis import ReplyError
 from agent.core.rediscluster.slots import SLOTS, key_slot
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import TierError
-from agent.runtime.redis.lane import Answer, Word
+from agent.runtime.redis.connection import Argument, Reply
+from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.node import Node, trouble_of
-from agent.runtime.redis.roster import Roster
+from agent.runtime.redis.node_pool import NodePool
 from agent.runtime.redis.tracking import Tracker
 from agent.runtime.redis.validate import split_place
 
@@ -32,7 +32,7 @@ class Client:
 
     def __init__(self, config: TierConfig, probe: Callable[[int], bytes], random: Random | None = None) -> None:
         self.config = config
-        self.roster = Roster(config, probe, random or Random())
+        self.roster = NodePool(config, probe, random or Random())
         self.in_flight = 0
         self.redirected = 0
         """MOVED and ASK followed so far."""
@@ -82,7 +82,7 @@ class Client:
         """The loop's time."""
         return self._loop.time()
 
-    async def call(self, key: bytes, words: tuple[Word, ...], write: bool, remember: bool = False) -> Answer:
+    async def call(self, key: bytes, words: tuple[Argument, ...], write: bool, remember: bool = False) -> Reply:
         """What the key's primary answers; an error that is the call's and not the node's as a ReplyError. Raises TierError. remember: the
         value may be kept, where the tracker wants it."""
         entered = False
@@ -100,7 +100,7 @@ class Client:
         finally:
             self.in_flight -= entered
 
-    async def _follow(self, node: Node, words: tuple[Word, ...], write: bool, kept: bytes) -> Answer:
+    async def _follow(self, node: Node, words: tuple[Argument, ...], write: bool, kept: bytes) -> Reply:
         """Asks, and goes where it is sent, until the time is over."""
         deadline = self._loop.time() + self.config.timeout
         left_s: float = self.config.timeout
@@ -131,8 +131,8 @@ class Client:
         raise TierError("moved", f"no answer but {text.partition(' ')[0]} in {1000 * self.config.timeout:.0f} ms")
 
     async def _ask(
-        self, node: Node, words: tuple[Word, ...], write: bool, left_s: float, asking: bool, broken: bool, kept: bytes
-    ) -> Answer:
+        self, node: Node, words: tuple[Argument, ...], write: bool, left_s: float, asking: bool, broken: bool, kept: bytes
+    ) -> Reply:
         """broken: connections broke under this call already. That some do says little, as others are made; that one more does is trouble.
         kept: the key whose value may be kept."""
         breaker = node.writes if write else node.reads

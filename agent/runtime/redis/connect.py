@@ -9,8 +9,8 @@ from typing import Final
 from hiredis import ReplyError
 
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import TierError
-from agent.runtime.redis.lane import Lane, Word
+from agent.runtime.redis.connection import Argument, Connection
+from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.tracking import HELLO, Tracker
 
 CLIENT_NAME: Final = "pilotfish"
@@ -22,22 +22,22 @@ async def connect(
     config: TierConfig,
     host: str,
     port: int,
-    lost: Callable[[Lane, str], None] | None = None,
+    lost: Callable[[Connection, str], None] | None = None,
     *,
     sentinel: bool = False,
     tracker: Tracker | None = None,
-) -> Lane:
+) -> Connection:
     """A connection that is ready for calls, within `connect_timeout`. tracker: is told of changes to what is read on it, and of its end.
     Raises TierError: gone, refused, loading, protocol."""
     loop = asyncio.get_running_loop()
 
-    def ended(lane: Lane, why: str) -> None:
+    def ended(lane: Connection, why: str) -> None:
         if tracker is not None:
             tracker.lost(lane)
         if lost is not None:
             lost(lane, why)
 
-    lane = Lane(loop, config.timeout, ended)
+    lane = Connection(loop, config.timeout, ended)
     try:
         async with asyncio.timeout(config.connect_timeout):
             context = tls_context(config)
@@ -61,9 +61,9 @@ async def connect(
     return lane
 
 
-async def _greet(lane: Lane, config: TierConfig, sentinel: bool) -> None:
+async def _greet(lane: Connection, config: TierConfig, sentinel: bool) -> None:
     password = secret(config.sentinel_password_file if sentinel else config.password_file)
-    words: list[Word] = ["HELLO", 3]
+    words: list[Argument] = ["HELLO", 3]
     if password:
         words += ["AUTH", "default" if sentinel or not config.username else config.username, password]
     words += ["SETNAME", CLIENT_NAME]
@@ -75,7 +75,7 @@ async def _greet(lane: Lane, config: TierConfig, sentinel: bool) -> None:
             raise _refusal(str(answer))
 
 
-async def _track(lane: Lane, tracker: Tracker, name: str, timeout_s: float) -> None:
+async def _track(lane: Connection, tracker: Tracker, name: str, timeout_s: float) -> None:
     """Have changes told. A server that does not is used all the same."""
     sent_at = lane.loop.time()
     lane.on_push = tracker.push

@@ -15,7 +15,7 @@ as their slot moves, and here one nearly always is.
 from struct import Struct
 from typing import Final
 
-from agent.runtime.redis.face import Key
+from agent.runtime.redis.interfaces import Key
 
 MAGIC: Final = 0xD0
 FORMAT: Final = 1

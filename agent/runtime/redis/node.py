@@ -10,8 +10,8 @@ from hiredis import ReplyError
 from agent.runtime.redis.breaker import CLOSED, Breaker
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connect import connect
-from agent.runtime.redis.face import Reason, TierError
-from agent.runtime.redis.lane import Answer, Lane
+from agent.runtime.redis.connection import Connection, Reply
+from agent.runtime.redis.interfaces import Reason, TierError
 from agent.runtime.redis.tracking import Tracker
 
 QUIET_S: Final = 5.0
@@ -70,7 +70,7 @@ class Node:
         self.name = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.reads = Breaker(config.breaker, random)
         self.writes = Breaker(config.breaker, random)
-        self.lanes: list[Lane] = []
+        self.lanes: list[Connection] = []
         self.probe_key: Callable[[], bytes | None] = lambda: None
         """A key of a slot that this node serves."""
         self.connected = 0
@@ -88,7 +88,7 @@ class Node:
         self._keeper = self._loop.create_task(self._keep(), name=f"redis node {self.name}")
         self._more: asyncio.Task[None] | None = None
 
-    def lane(self) -> Lane | None:
+    def lane(self) -> Connection | None:
         """The connection with the fewest calls; None while there is none."""
         lanes = self.lanes
         if not lanes:
@@ -98,7 +98,7 @@ class Node:
             self._more = self._loop.create_task(self._connect_more())
         return lane
 
-    async def came(self, timeout_s: float) -> Lane:
+    async def came(self, timeout_s: float) -> Connection:
         """Waits for a connection. Raises TierError."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -150,7 +150,7 @@ class Node:
         finally:
             self._more = None
 
-    def _add(self, lane: Lane) -> None:
+    def _add(self, lane: Connection) -> None:
         if not lane.open:
             return
         self.lanes.append(lane)
@@ -159,7 +159,7 @@ class Node:
         if not self._came.done():
             self._came.set_result(None)
 
-    def _lost(self, lane: Lane, why: str) -> None:
+    def _lost(self, lane: Connection, why: str) -> None:
         if lane not in self.lanes:
             return
         self.lanes.remove(lane)
@@ -245,11 +245,11 @@ class Node:
             self._changed(self)
 
 
-def _load(lane: Lane) -> int:
+def _load(lane: Connection) -> int:
     return lane.in_flight
 
 
-def _reason(answer: Answer, writes: bool) -> Reason | None:
+def _reason(answer: Reply, writes: bool) -> Reason | None:
     if isinstance(answer, TierError):
         return answer.reason
     if isinstance(answer, BaseException) and not isinstance(answer, ReplyError):

@@ -6,7 +6,7 @@ from typing import Final
 
 from hiredis import ReplyError
 
-from agent.runtime.redis.face import Key, TierError
+from agent.runtime.redis.interfaces import Key, TierError
 from agent.runtime.redis.tier import RedisTier
 
 COUNT: Final = 500

@@ -16,11 +16,11 @@ from agent.runtime.redis.batch import Call, call_each, get_each
 from agent.runtime.redis.breaker import CLOSED
 from agent.runtime.redis.client import Client
 from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.face import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
-from agent.runtime.redis.figures import TierFigures
-from agent.runtime.redis.holding import Holding
-from agent.runtime.redis.lane import Answer, Word
+from agent.runtime.redis.connection import Argument, Reply
+from agent.runtime.redis.interfaces import Absent, Found, Key, Leased, Mismatch, Older, Stored, TierError, Void, Wait
+from agent.runtime.redis.lease_renewal import LeaseRenewer
 from agent.runtime.redis.scripts import LEASE, PUT, RELEASE, RISE, Script
+from agent.runtime.redis.stats import TierStats
 
 T = TypeVar("T")
 _RECORD_HEAD: Final = bytes((layout.MAGIC, layout.FORMAT, 0, 0))
@@ -32,10 +32,10 @@ class RedisTier:
     def __init__(self, name: str, config: TierConfig, random: Random | None = None) -> None:
         self.name = name
         self.config = config
-        self.figures = TierFigures()
+        self.figures = TierStats()
         self.names = layout.Names(config.prefix)
         self.client = Client(config, self.names.probe, random)
-        self.holding = Holding(self.client, self.figures)
+        self.holding = LeaseRenewer(self.client, self.figures)
 
     def start(self) -> None:
         """Begins to connect, in the running loop; nothing waits for it, and nothing fails where Redis is gone."""
@@ -165,7 +165,7 @@ class RedisTier:
             return int(await self._timed("tag", self._run(purge_ledger.OPEN, self.names.purge_ledger(namespace), (candidate,))))
         return _score((await self._read_ledgers([(namespace, purge_ledger.GENERATION)]))[0])
 
-    async def _read_ledgers(self, members: Sequence[tuple[str, bytes]]) -> list[Answer | TierError]:
+    async def _read_ledgers(self, members: Sequence[tuple[str, bytes]]) -> list[Reply | TierError]:
         named = [(self.names.purge_ledger(namespace), member) for namespace, member in members]
         return await call_each(self.client, [(name, ("ZSCORE", name, member)) for name, member in named], False)
 
@@ -185,7 +185,7 @@ class RedisTier:
             if token:
                 self.holding.forget(name, _token(token))  # also where it failed: nobody puts with it again, and others may load
 
-    def _put_answer(self, operation: str, answer: Answer) -> Stored | Older | Void | Mismatch:
+    def _put_answer(self, operation: str, answer: Reply) -> Stored | Older | Void | Mismatch:
         kind = int(answer[0])
         self.figures.count(operation, ("stored", "older", "void", "mismatch")[kind - 1])
         if kind == 1:
@@ -209,7 +209,7 @@ class RedisTier:
         self.figures.fail("lease", error.reason)
         raise error
 
-    async def _run(self, script: Script, name: bytes, words: tuple[Word, ...]) -> Answer:
+    async def _run(self, script: Script, name: bytes, words: tuple[Argument, ...]) -> Reply:
         remember = script is LEASE  # the one that reads for somebody who may keep it
         answer = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *words), True, remember)
         if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
@@ -248,14 +248,14 @@ async def _or_error(work: Awaitable[T]) -> T | TierError:
         return error
 
 
-def _put_words(record: bytes, ttl_ms: int, token: int, expect: Version | Absent | None, ends_lease: bytes) -> tuple[Word, ...]:
+def _put_words(record: bytes, ttl_ms: int, token: int, expect: Version | Absent | None, ends_lease: bytes) -> tuple[Argument, ...]:
     if layout.rank(record) is None:
         raise ValueError("not a record")
     expected = b"" if expect is None else b"-" if isinstance(expect, Absent) else _RECORD_HEAD + encode(expect)
     return (record, ttl_ms, _token(token) if token else b"", expected, ends_lease)
 
 
-def _score(reply: Answer | TierError) -> int:
+def _score(reply: Reply | TierError) -> int:
     if isinstance(reply, TierError):
         raise reply
     return abs(int(float(_good(reply) or 0)))
@@ -270,13 +270,13 @@ def _token(token: int) -> bytes:
     return token.to_bytes(8, "big")
 
 
-def _good(answer: Answer) -> Answer:
+def _good(answer: Reply) -> Reply:
     if type(answer) is ReplyError:
         raise TierError("protocol", str(answer))
     return answer
 
 
-def _octets(answer: Answer) -> bytes | None:
+def _octets(answer: Reply) -> bytes | None:
     answer = _good(answer)
     if answer is None or isinstance(answer, bytes):
         return answer

@@ -7,8 +7,8 @@ from hiredis import ReplyError
 from agent.core.rediscluster.slots import SLOTS
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.connect import connect
-from agent.runtime.redis.face import TierError
-from agent.runtime.redis.lane import Answer, Lane, Word
+from agent.runtime.redis.connection import Argument, Connection, Reply
+from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.validate import split_place
 
 Place = tuple[str, int]
@@ -16,7 +16,7 @@ Share = tuple[int, int, Place]
 """First and last slot, and their primary."""
 
 
-def parse_slots(answer: Answer, asked: Place) -> list[Share]:
+def parse_slots(answer: Reply, asked: Place) -> list[Share]:
     """Of CLUSTER SLOTS. A node that does not know its own address gives none: it is the one that was asked. TierError: it is none."""
     shares: list[Share] = []
     try:
@@ -50,10 +50,10 @@ async def ask_sentinels(config: TierConfig, places: Sequence[Place], current: Pl
     raise failed
 
 
-async def ask_cluster(config: TierConfig, lanes: Sequence[tuple[Place, Lane]], seeds: Sequence[Place]) -> list[Share]:
+async def ask_cluster(config: TierConfig, lanes: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
     """The slots' primaries as the first that answers sees them. Raises TierError of the last that failed."""
     failed = TierError("gone", "no node")
-    words: tuple[Word, ...] = ("CLUSTER", "SLOTS")
+    words: tuple[Argument, ...] = ("CLUSTER", "SLOTS")
     for place, lane in lanes:
         try:
             return parse_slots(_good(await lane.call(*words)), place)
@@ -67,7 +67,7 @@ async def ask_cluster(config: TierConfig, lanes: Sequence[tuple[Place, Lane]], s
     raise failed
 
 
-async def _ask(config: TierConfig, place: Place, words: tuple[Word, ...], sentinel: bool = False) -> Answer:
+async def _ask(config: TierConfig, place: Place, words: tuple[Argument, ...], sentinel: bool = False) -> Reply:
     lane = await connect(config, *place, sentinel=sentinel)
     try:
         return _good(await lane.call(*words, timeout_s=config.connect_timeout))
@@ -75,7 +75,7 @@ async def _ask(config: TierConfig, place: Place, words: tuple[Word, ...], sentin
         lane.close()
 
 
-def _good(answer: Answer) -> Answer:
+def _good(answer: Reply) -> Reply:
     if isinstance(answer, ReplyError):
         raise TierError("protocol", str(answer))
     return answer

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from agent.core.objects.guards import Guard, Guards, Mark, Seal
+from agent.core.objects.guards import Guard, Guards, PendingRead, TrackingToken
 
 HELLO: Final = ("CLIENT", "TRACKING", "ON", "OPTIN")
 """To be said once on each connection."""
@@ -101,15 +101,15 @@ class Tracker:
 
     # -- what the cache asks
 
-    def begin(self, key: bytes) -> Mark:
+    def begin(self, key: bytes) -> PendingRead:
         """Before a read (`Guards.begin`)."""
         return self.guards.begin(key)
 
-    def end(self, mark: Mark) -> Seal | None:
+    def end(self, mark: PendingRead) -> TrackingToken | None:
         """After it (`Guards.end`)."""
         return self.guards.end(mark)
 
-    def trusts(self, seal: Seal) -> bool:
+    def trusts(self, seal: TrackingToken) -> bool:
         return self.guards.trusts(seal, self._loop.time())
 
     # -- for people

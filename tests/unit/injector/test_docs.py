@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
+from agent.injector.annotations import FIELDS, parse_annotations
 from agent.injector.config import SidecarConfig
-from agent.injector.wishes import FIELDS, wishes
 
 PAGE = (Path(__file__).resolve().parents[3] / "docs" / "kubernetes.md").read_text(encoding="utf-8")
 
@@ -13,7 +13,7 @@ def test_every_annotation_is_documented_with_its_default() -> None:
     rows = dict(re.findall(r"^\| `(pilotfish\.io/[a-z-]+)` \| (?:`(.*?)`)? *\|", PAGE, re.MULTILINE))
     assert rows.pop("pilotfish.io/inject") == "true"
     assert list(rows) == list(FIELDS)
-    assert wishes({name: text for name, text in rows.items() if text}, SidecarConfig()) == SidecarConfig()
+    assert parse_annotations({name: text for name, text in rows.items() if text}, SidecarConfig()) == SidecarConfig()
     for name, text in rows.items():
         default = getattr(SidecarConfig(), FIELDS[name])
         assert bool(text) == (default not in ("", ())), name

@@ -8,10 +8,10 @@ import pytest
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.validate import problems as problems_of_cluster
+from agent.injector.annotations import BadPod
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod import inject
 from agent.injector.quantities import is_guaranteed
-from agent.injector.wishes import BadPod
 from tests.harness.kubernetes import VERSIONS, problems
 
 GUARANTEED = {"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "2000m", "memory": "1024Mi"}}

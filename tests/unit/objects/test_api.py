@@ -10,7 +10,7 @@ import pytest
 from openapi_spec_validator import validate
 
 from agent.core.objects.config import NamespaceConfig
-from agent.runtime.redis.face import TierError
+from agent.runtime.redis.interfaces import TierError
 from tests.harness.client import RawClient
 from tests.harness.memory_tier import MemoryTier
 from tests.harness.objects_api import DOCUMENT, ObjectsThread, ask

@@ -8,10 +8,10 @@ import pytest
 import yaml
 
 from agent.app.settings import ConfigError, parse
-from agent.core.objects import words
+from agent.core.objects import invalidation
 from agent.core.objects.config import NamespaceConfig
+from agent.core.objects.invalidation import OBJECT, OBJECTS, Invalidation
 from agent.core.objects.version import first
-from agent.core.objects.words import OBJECT, OBJECTS, Word
 from agent.objects.coherence import Coherence
 from tests.harness.objects_rig import ObjectsRig
 
@@ -69,8 +69,8 @@ def test_what_is_known_already_or_newer_stays(fleet: Fleet) -> None:
     b = fleet.rig.agent("b")
     version = fleet.rig.put(b, b"k", b"1").version
     coherence = fleet.agents["b"]
-    coherence.heard(*words.say(Word("n", b"k", version)))
-    coherence.heard(*words.say(Word("n", b"k", first("eu", 1, "a"))))
+    coherence.heard(*invalidation.say(Invalidation("n", b"k", version)))
+    coherence.heard(*invalidation.say(Invalidation("n", b"k", first("eu", 1, "a"))))
     assert fleet.rig.get(b, b"k") == ("l1", b"1")
 
 
@@ -123,7 +123,7 @@ def test_what_belongs_to_its_region_is_no_other_regions_business(make: Make) -> 
     said: list[tuple[str, bytes]] = []
 
     class Speaker:
-        async def say(self, word: Word) -> None:
+        async def say(self, word: Invalidation) -> None:
             said.append((word.namespace, word.key))
 
     async def join() -> Coherence:

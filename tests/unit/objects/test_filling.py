@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from agent.core.objects.config import NamespaceConfig
-from agent.objects.faces import Refused
+from agent.objects.interfaces import Refused
 from agent.objects.service import ObjectService
-from tests.harness.objects_rig import ObjectsRig, Wish, space
+from tests.harness.objects_rig import ObjectsRig, PutRequest, space
 
 Make = Callable[..., ObjectsRig]
 
@@ -182,7 +182,7 @@ def test_a_fill_without_a_lease_is_refused(make: Make) -> None:
 
 
 def test_wish_is_what_it_says() -> None:
-    wish = Wish(b"v", ttl_s=1.0)
+    wish = PutRequest(b"v", ttl_s=1.0)
     assert wish.ttl_s == 1.0 and wish.token == 0 and wish.expect is None
 
 

@@ -3,17 +3,17 @@
 from collections.abc import Callable
 from typing import Any
 
-from agent.core.fleet.face import UNHEARD, Outcome
-from agent.core.fleet.leases import FOUND, LEASED, OVER
 from agent.core.objects import record as records
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import Record
 from agent.core.objects.store import name_of
 from agent.core.objects.version import first
-from agent.objects.peer_store import LOOKED_AT_MAX, ObjectShelf
+from agent.core.peer_cache.interfaces import UNHEARD, Outcome
+from agent.core.peer_cache.leases import FOUND, LEASED, OVER
+from agent.objects.peer_store import LOOKED_AT_MAX, PeerObjectStore
 from agent.objects.peers import PeerTier
+from agent.objects.put_request import PutRequest
 from agent.objects.service import ObjectService
-from agent.objects.wishes import Wish
 from tests.harness.objects_rig import ObjectsRig
 
 Make = Callable[..., ObjectsRig]
@@ -71,7 +71,7 @@ def test_without_tiers_the_home_is_read_and_told_of_writes(make: Make) -> None:
     answer = rig.run(a.get(a.open("n"), b"k"))
     assert (answer.layer, answer.record.payload) == ("peer", b"theirs")
     assert rig.run(a.get(a.open("n"), b"k")).layer == "l1"
-    rig.run(a.put(a.open("n"), b"x", Wish(b"ours")))
+    rig.run(a.put(a.open("n"), b"x", PutRequest(b"ours")))
     assert fellows.told == [("tell", name_of("n", b"x"), b"ours")]
 
 
@@ -81,7 +81,7 @@ def test_the_home_s_lease_lets_one_load_and_gets_what_it_brings(make: Make) -> N
     part, fellows = a.open("n"), with_peers(a)
     leased = rig.run(a.get_or_lease(part, b"k", 10.0, 0.0))
     assert leased.layer == "miss" and leased.token
-    rig.run(a.put(part, b"k", Wish(b"loaded", token=leased.token)))
+    rig.run(a.put(part, b"k", PutRequest(b"loaded", token=leased.token)))
     assert fellows.told == [("offer", 7, PLACE, b"loaded")]
     leased = rig.run(a.get_or_lease(part, b"other", 10.0, 0.0))
     rig.run(a.release(part, b"other", leased.token))
@@ -108,7 +108,7 @@ def test_behind_a_tier_peers_are_read_where_no_warrant_is_needed_and_not_told_of
         fellows.has[name_of(space, b"k")] = octets(b"theirs", rig.now)
     assert rig.run(a.get(a.open("n"), b"k")).layer == "peer"
     assert rig.run(a.get(a.open("kept"), b"k")).layer == "miss"
-    rig.run(a.put(a.open("n"), b"x", Wish(b"ours")))
+    rig.run(a.put(a.open("n"), b"x", PutRequest(b"ours")))
     assert fellows.told == []
 
 
@@ -123,19 +123,19 @@ def test_the_tier_s_lease_decides_and_the_home_s_where_the_tier_is_gone(make: Ma
     fellows.says = Outcome(LEASED, "home", token=9)
     leased = rig.run(a.get_or_lease(part, b"third", 10.0, 0.0))
     rig.l2["eu"].failing = None
-    rig.run(a.put(part, b"third", Wish(b"loaded", token=leased.token)))
+    rig.run(a.put(part, b"third", PutRequest(b"loaded", token=leased.token)))
     assert fellows.told == [("offer", 9, name_of("n", b"third"), b"loaded")]
 
 
 def test_a_shelf_gives_what_is_fresh_and_takes_what_is_newer(make: Make) -> None:
     rig = make(l2=False, l3=False, namespaces=SPACES)
     a = rig.agent("a")
-    shelf, part = ObjectShelf(a), a.open("n")
+    shelf, part = PeerObjectStore(a), a.open("n")
     assert shelf.look(PLACE) is None and shelf.look(name_of("nobody's", b"k")) is None
     assert shelf.take(PLACE, octets(b"theirs", rig.now), 0.0)
     found = shelf.look(PLACE)
     assert found is not None and records.decode(found).payload == b"theirs"
-    rig.run(a.put(part, b"k", Wish(b"ours")))
+    rig.run(a.put(part, b"k", PutRequest(b"ours")))
     shelf.take(PLACE, octets(b"older", rig.now), 0.0)
     assert records.decode(shelf.look(PLACE) or b"").payload == b"ours"
     rig.run(a.purge(part))
@@ -149,12 +149,12 @@ def test_the_hottest_come_first_a_page_at_a_time(make: Make) -> None:
     a = rig.agent("a")
     part = a.open("n")
     for number, reads in enumerate((2, 9, 5, 0)):
-        rig.run(a.put(part, b"%d" % number, Wish(b"v")))
+        rig.run(a.put(part, b"%d" % number, PutRequest(b"v")))
         for _ in range(reads):
             rig.run(a.get(part, b"%d" % number))
-    page, following = ObjectShelf(a).hottest(b"", 1_000_000, 2)
+    page, following = PeerObjectStore(a).hottest(b"", 1_000_000, 2)
     assert [key for key, _ in page] == [name_of("n", b"1"), name_of("n", b"2")]
-    rest, end = ObjectShelf(a).hottest(following, 1_000_000, 2)
+    rest, end = PeerObjectStore(a).hottest(following, 1_000_000, 2)
     assert ([key for key, _ in rest], end) == ([name_of("n", b"0")], b"")
 
 
@@ -164,10 +164,10 @@ def test_the_hottest_are_found_among_many_whenever_they_came(make: Make) -> None
     part = a.open("n")
     names = [b"first", *(b"%d" % number for number in range(LOOKED_AT_MAX + 10)), b"last"]
     for name in names:
-        rig.run(a.put(part, name, Wish(b"v")))
+        rig.run(a.put(part, name, PutRequest(b"v")))
     for name in (b"first", b"last") * 3:
         rig.run(a.get(part, name))
-    page, _ = ObjectShelf(a).hottest(b"", 1_000_000, 10)
+    page, _ = PeerObjectStore(a).hottest(b"", 1_000_000, 10)
     assert {key for key, _ in page} == {name_of("n", b"first"), name_of("n", b"last")}
 
 
@@ -178,7 +178,7 @@ def test_a_peer_that_asks_is_no_reader_here(make: Make) -> None:
     seen: list[str] = []
     service.observers.append(lambda namespace, key, layer, size, cost_ms: seen.append(layer))
     rig.put(service, b"k", b"v")
-    assert ObjectShelf(service).look(PLACE) is not None
+    assert PeerObjectStore(service).look(PLACE) is not None
     assert seen == []
     assert rig.get(service, b"k") == ("l1", b"v")
     assert seen == ["l1"]

@@ -9,8 +9,8 @@ from agent.core.objects import record as records
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import ZSTD
 from agent.objects.codec import Zstd
-from agent.objects.faces import Refused
-from agent.runtime.redis.face import Key
+from agent.objects.interfaces import Refused
+from agent.runtime.redis.interfaces import Key
 from tests.harness.objects_rig import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]

@@ -7,10 +7,10 @@ import pytest
 
 from agent.core.objects import record as records
 from agent.core.objects.config import NamespaceConfig
-from agent.core.objects.guards import Mark, Seal
+from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.version import Version, first, succeed
-from agent.objects.faces import Refused
-from agent.runtime.redis.face import ABSENT, Key
+from agent.objects.interfaces import Refused
+from agent.runtime.redis.interfaces import ABSENT, Key
 from tests.harness.objects_rig import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
@@ -239,13 +239,13 @@ class NoWarrants:
 
     horizon = 2.0
 
-    def begin(self, key: Key) -> Mark:
-        return Mark(key.key)
+    def begin(self, key: Key) -> PendingRead:
+        return PendingRead(key.key)
 
-    def end(self, mark: Mark) -> Seal | None:
+    def end(self, mark: PendingRead) -> TrackingToken | None:
         return None
 
-    def trusts(self, seal: Seal) -> bool:
+    def trusts(self, seal: TrackingToken) -> bool:
         return False
 
 

@@ -9,7 +9,7 @@ from msgspec import Struct
 from agent.app.settings import ConfigError, load
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import secret, tls_context
-from agent.runtime.redis.face import TierError
+from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.manager.node import Access
 from agent.runtime.redis.manager.sole import own_name
 from agent.runtime.redis.validate import split_place

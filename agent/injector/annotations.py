@@ -1,0 +1,96 @@
+"""Parses pod annotations and applies them over the injector's defaults."""
+
+import difflib
+import ipaddress
+import typing
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from agent.core.routing.overrides import parse_overrides
+from agent.core.units import with_numbers
+from agent.injector.config import SidecarConfig
+from agent.injector.constants import AGENT_CONFIG, INJECT, INJECTED, OWN_PORTS, PREFIX
+
+FIELDS: Final = {PREFIX + field.replace("_", "-"): field for field in SidecarConfig.__struct_fields__}
+OTHERS: Final = frozenset({INJECT, INJECTED, AGENT_CONFIG})
+_OFF: Final = frozenset({"false", "disabled", "no", "off"})
+_ON: Final = frozenset({"true", "enabled", "yes", "on"})
+CACHE_SIZE_MIN: Final = 8 * 1024 * 1024
+"""As `cache.object_bytes_max` is by default."""
+
+
+class BadPod(Exception):
+    """A pod that cannot get what it asks for: the message says what was found, where, and what was expected."""
+
+
+def is_wanted(annotations: Mapping[str, Any], labels: Mapping[str, Any]) -> bool:
+    """Whether the pod does not refuse an agent. Raises BadPod."""
+    for kind, marks in (("annotation", annotations), ("label", labels)):
+        value = marks.get(INJECT)
+        if value is not None:
+            if str(value).lower() in _OFF:
+                return False
+            if str(value).lower() not in _ON:
+                raise BadPod(f"{kind} {INJECT}: found {value!r:.60}, expected true or false")
+    return True
+
+
+def parse_annotations(annotations: Mapping[str, str], defaults: SidecarConfig) -> SidecarConfig:
+    """The defaults with what the annotations change. Raises BadPod."""
+    hints = typing.get_type_hints(SidecarConfig, include_extras=True)
+    changed: dict[str, Any] = {}
+    for name, text in annotations.items():
+        if not name.startswith(PREFIX) or name in OTHERS:
+            continue
+        field = FIELDS.get(name)
+        if field is None:
+            near = difflib.get_close_matches(name, (INJECT, *FIELDS), 1, 0.6)
+            raise BadPod(
+                f"annotation {name} is unknown; " + (f"did you mean {near[0]}?" if near else f"expected one of {', '.join(FIELDS)}")
+            )
+        kind = hints[field]
+        is_list = typing.get_origin(kind) is tuple
+        value: Any = [part.strip() for part in text.split(",") if part.strip()] if is_list else with_numbers(text.strip(), kind)
+        try:
+            changed[field] = msgspec.convert(value, kind, strict=False)
+        except msgspec.ValidationError as error:
+            choices = typing.get_args(kind) if typing.get_origin(kind) is typing.Literal else ()
+            expected = f"expected one of {', '.join(choices)}" if choices else str(error)
+            raise BadPod(f"annotation {name}: found {text[:60]!r}: {expected}") from None
+    found = msgspec.structs.replace(defaults, **changed)
+    for field, message in contradictions(found):
+        raise BadPod(f"annotation {PREFIX}{field.replace('_', '-')}: {message}")
+    return found
+
+
+def contradictions(wanted: SidecarConfig) -> list[tuple[str, str]]:
+    """What the types allow and is wrong all the same: (field, what was found and expected)."""
+    found = []
+    for field in ("outbound_ports", "exclude_outbound_ports"):
+        for text in getattr(wanted, field):
+            first, last = port_range(text)
+            if not 0 < first <= last < 65536:
+                found.append((field, f"found {text!r}, expected ports from 1 to 65535, the lower one first"))
+    for text in wanted.exclude_outbound_networks:
+        try:
+            ipaddress.ip_network(text)
+        except ValueError:
+            found.append(("exclude_outbound_networks", f"found {text[:60]!r}, expected a network such as 10.0.0.0/8"))
+    for field in ("passthrough_policy", "ingress_policy"):
+        try:
+            parse_overrides(getattr(wanted, field))
+        except ValueError as error:
+            found.append((field, str(error)))
+    if wanted.inbound_port in OWN_PORTS:
+        found.append(("inbound_port", f"found {wanted.inbound_port}, which the agent has itself"))
+    if wanted.cache_size < CACHE_SIZE_MIN:
+        found.append(("cache_size", f"found {wanted.cache_size}, expected at least 8MiB"))
+    return found
+
+
+def port_range(text: str) -> tuple[int, int]:
+    """The first and the last of ``80`` or ``8000-8099``."""
+    first, _, last = text.partition("-")
+    return int(first), int(last or first)

@@ -1,0 +1,53 @@
+"""Replays the stored response when a request is retried with the same idempotency key."""
+
+import asyncio
+from collections import OrderedDict, deque
+from hashlib import sha256
+from typing import Any, Final
+
+from agent.core.objects.version import Version
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError
+
+REPEATS_MAX: Final = 4_096
+"""Idempotency keys that are remembered, each with its answer."""
+TRIED_MAX: Final = 64
+
+
+class IdempotentRequest:
+    """A request, and what it was answered with."""
+
+    __slots__ = ("digest", "document", "fields", "tried", "until", "work")
+
+    def __init__(self, digest: bytes, until: float) -> None:
+        self.digest = digest
+        self.until = until
+        self.document: Any = None
+        """None: it is under way (`work`), or it failed."""
+        self.fields = b""
+        self.work: asyncio.Task[None] | None = None
+        self.tried: deque[Version] = deque(maxlen=TRIED_MAX)
+        """Versions that it has tried to write: see `Wish.tried`."""
+
+
+class IdempotencyCache:
+    def __init__(self) -> None:
+        self._known: OrderedDict[str, IdempotentRequest] = OrderedDict()
+
+    def of(self, call: Call) -> IdempotentRequest | None:
+        """What is known of the request: None where it has no key. Raises ApiError (422) where its key came with another."""
+        plan = call.plan
+        sender = plan.sender
+        if not sender.idempotency:
+            return None
+        now = asyncio.get_running_loop().time()
+        parameters = repr(sorted(plan.parameters.items())).encode()
+        digest = sha256(b"\0".join((plan.method.encode("ascii"), plan.name, parameters, call.body))).digest()
+        known = self._known.get(sender.idempotency)
+        if known is None or known.until <= now:
+            if len(self._known) >= REPEATS_MAX:
+                self._known.popitem(last=False)
+            known = self._known[sender.idempotency] = IdempotentRequest(digest, now + sender.idempotency_ttl_ms / 1000)
+        elif known.digest != digest:
+            raise ApiError(422, "idempotency_mismatch", "this idempotency key came with another request before: use a new one", NO)
+        return known

@@ -1,0 +1,103 @@
+"""Prefetches objects that are often read together, such as `cart:u9` after `profile:u9`, from the tiers or peers into L1.
+
+It never calls the application's loader. To keep L1 hits cheap, it learns from them for only one subject in `SAMPLE`.
+"""
+
+import asyncio
+from collections.abc import Callable
+from time import perf_counter
+from typing import Any, Final
+from zlib import crc32
+
+from agent.core.objects.config import AheadConfig
+from agent.core.objects.store import FRESH, name_of
+from agent.core.prefetch.company import Subjects
+from agent.core.prefetch.planner import Planner
+from agent.core.prefetch.worth import Budget, Price
+from agent.objects.interfaces import L1, MISS, STALE, Refused
+from agent.objects.service import ObjectService
+
+SAMPLE: Final = 16
+NOWHERE_MS: Final = 0.001
+"""What is in no tier saves nothing: kinds of which little is there are worth that much less."""
+
+
+class ObjectPrefetcher:
+    """random_below(n): 0 to n - 1."""
+
+    def __init__(self, service: ObjectService, config: AheadConfig, random_below: Callable[[int], int]) -> None:
+        self.service = service
+        self.config = config
+        self.planner = Planner(
+            self._holds,
+            Price(config.fetch_price * 1000.0, config.mib_price * 1000.0),
+            Budget(config.fetches, float(config.bytes), config.at_once),
+            random_below,
+            keep_s=config.keep,
+            gap_s=config.keep,
+            named=True,
+            likely_least=config.likely,
+        )
+        self._subjects = Subjects(config.subject) if config.subject else Subjects()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def observe(self, namespace: str, key: bytes, layer: str, size: int) -> None:
+        """It was read, and this served."""
+        subject = self._subjects.of(key)
+        if not subject:
+            return
+        learn = crc32(subject) % SAMPLE == 0
+        name = name_of(namespace, key)
+        held = layer == L1
+        if held and not learn and not self.planner.expects(name):
+            return
+        cost_ms = 0.0
+        if layer == MISS:
+            cost_ms = NOWHERE_MS
+        elif not held and layer != STALE:
+            cost_ms = self.service.figures.latest_s.get(layer, 0.0) * 1000.0
+        for each in self.planner.visit(subject, name, perf_counter(), held=held, size=size, cost_ms=cost_ms, learn=learn):
+            task = self.service.loop.create_task(self._fetch(each))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    async def _fetch(self, name: bytes) -> None:
+        space, _, key = name.partition(b"\0")
+        size = 0
+        try:
+            part = self.service.open(space.decode())
+            if part.policy.coherence != "linearizable":  # there each read asks in any case
+                answer = await self.service.flight(part, key, None)
+                size = len(answer.record.payload) if answer.record is not None and answer.layer != STALE else 0
+        except (Refused, UnicodeDecodeError):
+            size = 0
+        finally:
+            self.planner.fetched(name, perf_counter(), size, self._holds(name))
+
+    def _holds(self, name: bytes) -> bool:
+        space, _, key = name.partition(b"\0")
+        part = self.service.store.parts.get(space.decode("utf-8", "replace"))
+        item = part.items.get(key) if part is not None else None
+        return item is not None and self.service.store.state(item, self.service.wall_s()) == FRESH
+
+    async def stop(self) -> None:
+        for task in list(self._tasks):
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def shown(self) -> dict[str, Any]:
+        """For people."""
+        planner, figures = self.planner, self.planner.figures
+        done = figures.used + figures.late + figures.wasted + figures.failed
+        return {
+            **{each: getattr(figures, each) for each in vars(figures)},
+            "precision": round((figures.used + figures.late) / done, 4) if done else None,
+            "under_way": planner.budget.under_way,
+            "contexts": len(planner.chain),
+            "visitors": len(planner.trails),
+            "ranker": "",
+            "trainings": {"taken": 0, "kept": 0},
+            "judged": 0,
+            "loss_chain": 0.0,
+            "loss_ranker": 0.0,
+        }

@@ -1,0 +1,180 @@
+"""Parses and validates the path, query and headers of object requests."""
+
+import re
+from typing import Final
+
+from agent.core.objects import version as versions
+from agent.core.objects.policy import DATA_TYPES, LOCAL, RESERVED, TTL_S_MAX
+from agent.core.objects.record import JSON, MSGPACK, NEGATIVE, TAG_BYTES_MAX, TAGS_MAX
+from agent.core.objects.store import Namespace
+from agent.core.objects.version import Version, VersionError
+from agent.objects.put_request import Expect, PutRequest
+from agent.objects.service import ObjectService
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.plan import Plan
+from agent.runtime.redis.interfaces import ABSENT, TOKEN_MAX
+
+KEY_BYTES_MAX: Final = 1_024
+NAMESPACE: Final = re.compile(rb"[A-Za-z0-9_.-]{1,64}")
+AFFINITY_BYTES_MAX: Final = 64
+LEASE_S_MAX: Final = 600.0
+WAIT_S_MAX: Final = 60.0
+KINDS: Final = {
+    b"application/json": JSON,
+    b"application/msgpack": MSGPACK,
+    b"application/vnd.msgpack": MSGPACK,
+    b"application/x-msgpack": MSGPACK,
+}
+
+
+class RequestOptions:
+    """A namespace, and where it is not empty a key. plain: nothing else is asked of a read."""
+
+    __slots__ = ("fresh", "key", "lease_s", "leases", "part", "plain", "refresh", "seen", "unless", "wait_s")
+
+    def __init__(self, part: Namespace, key: bytes) -> None:
+        self.part = part
+        self.key = key
+        self.plain = True
+        self.seen: Version | None = None
+        self.leases = False
+        """Whether the right to load is asked for as well."""
+        self.lease_s: float | None = None
+        self.wait_s: float | None = None
+        self.refresh = False
+        self.fresh = False
+        """Nothing stale will do."""
+        self.unless = b""
+        """If-None-Match: the entity tag that the client has."""
+
+
+def parse_path(service: ObjectService, name: bytes) -> RequestOptions:
+    """Of a path's `<namespace>/<key>`. Raises ApiError, Refused."""
+    space, _, key = name.partition(b"/")
+    if NAMESPACE.fullmatch(space) is None:
+        raise bad("namespace", space.decode("latin-1"), "1 to 64 letters, digits, dots, dashes and underscores")
+    if space.startswith(RESERVED.encode("ascii")):
+        raise bad("namespace", space.decode("ascii"), f"a name that does not begin with {RESERVED}: those are of the agent's own responses")
+    return RequestOptions(service.open(space.decode("ascii")), checked_key(key) if key else b"")
+
+
+def checked_key(key: bytes) -> bytes:
+    """Raises ApiError where it cannot be a key."""
+    if not 1 <= len(key) <= KEY_BYTES_MAX:
+        raise ApiError(
+            413 if key else 400, "too_large" if key else "bad_request", f"a key of {len(key)} octets; expected 1 to {KEY_BYTES_MAX}", "no"
+        )
+    return key
+
+
+def parse_get(service: ObjectService, plan: Plan) -> RequestOptions:
+    """A GET or HEAD. Raises ApiError, Refused."""
+    asked = parse_path(service, plan.name)
+    parameters = plan.parameters
+    asked.fresh = plan.flag("fresh")
+    asked.refresh = plan.flag("refresh")
+    asked.leases = "lease" in parameters or asked.refresh
+    if asked.leases:
+        if parameters.get("lease"):
+            asked.lease_s = plan.seconds("lease", 0.0, LEASE_S_MAX) or None
+        if "wait" in parameters:
+            asked.wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
+    head = plan.sender.head
+    seen = head.get(b"pilotfish-seen")
+    if seen is not None:
+        asked.seen = version_of("Pilotfish-Seen", seen)
+    if plan.sender.conditional:
+        asked.unless = head.get(b"if-none-match") or b""
+    asked.plain = not (asked.fresh or asked.leases or asked.unless)
+    return asked
+
+
+def version_of(name: str, octets: bytes) -> Version:
+    """Raises ApiError (400)."""
+    try:
+        return versions.parse(octets.decode("ascii"))
+    except (VersionError, UnicodeDecodeError):
+        raise bad(name, octets.decode("latin-1"), "a version as Pilotfish-Version says it") from None
+
+
+def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
+    """What a PUT wants to have put. Raises ApiError."""
+    plan = call.plan
+    head = plan.sender.head
+    kind = (head.get(b"content-type") or b"").partition(b";")[0].strip().lower()
+    wish = PutRequest(checked_value(call.body, value_bytes_max), KINDS.get(kind, 0))
+    if plan.parameters:
+        if plan.flag("negative"):
+            wish.flags, wish.payload = NEGATIVE, b""
+        if "ttl" in plan.parameters:
+            wish.ttl_s = plan.seconds("ttl", 0.0, TTL_S_MAX)
+        if "stale" in plan.parameters:
+            wish.stale_s = plan.seconds("stale", 0.0, TTL_S_MAX)
+        if "tags" in plan.parameters:
+            wish.tags = checked_tags([tag for tag in plan.parameters["tags"].split(b",") if tag])
+        wish.data_type = checked_type(plan.text("type"))
+        if "affinity" in plan.parameters:
+            wish.affinity = checked_affinity(plan.text("affinity"))
+        wish.cost_ms = round(plan.seconds("cost", 0.0, 86_400.0) * 1000)
+    token = head.get(b"pilotfish-fill")
+    if token is not None:
+        wish.token = checked_token(token)
+    if plan.sender.conditional:
+        wish.expect = _expected(head.get(b"if-match"), head.get(b"if-none-match"))
+        if wish.expect is not None and wish.token:
+            raise bad("Pilotfish-Fill", "If-Match or If-None-Match beside it", "one of them")
+    return wish
+
+
+def checked_value(value: bytes, most: int) -> bytes:
+    if len(value) > most:
+        raise ApiError(413, "too_large", f"a value of {len(value)} octets; objects.value_bytes_max is {most}", "no")
+    return value
+
+
+def checked_token(octets: bytes) -> int:
+    """Raises ApiError (400)."""
+    if octets.isdigit() and len(octets) <= 20 and 0 < int(octets) <= TOKEN_MAX:
+        return int(octets)
+    raise bad("Pilotfish-Fill", octets.decode("latin-1"), "the number that an answer's Pilotfish-Fill had")
+
+
+def checked_tags(tags: list[bytes]) -> tuple[bytes, ...]:
+    """Raises ApiError (400)."""
+    found = tuple(dict.fromkeys(tags))
+    if len(found) > TAGS_MAX or any(not 0 < len(tag) <= TAG_BYTES_MAX or b"," in tag for tag in found):
+        raise bad("tags", b",".join(found).decode("latin-1"), f"at most {TAGS_MAX}, of 1 to {TAG_BYTES_MAX} octets each, without commas")
+    return found
+
+
+def checked_type(text: str) -> str:
+    """Raises ApiError (400)."""
+    if text and text not in DATA_TYPES:
+        raise bad("type", text, ", ".join(sorted(DATA_TYPES)))
+    return text
+
+
+def checked_affinity(text: str) -> str:
+    """Raises ApiError (400)."""
+    if len(text.encode()) > AFFINITY_BYTES_MAX or not text.isprintable():
+        raise bad("affinity", text, f"nothing, {LOCAL}, or a region's name")
+    return text
+
+
+def _expected(match: bytes | None, none_match: bytes | None) -> Expect:
+    if none_match is not None:
+        if none_match != b"*":
+            raise bad("If-None-Match", none_match.decode("latin-1"), "*: there is no such object")
+        return ABSENT
+    if match is None:
+        return None
+    if len(match) < 3 or match[:1] != b'"' or match[-1:] != b'"':
+        raise bad("If-Match", match.decode("latin-1"), "one entity tag, as ETag said it")
+    return version_of("If-Match", match[1:-1])
+
+
+def token_of(plan: Plan) -> int:
+    """The token of `?fill=`: a lease to give up; 0 where there is none. Raises ApiError (400)."""
+    found = plan.parameters.get("fill")
+    return checked_token(found) if found is not None else 0

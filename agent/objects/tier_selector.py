@@ -1,0 +1,37 @@
+"""Selects the tiers that a namespace reads from and writes to."""
+
+from collections.abc import Sequence
+
+from agent.core.objects.store import Namespace
+from agent.objects.peers import PeerTier
+from agent.runtime.redis.interfaces import Tier
+
+
+class TierSelector:
+    """`all_tiers`: nearest first."""
+
+    def __init__(self, all_tiers: Sequence[Tier]) -> None:
+        self.all_tiers = all_tiers
+        self.peers: PeerTier | None = None
+        self._found: dict[str, tuple[list[Tier], list[Tier]]] = {}
+
+    def have(self, peers: PeerTier | None) -> None:
+        """Other agents can be asked from now on, or not."""
+        self.peers = peers
+        self._found.clear()
+
+    def stores(self, part: Namespace) -> list[Tier]:
+        """The tiers that hold a namespace."""
+        return self._of(part)[0]
+
+    def tiers(self, part: Namespace) -> list[Tier]:
+        """What is read: these, and other agents' memory, where that may be trusted."""
+        return self._of(part)[1]
+
+    def _of(self, part: Namespace) -> tuple[list[Tier], list[Tier]]:
+        found = self._found.get(part.name)
+        if found is None:
+            stores = [tier for tier in self.all_tiers if tier.name in part.policy.tiers]
+            asks = part.policy.coherence == "ttl" or not stores
+            found = self._found[part.name] = (stores, [*stores, self.peers] if asks and self.peers is not None else stores)
+        return found

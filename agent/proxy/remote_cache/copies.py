@@ -1,0 +1,97 @@
+"""Encodes responses for sharing, and validates received copies against freshness and known purges."""
+
+import time
+from typing import Final
+
+from agent.core.cache.entry import Entry
+from agent.core.cache.rules import key_of
+from agent.core.peer_cache import response
+from agent.core.peer_cache.purge_watermarks import PurgeWatermarks
+from agent.core.peer_cache.response import Copy, Unreadable, purge_names, url_name
+from agent.proxy.datapath import DataPath
+from agent.proxy.remote_cache.stats import RemoteCacheStats
+
+SKEW_S: Final = 0.5
+"""How far ahead of ours the clock of who wrote a copy may be; of one further ahead the times say nothing (agent.core.clocks.hybrid)."""
+SAME_S: Final = 0.01
+"""Two copies that were asked for within this time are one: the wall clock, by which that is told to others, is corrected now and then."""
+
+
+class Copies:
+    """Of one agent's data path."""
+
+    def __init__(self, path: DataPath, figures: RemoteCacheStats) -> None:
+        self.path = path
+        self.figures = figures
+        self.floors = PurgeWatermarks()
+        self.bytes_max = 1024 * 1024
+
+    def read(self, octets: bytes, shift_s: float) -> Copy | tuple[bytes, ...] | None:
+        """What a peer or a tier gave; None: it cannot be read."""
+        self.figures.bytes_in += len(octets)
+        try:
+            return response.decode(octets, shift_s)
+        except Unreadable:
+            self.figures.unreadable += 1
+            return None
+
+    def write(self, entry: Entry) -> bytes | None:
+        """An entry for others; None where it is not for them, or no longer fresh."""
+        path = self.path
+        path.clock()
+        if entry.fresh_until <= path.wall() or not response.is_shareable(entry, self.bytes_max):
+            return None
+        return response.encode(entry, self.asked_wall(entry))
+
+    def asked_wall(self, entry: Entry) -> float:
+        """When the upstream was asked for it, by the wall clock."""
+        return self.path.wall() - (self.path.now - entry.asked_at)
+
+    def usable(self, copy: Copy, key: bytes, service: str, older: Entry | None) -> bool:
+        """Whether it may answer requests here. key: the primary key that was asked for; older: what is stored here, stale."""
+        path = self.path
+        path.clock()
+        now = path.wall()
+        entry = copy.entry
+        if entry.key != key or entry.service != service or entry.no_cache or now >= entry.fresh_until or copy.asked > now + SKEW_S:
+            return False
+        if self.void(copy):
+            self.figures.void += 1
+            return False
+        entry.age_base = min(entry.age_base, now)
+        entry.stored_at = min(entry.stored_at, now)
+        entry.asked_at = path.now - max(now - copy.asked, 0.0)
+        if older is not None and entry.asked_at <= older.asked_at + SAME_S:
+            return False
+        # What we missed while we were not there, whoever gave it has heard, or has marked what it has itself (CacheStore.mark_stale).
+        entry.asked_at = max(entry.asked_at, path.store.stale_before)
+        return True
+
+    def void(self, copy: Copy) -> bool:
+        """Whether a purge that was heard of means it."""
+        entry = copy.entry
+        return self.floors.void(copy.asked, purge_names(entry), url_name(entry.host, entry.target))
+
+    def on_purge(self, kind: str, host: bytes, value: bytes) -> list[bytes]:
+        """Remember a purge from now on; the names that it means, where they are names."""
+        now = time.time()
+        floors = self.floors
+        host = host.lower()
+        if kind == "url":
+            names = [url_name(host, value)]
+            names.extend(b"k:" + key_of(keys, host, value, policy) for keys, policy in self.path.table.shaped)
+        elif kind == "host":
+            names = [b"h:" + host]
+        elif kind == "tag":
+            names = [b"t:" + value]
+        elif kind == "service":
+            names = [b"s:" + value]
+        elif kind == "prefix":
+            floors.raise_prefix(url_name(host, value), now)
+            return [b"h:" + host]  # whoever keeps no prefixes takes it for the whole host
+        else:
+            floors.raise_all(now)
+            return []
+        for name in names:
+            floors.raise_to(name, now)
+        return names

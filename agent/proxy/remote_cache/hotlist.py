@@ -1,0 +1,127 @@
+"""Keeps each service's most requested keys in the nearest tier, to warm up a new agent that has no peers."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from agent.core.cache.hot import hottest
+from agent.core.clocks.hybrid import make
+from agent.core.objects.version import Version, first
+from agent.core.peer_cache.response import Copy, purge_names
+from agent.proxy.remote_cache.copies import Copies
+from agent.proxy.remote_cache.tiers import make_record, maybe_purged, open_record
+from agent.runtime.redis.interfaces import Key, Tier, TierError
+
+PLACE: Final = b"\0hot"
+"""No response's key begins so."""
+KEYS_MAX: Final = 512
+WRITE_S: Final = 30.0
+LASTS_S: Final = 3_600.0
+BATCH: Final = 64
+PAUSES_S: Final = (0.0, 0.05, 0.2)
+
+_encoder: Final = msgspec.msgpack.Encoder()
+_decoder: Final = msgspec.msgpack.Decoder(list[Annotated[bytes, Meta(max_length=65_536)]])
+
+
+class HotList:
+    """`services`: whose; `ours(service)`: whether it is for this agent to write (one of those that share it does)."""
+
+    def __init__(
+        self, copies: Copies, tier: Tier, region: str, origin: str, services: Callable[[], list[str]], ours: Callable[[str], bool]
+    ) -> None:
+        self._copies = copies
+        self._tier = tier
+        self._region = region
+        self._origin = origin
+        self.services = services
+        self._ours = ours
+        self.written = 0
+
+    async def run(self) -> None:
+        """Write the lists now and then, until cancelled."""
+        while True:
+            await asyncio.sleep(WRITE_S)
+            await self.write_all()
+
+    async def write_all(self) -> None:
+        """Those that are ours."""
+        for service in self.services():
+            if self._ours(service) and self._tier.writable:
+                try:
+                    await self.write(service)
+                except TierError:
+                    return  # the next time
+
+    async def write(self, service: str) -> None:
+        """Raises TierError."""
+        store = self._copies.path.store
+        now = time.time()
+        keys: list[bytes] = []
+        for key in hottest(store, now, KEYS_MAX):
+            slot = store.find(key)
+            if slot is None:
+                continue
+            entries = list(slot.variants.values()) if slot.vary else [slot.entry] if slot.entry is not None else []
+            keys.extend(key + b"\0" + entry.variant if slot.vary else key for entry in entries if entry.service == service)
+        if keys:
+            record = make_record(first(self._region, make(int(now * 1000)), self._origin), _encoder.encode(keys[:KEYS_MAX]), compress=True)
+            await self._tier.put(Key(f"http.{service}", PLACE), record, int(LASTS_S * 1000))
+            self.written += 1
+
+    async def fetch(self, service: str, bytes_left: int, took: Callable[[int], None]) -> bool:
+        """Store what is on the list. took: told of the octets of each response. False: more than may be. Raises TierError."""
+        for batch in _batches(await self._list(service)):
+            records = await self._records([Key(f"http.{service}", key) for key in batch])
+            copies = [opened for opened in [self._opened(record, service) for record in records] if opened is not None]
+            tags = [[(f"http.{service}", name.decode("latin-1")) for name in purge_names(one.entry)] for one, _, _ in copies]
+            clocks = iter(await self._tier.tag_clocks([tag for each in tags for tag in each]) if copies else [])
+            generation = await self._tier.purge_generation(f"http.{service}")
+            for (copy, version, size), each in zip(copies, tags, strict=True):
+                if maybe_purged(version, [next(clocks) for _ in each], generation):
+                    continue
+                if size > bytes_left:
+                    return False
+                bytes_left -= size
+                self._copies.path.store.put(copy.entry)
+                took(size)
+        return True
+
+    async def _records(self, names: list[Key]) -> list[bytes]:
+        """What is there. A part of the tier that is not connected yet has nothing, so what is missing is asked for again."""
+        found: list[bytes] = []
+        for pause_s in PAUSES_S:
+            await asyncio.sleep(pause_s)
+            answers = await self._tier.get_many(names)
+            found.extend(record for record in answers if record is not None)
+            names = [name for name, record in zip(names, answers, strict=True) if record is None]
+            if not names:
+                break
+        return found
+
+    async def _list(self, service: str) -> list[bytes]:
+        record = await self._tier.get(Key(f"http.{service}", PLACE))
+        try:
+            return _decoder.decode(open_record(record)[1]) if record is not None else []
+        except (ValueError, msgspec.DecodeError):
+            self._copies.figures.unreadable += 1
+            return []
+
+    def _opened(self, record: bytes, service: str) -> tuple[Copy, Version, int] | None:
+        """A response, its version and its size."""
+        try:
+            version, octets = open_record(record)
+        except ValueError:
+            return None
+        found = self._copies.read(octets, 0.0)
+        if not isinstance(found, Copy) or not self._copies.usable(found, found.entry.key, service, None):
+            return None
+        return found, version, len(octets)
+
+
+def _batches(keys: list[bytes]) -> list[list[bytes]]:
+    return [keys[at : at + BATCH] for at in range(0, len(keys), BATCH)]

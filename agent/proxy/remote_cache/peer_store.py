@@ -1,0 +1,89 @@
+"""Serves one service's cached responses to peers, and stores those that they send."""
+
+from typing import Final
+
+from agent.core.cache.entry import Entry
+from agent.core.cache.hot import hottest
+from agent.core.peer_cache.response import Copy, encode_vary_marker
+from agent.proxy.remote_cache.copies import Copies
+
+HOTTEST_MAX: Final = 4_096
+"""Responses that are told to one that warms up."""
+
+
+class PeerResponseStore:
+    """A space of the fleet's (agent.cluster.fleet.home). A key is a primary key, and for one of several variants a NUL and the variant."""
+
+    def __init__(self, copies: Copies, service: str) -> None:
+        self._copies = copies
+        self._service = service
+
+    def home_key(self, key: bytes) -> bytes:
+        primary, nul, _ = key.partition(b"\0")
+        return primary if nul else key
+
+    def look(self, key: bytes) -> bytes | None:
+        store = self._copies.path.store
+        slot = store.find(key)
+        entry: Entry | None
+        if slot is not None:
+            if slot.vary:
+                return encode_vary_marker(slot.vary)
+            entry = slot.entry
+        else:
+            primary, _, variant = key.rpartition(b"\0")
+            slot = store.find(primary) if primary else None
+            entry = slot.variants.get(variant) if slot is not None else None
+        if entry is None or entry.service != self._service:
+            return None
+        store.judge(entry)
+        octets = self._copies.write(entry)
+        if octets is not None:
+            store.on_hit(entry)
+            entry.hits += 1
+        return octets
+
+    def take(self, key: bytes, body: bytes, shift_s: float) -> bool:
+        found = self._copies.read(body, shift_s)
+        if not isinstance(found, Copy):
+            return found is not None  # a signpost is passed on, and there is nothing to keep of it
+        entry = found.entry
+        primary = key if key == entry.key else key.rpartition(b"\0")[0]
+        if not self._copies.usable(found, primary, self._service, None):
+            return False
+        store = self._copies.path.store
+        slot = store.find(entry.key)
+        held = (slot.variants.get(entry.variant) if slot.vary else slot.entry) if slot is not None else None
+        if held is None or held.asked_at < entry.asked_at:
+            store.put(entry)
+        return True
+
+    def hottest(self, start: bytes, bytes_max: int, keys_max: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
+        path = self._copies.path
+        path.clock()
+        at = int.from_bytes(start[:4], "big")
+        head = self._service.encode() + b" "
+        keys = [key for key in hottest(path.store, path.wall(), HOTTEST_MAX) if key.startswith(head) or self._holds(key)]
+        page: list[tuple[bytes, bytes]] = []
+        size = 0
+        while at < len(keys) and len(page) < keys_max and size < bytes_max:
+            bodies = [octets for entry in self._entries(keys[at]) if (octets := self._copies.write(entry)) is not None]
+            if page and size + sum(map(len, bodies)) > bytes_max:
+                break  # the next page begins with it
+            for octets in bodies:
+                if not page or size + len(octets) <= bytes_max:
+                    page.append((keys[at], octets))
+                    size += len(octets)
+            at += 1
+        return page, at.to_bytes(4, "big") if at < len(keys) else b""
+
+    def _holds(self, key: bytes) -> bool:
+        """A route may have keys of its own, which do not begin with the service's name alone."""
+        return any(entry.service == self._service for entry in self._entries(key))
+
+    def _entries(self, key: bytes) -> list[Entry]:
+        slot = self._copies.path.store.find(key)
+        if slot is None:
+            return []
+        entries = list(slot.variants.values()) if slot.vary else [slot.entry] if slot.entry is not None else []
+        return [entry for entry in entries if entry.service == self._service]

@@ -1,0 +1,145 @@
+"""One cache fill's lookup at peers and then in the tiers."""
+
+import random
+import time
+from typing import TYPE_CHECKING, Final
+
+from agent.core.cache.vary import variant_of
+from agent.core.peer_cache.interfaces import UNHEARD, Outcome
+from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, OVER, PASS
+from agent.core.peer_cache.response import Copy
+from agent.proxy.fill import Fill
+from agent.proxy.remote_cache.tiers import TierLease
+from agent.runtime.redis.interfaces import TOKEN_MAX
+
+if TYPE_CHECKING:
+    from agent.proxy.remote_cache.service import RemoteCache
+
+HOPS_MAX: Final = 2
+"""At the URL, and at the variant that a signpost there leads to."""
+WAIT_S_MAX: Final = 30.0
+
+
+class Ticket:
+    """What a fill that asks the upstream owes: to the key's home and to the tier what it brings, or the news that it brings nothing; and
+    to other fills its place under the cap."""
+
+    __slots__ = ("beyond", "capped", "key", "leased", "service", "tier_lease")
+
+    def __init__(self, beyond: "RemoteCache", service: str, key: bytes) -> None:
+        self.beyond = beyond
+        self.service = service
+        self.key = key
+        self.leased: Outcome | None = None
+        self.tier_lease: TierLease | None = None
+        self.capped = False
+
+    @property
+    def owes(self) -> bool:
+        return self.leased is not None or self.tier_lease is not None or self.capped
+
+    def lost(self, unshared: bool) -> None:
+        """Nothing comes of it, for anybody else."""
+        self.beyond.lost(self, unshared)
+
+
+class Search:
+    """`run` once. Afterwards: `copy` and `layer`, or the `ticket` to ask the upstream with; `down`: some layer did not answer."""
+
+    def __init__(self, beyond: "RemoteCache", fill: Fill) -> None:
+        self._beyond = beyond
+        self._fill = fill
+        self._service: str = fill.policy.cluster.name
+        self._space = f"http.{self._service}"
+        self._key: bytes = fill.flight
+        self._wait_s = min(fill.policy.cache.wait_timeout or WAIT_S_MAX, WAIT_S_MAX)
+        self._until = time.monotonic() + self._wait_s
+        self.ticket = Ticket(beyond, self._service, self._key)
+        self.copy: Copy | None = None
+        self.layer = ""
+        self.peer = ""
+        self.down = False
+        self.unshared = False
+
+    async def run(self) -> None:
+        for _ in range(HOPS_MAX):
+            names = await self._peers()
+            if not names and self.copy is None and not self.unshared:
+                names = await self._tiers()
+            if not names:
+                return
+            key = self._fill.key + b"\0" + variant_of(names, self._fill.head)
+            if key == self._key:
+                return
+            self._key = self.ticket.key = key
+            self.layer = ""
+
+    def _left_s(self) -> float:
+        return max(self._until - time.monotonic(), 0.0)
+
+    async def _peers(self) -> tuple[bytes, ...]:
+        """What a variant is told by, where that is the answer."""
+        fellows = self._beyond.fellows
+        if fellows is None:
+            return ()
+        outcome = await fellows.fill(self._space, self._key, self._left_s())
+        self.peer = outcome.peer
+        if outcome.kind == FOUND:
+            return self._take(outcome)
+        if outcome.kind == LEASED:
+            self.ticket.leased = outcome
+            return await self._holder()
+        if outcome.kind == PASS:
+            self.unshared = True
+        elif outcome.kind in (UNHEARD, BUSY, OVER):
+            self.down = True
+        return ()
+
+    async def _holder(self) -> tuple[bytes, ...]:
+        """It is for us to load; one that says of itself that it has the key among its hottest may save us that."""
+        fellows = self._beyond.fellows
+        holder = self._beyond.holder(self._space, self._fill.key)
+        if fellows is None or not holder:
+            return ()
+        outcome = await fellows.look(holder, self._space, self._key)
+        if outcome.kind != FOUND:
+            return ()
+        self.peer = holder
+        names = self._take(outcome)
+        if names or self.copy is not None:
+            self._hand_over(outcome.body)
+        return names
+
+    def _take(self, outcome: Outcome) -> tuple[bytes, ...]:
+        copies = self._beyond.copies
+        found = copies.read(outcome.body, outcome.shift_s)
+        if isinstance(found, tuple):
+            return found
+        if found is not None and copies.usable(found, self._fill.key, self._service, self._fill.stale):
+            self.copy = found
+            self.layer = "peer"
+        return ()
+
+    async def _tiers(self) -> tuple[bytes, ...]:
+        remote = self._beyond.remote
+        if remote is None:
+            return ()
+        leased = self.ticket.leased
+        if leased is not None and leased.before:
+            await remote.break_lease(self._service, self._key, leased.before)  # its holder is gone, which the tier cannot know
+        token = leased.token if leased is not None else random.randint(1, TOKEN_MAX)
+        answer = await remote.seek(self._service, self._key, self._fill.key, self._fill.stale, self._left_s(), token)
+        self.down = self.down or answer.down
+        self.ticket.tier_lease = answer.lease
+        if answer.copy is not None or answer.names:
+            self.copy = answer.copy
+            self.layer = answer.layer
+            self._hand_over(answer.octets)
+        return answer.names
+
+    def _hand_over(self, octets: bytes) -> None:
+        """Those who wait at the key's home get it from us."""
+        leased, fellows = self.ticket.leased, self._beyond.fellows
+        if leased is not None and fellows is not None:
+            self.ticket.leased = None
+            fellows.offer(leased, self._space, self._key, octets)

@@ -1,0 +1,189 @@
+"""The data path's entry point to the remote cache."""
+
+import asyncio
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from agent.core.cache.entry import Entry
+from agent.core.peer_cache.interfaces import PeerCacheClient
+from agent.proxy.datapath import DataPath
+from agent.proxy.exchange import Exchange
+from agent.proxy.fill import Fill
+from agent.proxy.lookup import Lookup
+from agent.proxy.remote_cache.copies import Copies
+from agent.proxy.remote_cache.peer_store import PeerResponseStore
+from agent.proxy.remote_cache.search import Search, Ticket
+from agent.proxy.remote_cache.stats import RemoteCacheStats
+from agent.proxy.remote_cache.tiers import ResponseTiers
+from agent.runtime.log import Logger
+from agent.runtime.redis.interfaces import Tier
+
+
+class FillLimiter:
+    """So many of a service's fills may be on their way while the layers before the upstream do not answer."""
+
+    def __init__(self) -> None:
+        self.under_way = 0
+        self.waiting: deque[asyncio.Future[None]] = deque()
+
+    async def enter(self, limit: int, wait_s: float) -> bool:
+        """False: no place came free in time."""
+        if self.under_way < limit:
+            self.under_way += 1
+            return True
+        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.waiting.append(place)
+        try:
+            async with asyncio.timeout(wait_s):
+                await place
+        except TimeoutError:
+            return place.done() and not place.cancelled()  # it may have come at that very moment
+        return True
+
+    def leave(self) -> None:
+        while self.waiting:
+            place = self.waiting.popleft()
+            if not place.done():
+                place.set_result(None)  # it takes over the place that is left
+                return
+        self.under_way -= 1
+
+
+class RemoteCache:
+    """`path.beyond`. fellows: other agents, where there is a cluster that shares; tiers: the nearest first; holders: which peers say of
+    themselves that a key is among their hottest."""
+
+    def __init__(
+        self,
+        path: DataPath,
+        log: Logger,
+        fellows: PeerCacheClient | None,
+        tiers: Sequence[Tier],
+        region: str,
+        origin: str,
+        holders: Callable[[bytes], list[str]] = lambda key: [],
+    ) -> None:
+        self.path = path
+        self.fellows = fellows
+        self.figures = RemoteCacheStats()
+        self.copies = Copies(path, self.figures)
+        self.remote = ResponseTiers(self.copies, tiers, region, origin, self.services) if tiers else None
+        self._log = log
+        self._holders = holders
+        self._caps: dict[str, FillLimiter] = {}
+        self._searches: set[asyncio.Task[None]] = set()
+
+    def services(self) -> list[str]:
+        """Those whose responses are shared, on some route at least."""
+        return [
+            name
+            for name, cluster in self.path.clusters.items()
+            if name != "application"
+            and (cluster.service.cache.tiers or any(route.cache is not None and route.cache.tiers for route in cluster.service.routes))
+        ]
+
+    def shelves(self) -> dict[str, PeerResponseStore]:
+        """What this agent has for others, by space."""
+        return {f"http.{name}": PeerResponseStore(self.copies, name) for name in self.services()}
+
+    def holder(self, space: str, key: bytes) -> str:
+        """A peer that seems to have it; empty: none does."""
+        found = self._holders(key)
+        return found[0] if found else ""
+
+    async def stop(self) -> None:
+        for task in self._searches:
+            task.cancel()
+        await asyncio.gather(*self._searches, return_exceptions=True)
+        if self.remote is not None:
+            await self.remote.stop()
+
+    # -- the data path's calls
+
+    def seek(self, lookup: Lookup, fill: Fill, exchange: Exchange) -> None:
+        """Find a fill's response elsewhere, or let it ask the upstream. exchange: the request that it was made for."""
+        task = asyncio.ensure_future(self._seek(lookup, fill, exchange))
+        self._searches.add(task)
+        task.add_done_callback(self._searches.discard)
+
+    async def _seek(self, lookup: Lookup, fill: Fill, exchange: Exchange) -> None:
+        began = time.monotonic()
+        search = Search(self, fill)
+        found = False
+        try:
+            await search.run()
+            self.path.clock()
+            found = search.copy is not None and fill.on_found(search.copy.entry, search.layer.encode())
+            if search.down and not found:
+                self.figures.down += 1
+                await self._enter(search.ticket, fill)
+        except Exception:
+            self.figures.faults += 1
+            self._log.error("beyond_fault", text=traceback.format_exc(limit=-4))
+        took_s = time.monotonic() - began
+        where = search.layer if found else "upstream"
+        self.figures.searched(search.ticket.service, where, took_s)
+        if exchange.story is not None:
+            outcome = "found" if found else "down" if search.down else "leased" if search.ticket.owes else "nothing"
+            exchange.story.note("beyond", where, outcome, search.peer, round(took_s * 1000, 3))
+        if found or not self._depart(lookup, fill, exchange, search.ticket):
+            search.ticket.lost(False)
+
+    def _depart(self, lookup: Lookup, fill: Fill, exchange: Exchange, ticket: Ticket) -> bool:
+        """Off to the upstream. False: nobody wants it any more."""
+        if not fill.waits:
+            return False
+        self.path.clock()
+        fill.ticket = ticket if ticket.owes else None
+        lookup.depart(fill, exchange)
+        return True
+
+    async def _enter(self, ticket: Ticket, fill: Fill) -> None:
+        policy = fill.policy.cache
+        cap = self._caps.setdefault(ticket.service, FillLimiter())
+        if cap.under_way >= policy.tiers_down_max:
+            self.figures.cap_waits += 1
+        ticket.capped = await cap.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
+
+    def kept(self, entry: Entry, ticket: Ticket | None) -> None:
+        """A fill has brought it from the upstream, and it is stored."""
+        octets = self.copies.write(entry)
+        if octets is None:
+            if ticket is not None:
+                self.lost(ticket, True)
+            return
+        space = f"http.{entry.service}"
+        key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
+        fellows = self.fellows
+        lease = None
+        if ticket is not None:
+            lease, ticket.tier_lease = ticket.tier_lease, None
+            if ticket.leased is not None and fellows is not None:
+                leased, ticket.leased = ticket.leased, None
+                fellows.offer(leased, space, ticket.key, octets)
+                fellows = None
+            self.lost(ticket, False)
+        if fellows is not None:
+            fellows.tell_home(space, key, octets)
+        if self.remote is not None:
+            self.remote.store(entry, octets, lease)
+
+    def lost(self, ticket: Ticket, unshared: bool) -> None:
+        """Whatever the ticket still owes is given up."""
+        leased, ticket.leased = ticket.leased, None
+        if leased is not None and self.fellows is not None:
+            self.fellows.release(leased, f"http.{ticket.service}", ticket.key, unshared=unshared)
+        lease, ticket.tier_lease = ticket.tier_lease, None
+        if lease is not None and self.remote is not None:
+            self.remote.release(ticket.service, lease)
+        if ticket.capped:
+            ticket.capped = False
+            self._caps[ticket.service].leave()
+
+    def on_purge(self, kind: str, host: bytes, value: bytes, heard: bool) -> None:
+        """Something was purged. heard: on another agent, which has told the tiers."""
+        names = self.copies.on_purge(kind, host, value)
+        if not heard and self.remote is not None:
+            self.remote.purge(names)

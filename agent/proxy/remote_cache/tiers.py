@@ -1,0 +1,328 @@
+"""Reads, writes and purges HTTP responses in the Redis tiers.
+
+A response is stored under its primary key or, with `Vary`, under key and variant. Its version is the time of the upstream request, so
+the later response wins. A purge raises a stamp for the URL, host, tag or service, which outlives any response; readers compare it with
+the version.
+"""
+
+import asyncio
+import contextlib
+import random
+import time
+import zlib
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from agent.core.cache.entry import Entry
+from agent.core.clocks.hybrid import make
+from agent.core.objects.version import Version, VersionError, decode, encode, first
+from agent.core.peer_cache.response import Copy, encode_vary_marker, purge_names
+from agent.proxy.remote_cache.copies import Copies
+from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
+from agent.runtime.redis.layout import FORMAT, MAGIC
+
+TTL_S_MAX: Final = 86_400.0
+"""No response stays longer in a tier, however long it is fresh: purges are remembered for as long."""
+COMPRESSED: Final = 0x02
+"""Bit of the flags: what follows the version is a zlib stream."""
+COMPRESS_FROM_BYTES: Final = 2_048
+COMPRESSED_BYTES_MAX: Final = 16 * 1024 * 1024
+POLL_FIRST_S: Final = 0.004
+POLL_MAX_S: Final = 0.1
+"""Between two looks at a key that another agent loads; doubled from the first to the last, and drawn between half and all."""
+WRITES_MAX: Final = 1_024
+"""Responses that wait to be written to tiers; of more, the newest are not written."""
+PURGES_MAX: Final = 4_096
+"""Purges that wait for a tier to come back; of more, the services are purged whole."""
+RETRY_S: Final = 0.5
+GENERATION: Final = "\0purges"
+"""Entry of a response's version vector that holds the tier's purge generation. It is below every real stamp, so it does not affect the
+rank, and 0.1 agents ignore it."""
+
+
+class TierLease(Struct, frozen=True, gc=False):
+    """Leave to load a key. behind: the version that a new one must be above."""
+
+    key: bytes
+    token: int
+    behind: Version | None = None
+
+
+class TierResult(Struct, gc=False):
+    """Of a look into the tiers. copy or names: what was found, and in which layer; lease: load it; down: a tier did not answer."""
+
+    copy: Copy | None = None
+    names: tuple[bytes, ...] = ()
+    octets: bytes = b""
+    layer: str = ""
+    lease: TierLease | None = None
+    down: bool = False
+
+
+class ResponseTiers:
+    """All tiers, the nearest first. origin: names this agent in versions; region: whose stamps they are."""
+
+    def __init__(self, copies: Copies, tiers: Sequence[Tier], region: str, origin: str, services: Callable[[], list[str]]) -> None:
+        self._copies = copies
+        self._tiers = list(tiers)
+        self._region = region
+        self._origin = origin
+        self._services = services
+        self._writes: set[asyncio.Task[None]] = set()
+        self._purges: OrderedDict[tuple[str, str], int] = OrderedDict()
+        """(namespace, tag) → stamp, of purges that are not in every tier yet."""
+        self._purging: asyncio.Task[None] | None = None
+        self.lease_ms = 10_000
+        """Whoever is to load something has so long."""
+
+    # -- reading
+
+    async def seek(self, service: str, key: bytes, primary: bytes, older: Entry | None, wait_s: float, token: int) -> TierResult:
+        """Look for it in the nearest tier, wait there while another loads it, then look in the ones behind. token: of the lease, where it
+        gives one. Raises nothing."""
+        until = time.monotonic() + wait_s
+        tier, place = self._tiers[0], Key(f"http.{service}", key)
+        seen: Version | None = None
+        pause_s = POLL_FIRST_S
+        try:
+            while True:
+                got = await tier.get_or_lease(place, token, self.lease_ms, seen=seen)
+                if isinstance(got, Leased):
+                    lease = TierLease(key, got.token, _version(got.behind))
+                    return await self._behind(service, place, primary, older, lease)
+                if isinstance(got, Found):
+                    answer, version = await self._judge(tier, place, got.record, primary, service, older)
+                    if answer is not None:
+                        return answer
+                    if version is None:
+                        await tier.drop(place)
+                    elif seen == version:
+                        return TierResult()  # it is not for us, and cannot be replaced
+                    seen = version
+                elif isinstance(got, Wait):
+                    left_s = until - time.monotonic()
+                    if left_s <= 0.0:
+                        return TierResult()
+                    await asyncio.sleep(min(pause_s * random.uniform(0.5, 1.0), left_s, got.left_ms / 1000.0 + 0.001))
+                    pause_s = min(pause_s * 2.0, POLL_MAX_S)
+        except TierError:
+            return TierResult(down=True)
+
+    async def break_lease(self, service: str, key: bytes, token: int) -> None:
+        """Whoever had this lease brings nothing any more. Raises nothing."""
+        with contextlib.suppress(TierError):  # it ends by itself
+            await self._tiers[0].release(Key(f"http.{service}", key), token)
+
+    async def _behind(self, service: str, place: Key, primary: bytes, older: Entry | None, lease: TierLease) -> TierResult:
+        """It is for us to load: the tiers behind may have it."""
+        down = False
+        for tier in self._tiers[1:]:
+            try:
+                record = await tier.get(place)
+                if record is None:
+                    continue
+                answer, version = await self._judge(tier, place, record, primary, service, older)
+            except TierError:
+                down = True
+                continue
+            if answer is not None:
+                self._copies.figures.wrote(self._tiers[0].name, "promoted")
+                self._later(self._promote(place, record, answer, lease.token))
+                return answer
+            if version is not None and (lease.behind is None or version.newest > lease.behind.newest):
+                lease = TierLease(lease.key, lease.token, version)
+        return TierResult(lease=lease, down=down)
+
+    async def _promote(self, place: Key, record: bytes, answer: TierResult, token: int) -> None:
+        left_s = answer.copy.entry.fresh_until - time.time() if answer.copy is not None else TTL_S_MAX
+        record = await _with_generation(self._tiers[0], place.namespace, record)
+        await self._tiers[0].put(place, record, max(int(min(left_s, TTL_S_MAX) * 1000), 1), token=token)
+
+    async def _judge(
+        self, tier: Tier, place: Key, record: bytes, primary: bytes, service: str, older: Entry | None
+    ) -> tuple[TierResult | None, Version | None]:
+        """What a record is worth, and its version (None: these are no record's octets)."""
+        try:
+            version, octets = open_record(record)
+        except ValueError:
+            self._copies.figures.unreadable += 1
+            return None, None
+        found = self._copies.read(octets, 0.0)
+        if found is None:
+            return None, version
+        if not isinstance(found, Copy):
+            return TierResult(names=found, octets=octets, layer=tier.name), version
+        if not self._copies.usable(found, primary, service, older):
+            return None, version
+        tags = [(place.namespace, name.decode("latin-1")) for name in purge_names(found.entry)]
+        if maybe_purged(version, await tier.tag_clocks(tags), await tier.purge_generation(place.namespace)):
+            self._copies.figures.void += 1
+            return None, version
+        return TierResult(copy=found, octets=octets, layer=tier.name), version
+
+    # -- writing
+
+    def store(self, entry: Entry, octets: bytes, lease: TierLease | None) -> None:
+        """Give a response to every tier. Does not wait."""
+        if len(self._writes) >= WRITES_MAX:
+            self._copies.figures.write_drops += 1
+            return
+        asked_ms = max(int(self._copies.asked_wall(entry) * 1000), 1)
+        stamp = make(asked_ms)
+        if lease is not None and lease.behind is not None:
+            stamp = max(stamp, lease.behind.newest + 1)
+        version = first(self._region, stamp, self._origin)
+        ttl_ms = max(int(min(entry.fresh_until - time.time(), TTL_S_MAX) * 1000), 1)
+        namespace = f"http.{entry.service}"
+        record = make_record(version, octets, compress=not any(field.name == b"content-encoding" for field in entry.fields))
+        key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
+        items = [(Key(namespace, key), record, ttl_ms)]
+        if entry.vary:
+            items.append((Key(namespace, entry.key), make_record(version, encode_vary_marker(entry.vary), compress=False), ttl_ms))
+        self._later(self._write(items, lease))
+
+    async def _write(self, items: list[tuple[Key, bytes, int]], lease: TierLease | None) -> None:
+        for number, tier in enumerate(self._tiers):
+            for key, record, ttl_ms in items:
+                held = lease is not None and number == 0 and key.key == lease.key
+                try:
+                    marked = await _with_generation(tier, key.namespace, record)
+                    done = await tier.put(key, marked, ttl_ms, token=lease.token if held and lease is not None else 0)
+                except TierError as error:
+                    self._copies.figures.wrote(tier.name, error.reason)
+                    if held and lease is not None:
+                        self._later(self._release(key, lease.token))
+                else:
+                    self._copies.figures.wrote(tier.name, type(done).__name__.lower())
+        if lease is not None and all(key.key != lease.key for key, _, _ in items):
+            await self._tiers[0].release(Key(items[0][0].namespace, lease.key), lease.token)  # it varies otherwise than it did
+
+    def release(self, service: str, lease: TierLease) -> None:
+        """Nothing comes of a lease. Does not wait."""
+        self._later(self._release(Key(f"http.{service}", lease.key), lease.token))
+
+    async def _release(self, key: Key, token: int) -> None:
+        await self._tiers[0].release(key, token)
+
+    def _later(self, what: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(self._quietly(what))
+        self._writes.add(task)
+        task.add_done_callback(self._writes.discard)
+
+    async def _quietly(self, what: Awaitable[None]) -> None:
+        try:
+            await what
+        except TierError as error:
+            self._copies.figures.wrote(self._tiers[0].name, error.reason)
+
+    # -- purging
+
+    def purge(self, names: list[bytes]) -> None:
+        """Make what bears one of these names void in every tier; no names: all of every service. Does not wait; what a tier cannot take
+        now is said again until it does."""
+        stamp = make(int(time.time() * 1000), 0xFFFF)
+        for service in self._services():
+            namespace = f"http.{service}"
+            for name in names or [b"s:" + service.encode()]:
+                if name.startswith(b"s:") and name != b"s:" + service.encode():
+                    continue
+                if len(self._purges) >= PURGES_MAX:
+                    self._purges.clear()
+                    for each in self._services():
+                        self._purges[f"http.{each}", f"s:{each}"] = stamp
+                    break
+                self._purges[namespace, name.decode("latin-1")] = stamp
+        if self._purging is None or self._purging.done():
+            self._purging = asyncio.ensure_future(self._say_purges())
+
+    async def _say_purges(self) -> None:
+        """Each by itself: what one tier, or one node of a cluster, cannot be told now keeps nothing from the others."""
+        while self._purges:
+            for name, stamp in list(self._purges.items()):
+                if await self._say_purge(*name, stamp) and self._purges.get(name) == stamp:
+                    del self._purges[name]
+            if self._purges:
+                await asyncio.sleep(RETRY_S)
+
+    async def _say_purge(self, namespace: str, tag: str, stamp: int) -> bool:
+        """Whether all tiers know of it."""
+        failed = ""
+        for tier in self._tiers:
+            try:
+                await tier.purge_tag(namespace, tag, stamp, int(TTL_S_MAX * 1000) + 60_000)
+            except TierError as error:
+                failed = error.reason
+        self._copies.figures.wrote("purge", failed or "done")
+        return not failed
+
+    @property
+    def purges_waiting(self) -> int:
+        return len(self._purges)
+
+    @property
+    def writes_waiting(self) -> int:
+        return len(self._writes)
+
+    async def flush(self, within_s: float) -> None:
+        """What waits to be written or purged is, as far as the time allows."""
+        tasks = [*self._writes, *([self._purging] if self._purging is not None else [])]
+        if tasks:
+            await asyncio.wait(tasks, timeout=within_s)
+
+    async def stop(self) -> None:
+        tasks = [*self._writes, *([self._purging] if self._purging is not None else [])]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def maybe_purged(version: Version, stamps: Sequence[int], generation: int) -> bool:
+    """Whether a purge covers the response, or the tier has lost the history that would show it. Read `generation` after `stamps`.
+    Responses stored by 0.1 have no generation."""
+    return any(stamp >= version.newest for stamp in stamps) or version.stamp(GENERATION) not in (0, generation)
+
+
+async def _with_generation(tier: Tier, namespace: str, record: bytes) -> bytes:
+    """The record, valid only while the tier keeps its current purge history. Raises TierError."""
+    version, end = decode(record, 4)
+    stamps = {**dict(version.stamps), GENERATION: await tier.purge_generation(namespace, create=True)}
+    return record[:4] + encode(Version(stamps.items(), version.origin)) + record[end:]
+
+
+def make_record(version: Version, octets: bytes, *, compress: bool) -> bytes:
+    """A response as it stands in a tier."""
+    flags = 0
+    if compress and len(octets) >= COMPRESS_FROM_BYTES:
+        smaller = zlib.compress(octets, 1)
+        if len(smaller) < len(octets):
+            flags, octets = COMPRESSED, smaller
+    return bytes((MAGIC, FORMAT, flags, 0)) + encode(version) + octets
+
+
+def open_record(record: bytes) -> tuple[Version, bytes]:
+    """Version and octets of a response. ValueError: these are no record's."""
+    if len(record) < 4 or record[0] != MAGIC or record[1] != FORMAT:
+        raise ValueError("no record")
+    version, end = decode(record, 4)
+    octets = record[end:]
+    if record[2] & COMPRESSED:
+        opener = zlib.decompressobj()
+        try:
+            octets = opener.decompress(octets, COMPRESSED_BYTES_MAX)
+        except zlib.error as error:
+            raise ValueError(str(error)) from None
+        if opener.unconsumed_tail or not opener.eof:
+            raise ValueError("cut off, or larger than any response")
+    return version, octets
+
+
+def _version(record: bytes | None) -> Version | None:
+    if record is None:
+        return None
+    try:
+        return decode(record, 4)[0]
+    except VersionError:
+        return None

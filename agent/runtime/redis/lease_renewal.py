@@ -1,0 +1,81 @@
+"""Renews fill leases in one-second steps, so that a killed agent blocks others for at most a second."""
+
+import asyncio
+from typing import Final
+
+from hiredis import ReplyError
+
+from agent.runtime.redis.batch import Call, call_each
+from agent.runtime.redis.client import Client
+from agent.runtime.redis.connection import Reply
+from agent.runtime.redis.interfaces import TierError
+from agent.runtime.redis.scripts import RENEW
+from agent.runtime.redis.stats import TierStats
+
+STEP_MS: Final = 1_000
+"""An agent that stands still for longer than this less RENEW_S loses its leases: another loads the same, and its own fill is refused."""
+RENEW_S: Final = 0.3
+HELD_MAX: Final = 65_536
+"""Of more, a lease lasts one step."""
+
+
+class LeaseRenewer:
+    """The leases that a tier gave this agent. Names and tokens as they stand in Redis. step_ms: for how long Redis is told at a time."""
+
+    def __init__(self, client: Client, figures: TierStats, step_ms: int = STEP_MS, renew_s: float = RENEW_S) -> None:
+        self.step_ms = step_ms
+        self._renew_s = renew_s
+        self._client = client
+        self._figures = figures
+        self._held: dict[tuple[bytes, bytes], float] = {}
+        """(name, token) → until when it is wanted, by the loop's clock."""
+        self._renewing: asyncio.Task[None] | None = None
+
+    def __len__(self) -> int:
+        return len(self._held)
+
+    def have(self, name: bytes, token: bytes, lease_ms: int) -> None:
+        """It was given for a step, and is wanted for so long."""
+        if lease_ms <= self.step_ms or len(self._held) >= HELD_MAX:
+            return
+        self._held[name, token] = asyncio.get_running_loop().time() + lease_ms / 1000.0
+        if self._renewing is None or self._renewing.done():
+            self._renewing = asyncio.ensure_future(self._renew())
+
+    def forget(self, name: bytes, token: bytes) -> None:
+        """It was used, or given up."""
+        self._held.pop((name, token), None)
+
+    async def _renew(self) -> None:
+        loop = asyncio.get_running_loop()
+        while self._held:
+            await asyncio.sleep(self._renew_s)
+            now = loop.time()
+            calls: list[Call] = []
+            asked: list[tuple[bytes, bytes]] = []
+            for (name, token), until in list(self._held.items()):
+                left_ms = int((until - now) * 1000.0)
+                if left_ms <= 0:
+                    del self._held[name, token]
+                    continue
+                calls.append((name, ("EVALSHA", RENEW.sha1, 1, name, token, min(left_ms, self.step_ms))))
+                asked.append((name, token))
+            for held, call, answer in zip(asked, calls, await call_each(self._client, calls, True), strict=True):
+                if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
+                    answer = await self._whole(call)
+                if isinstance(answer, TierError):
+                    self._figures.fail("lease", answer.reason)  # the next time may be in time
+                elif answer != 1:
+                    self._held.pop(held, None)  # a write ended it, or another has it: the fill is refused
+
+    async def _whole(self, call: Call) -> Reply | TierError:
+        """With the script's text, where Redis does not know it yet."""
+        name, words = call
+        try:
+            return await self._client.call(name, ("EVAL", RENEW.text, *words[2:]), True)
+        except TierError as error:
+            return error
+
+    def stop(self) -> None:
+        if self._renewing is not None:
+            self._renewing.cancel()

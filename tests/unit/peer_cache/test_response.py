@@ -1,0 +1,109 @@
+"""A stored response goes to another agent and comes back the same, or not at all."""
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from agent.core.cache.config import CachePolicy
+from agent.core.cache.entry import Entry
+from agent.core.cache.freshness import age_seconds
+from agent.core.cache.storage import decide_storage, make_entry
+from agent.core.http.head import parse_request_head, parse_response_head
+from agent.core.peer_cache import response
+from agent.core.peer_cache.response import Copy, Unreadable, is_shareable
+
+NOW = 1_700_000_000.0
+COMPARED = tuple(
+    name
+    for name in Entry.__slots__
+    if name not in ("fields", "body", "hits", "wire", "wire_second", "asked_at", "first", "last", "complete")
+)
+
+
+def entry_of(*lines: bytes, body: bytes = b"hello", request: tuple[bytes, ...] = (), policy: CachePolicy | None = None) -> Entry:
+    head = parse_request_head(b"\r\n".join([b"GET /a?b=1 HTTP/1.1", b"Host: web.test", *request]) + b"\r\n\r\n")
+    answer = parse_response_head(b"\r\n".join([b"HTTP/1.1 200 OK", *lines]) + b"\r\n\r\n", head.method)
+    policy = policy or CachePolicy()
+    decision = decide_storage(head, answer, policy, NOW)
+    assert decision.store, decision.rule
+    entry = make_entry(b"web web.test/a?b=1", "web", head, answer, policy, NOW - 0.5, NOW, decision)
+    entry.body, entry.length = [body], len(body)
+    return entry
+
+
+def back(octets: bytes, shift_s: float = 0.0) -> Copy:
+    copy = response.decode(octets, shift_s)
+    assert isinstance(copy, Copy)
+    return copy
+
+
+def test_all_that_counts_comes_back():
+    entry = entry_of(
+        b"Cache-Control: max-age=60, stale-while-revalidate=30, stale-if-error=90",
+        b"Age: 7",
+        b'ETag: "x"',
+        b"Last-Modified: Tue, 14 Nov 2023 22:13:20 GMT",
+        b"Vary: Accept-Encoding",
+        b"Surrogate-Key: blue green",
+        b"X-Odd: a  b",
+        policy=CachePolicy(tag_headers=("Surrogate-Key",)),
+        request=(b"Accept-Encoding: gzip",),
+    )
+    copy = back(response.encode(entry, NOW - 0.5))
+    assert copy.asked == NOW - 0.5
+    assert {name: getattr(copy.entry, name) for name in COMPARED} == {name: getattr(entry, name) for name in COMPARED}
+    assert [field.line for field in copy.entry.fields] == [field.line for field in entry.fields]
+    assert b"".join(copy.entry.body) == b"hello"
+    assert age_seconds(copy.entry, NOW + 3.0) == age_seconds(entry, NOW + 3.0) >= 10
+
+
+def test_times_move_with_the_clock_that_they_are_of():
+    entry = entry_of(b"Cache-Control: max-age=60")
+    copy = back(response.encode(entry, NOW - 0.5), -100.0)
+    assert age_seconds(copy.entry, NOW - 100.0) == age_seconds(entry, NOW)
+    assert copy.entry.fresh_until == entry.fresh_until - 100.0
+    assert copy.entry.stale_if_error_until == entry.stale_if_error_until - 100.0
+
+
+def test_what_is_for_few_stays_here():
+    assert is_shareable(entry_of(b"Cache-Control: max-age=60"), 100)
+    assert not is_shareable(entry_of(b"Cache-Control: max-age=60", body=b"x" * 101), 100)
+    cookie = entry_of(b"Cache-Control: public, max-age=60", b"Set-Cookie: a=b", policy=CachePolicy(set_cookie="pass"))
+    assert not is_shareable(cookie, 100)
+    part = entry_of(b"Cache-Control: max-age=60")
+    part.first = 0
+    assert not is_shareable(part, 100)
+    assert not is_shareable(entry_of(b"Cache-Control: no-cache", b'ETag: "x"'), 100)
+
+
+def test_a_signpost_names_what_responses_vary_on():
+    assert response.decode(response.encode_vary_marker((b"accept", b"cookie"))) == (b"accept", b"cookie")
+
+
+@given(st.binary(max_size=200) | st.binary(max_size=200).map(lambda octets: b"R" + octets))
+def test_octets_that_are_no_response_are_said_to_be_none(octets):
+    with pytest.raises(Unreadable):
+        response.decode(octets)
+
+
+@given(st.data())
+def test_a_damaged_response_is_read_whole_or_not_at_all(data):
+    octets = response.encode(entry_of(b"Cache-Control: max-age=60", b'ETag: "x"'), NOW)
+    at = data.draw(st.integers(0, len(octets) - 1))
+    damaged = octets[:at] + bytes([data.draw(st.integers(0, 255))]) + octets[at + 1 :]
+    try:
+        copy = response.decode(damaged)
+    except Unreadable:
+        return
+    assert isinstance(copy, Copy | tuple)
+
+
+def test_fields_that_would_break_a_message_are_refused():
+    good = response.encode(entry_of(b"Cache-Control: max-age=60"), NOW)
+    written = msgspec.msgpack.decode(good[1:], type=response.StoredResponse)
+    for line in (b"X: a\r\nSet-Cookie: evil", b"no colon", b"Content-Length: 3", b"Transfer-Encoding: chunked", b"Connection: close"):
+        with pytest.raises(Unreadable):
+            response.decode(b"R" + msgspec.msgpack.encode(msgspec.structs.replace(written, fields=(line,))))
+    with pytest.raises(Unreadable):
+        response.decode(b"R" + msgspec.msgpack.encode(msgspec.structs.replace(written, reason=b"OK\r\nX: y")))
