@@ -1,4 +1,4 @@
-"""Questions to peers and their answers, over connections of their own: each with a deadline, each peer behind a breaker."""
+"""Peer cache requests over dedicated connections, with a deadline per request and a circuit breaker per peer."""
 
 import asyncio
 from collections import OrderedDict

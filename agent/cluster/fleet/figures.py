@@ -1,4 +1,4 @@
-"""What the fleet's cache counts."""
+"""Counters of the peer cache."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""The agent as a home of keys: it answers what it has, lets one of those that ask load the rest, and tells the others."""
+"""The owner of a key: serves cached values, grants the fill lease to one requester on a miss and notifies the others."""
 
 import asyncio
 import time

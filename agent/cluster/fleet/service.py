@@ -1,4 +1,4 @@
-"""One agent's part in a cache that the agents of its region have together: who is home to a key, and what that agent says."""
+"""The peer cache service: finds the owner of a key and queries it."""
 
 import asyncio
 import time
