@@ -53,6 +53,8 @@ CONSENSUS = (
 INTERPRETED = {"config.py", "messages.py", "__init__.py"}
 # Warnings about generated C are not actionable, and GCC's indentation check is very slow on files of this size.
 NO_WARNINGS = ("-w", "-Wno-all", "-Wno-misleading-indentation")
+# Call functions directly instead of through the dynamic linker's jump table.
+DIRECT_CALLS = ("-fvisibility=hidden", "-fno-plt")
 
 
 class OptionalBuildExt(build_ext):
@@ -69,7 +71,7 @@ class OptionalBuildExt(build_ext):
         # Start the large libraries before the small per-module shims.
         self.extensions.sort(key=lambda extension: not extension.name.endswith("__mypyc"))
         for extension in self.extensions:
-            extension.extra_compile_args = [*extension.extra_compile_args, *NO_WARNINGS]
+            extension.extra_compile_args = [*extension.extra_compile_args, *NO_WARNINGS, *DIRECT_CALLS]
         super().build_extensions()
 
     def run(self) -> None:

@@ -14,6 +14,7 @@ from agent.core.cache.config import CachePolicy
 from agent.core.cache.store import CacheStore
 from agent.core.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, WhyConfig
 from agent.core.http.dates import format_http_date, parse_http_date
+from agent.core.http.fields import REQUEST_ID, TRACEPARENT
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.breaker import CircuitBreaker
@@ -161,6 +162,8 @@ class DataPath:
         """The latest reading of `clock`, which whatever the loop calls first takes anew, and what follows in the same turn from here."""
         self._wall_offset_s = 0.0
         self.set_wall()
+        self._unique_heads = False
+        """The last head had a request or trace id. The next probably has one too, so hashing it for the memo would be wasted."""
         self._heads: dict[bytes, RequestHead] = {}
         self._seen: set[int] = set()
         self._rng = 0x9E3779B97F4A7C15
@@ -201,11 +204,12 @@ class DataPath:
 
     def parse_head(self, raw: bytes) -> RequestHead:
         """`parse_request_head` behind the memo of whole heads."""
-        head = self._heads.get(raw)
+        head = self.known_head(raw)
         if head is not None:
             return head
         head = parse_request_head(raw, self.http.header_count_max, self.http.target_bytes_max)
-        if len(raw) <= HEAD_BYTES_MAX:
+        self._unique_heads = head.flags & (REQUEST_ID | TRACEPARENT) != 0
+        if not self._unique_heads and len(raw) <= HEAD_BYTES_MAX:
             mark = hash(raw)
             seen = self._seen
             if mark in seen:
@@ -219,8 +223,8 @@ class DataPath:
         return head
 
     def known_head(self, raw: bytes) -> RequestHead | None:
-        """The parsed head, where exactly these octets are remembered."""
-        return self._heads.get(raw)
+        """The parsed head, if exactly these bytes are memoised."""
+        return None if self._unique_heads or len(raw) > HEAD_BYTES_MAX else self._heads.get(raw)
 
     def clock(self) -> float:
         """Monotonic seconds, finer than the loop's own clock, on the same scale; `now` remembers the reading."""

@@ -25,6 +25,8 @@ class Gate:
         self.plans: dict[bytes, Plan] = {}
         """Plans of simple heads by request line and authority (pipeline.plan_for), made for `plans_of`."""
         self.plans_of: object = None
+        self.plans_authority = b""
+        """The authority of plans whose key names none."""
 
 
 class Plan:

@@ -10,7 +10,7 @@ from agent.core.cache.rules import may_lookup, primary_key, site_told
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
 from agent.core.http.forwarding import via_count
-from agent.core.http.head import RequestHead, read_port
+from agent.core.http.head import KEEP_ALIVE_ONLY, RequestHead, read_port
 from agent.core.routing.deadline import deadline_of
 from agent.core.routing.endpoint import hash_of
 from agent.core.routing.keys import cookie_value
@@ -32,7 +32,7 @@ LOOP_MAX: Final = 8
 """A request that has passed this agent's pseudonym so often goes in circles."""
 
 _NOT_PLAIN: Final = f.CACHE_CONTROL | f.PRAGMA | f.RANGE | f.CONDITIONAL | f.WHY | f.EXPECT | f.HOP | f.CONTENT_LENGTH | f.TRANSFER_ENCODING
-_OF_ITS_OWN: Final = _NOT_PLAIN | f.CONNECTION | f.UPGRADE
+_OF_ITS_OWN: Final = _NOT_PLAIN | f.UPGRADE
 """Fields by which the plan of a head may differ from that of another with the same request line and authority."""
 PLANS_MAX: Final = 2048
 PLAN_LINE_BYTES_MAX: Final = 512
@@ -46,12 +46,17 @@ def plan_for(gate: Gate, head: RequestHead) -> Plan:
         return plan
     table = gate.table
     known: Plan | None = None
-    simple = not head.flags & _OF_ITS_OWN and head.keep_alive and head.minor == 1
+    # No field but the host affects the plan of a POST, which never reads the cache.
+    simple = head.method == b"POST" or (
+        not head.flags & _OF_ITS_OWN and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
+    )
     if simple and not table.by_fields and len(head.line) <= PLAN_LINE_BYTES_MAX:
         if gate.plans_of is not table or len(gate.plans) >= PLANS_MAX:
             gate.plans = {}
             gate.plans_of = table
-        key = head.line + b" " + head.authority
+            gate.plans_authority = head.authority
+        # The parser has already hashed the request line, so the first authority seen uses that alone as its key.
+        key = head.line if head.authority == gate.plans_authority else b"%b %b" % (head.line, head.authority)
         if head.flags & f.FORWARDED:
             key += site_told(head)
         known = gate.plans.get(key)

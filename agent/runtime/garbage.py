@@ -9,6 +9,8 @@ import gc
 from time import perf_counter, thread_time
 from typing import Any, Final
 
+YOUNG_OBJECTS: Final = 5000
+"""Net allocations between young collections. Requests in flight alone exceed Python 3.11's 700, and they leave no cycles."""
 WALK_S: Final = 0.002
 """What a full collection that was busy for so long has left is not walked again…"""
 AGAIN_S: Final = 900.0
@@ -35,6 +37,7 @@ class Collector:
         gc.unfreeze()
         gc.collect()
         gc.freeze()
+        gc.set_threshold(YOUNG_OBJECTS, 2, 7)  # keeps older generations, and so their pauses, about as small as by default
         gc.enable()
         self.pause_max_s = 0.0
         self._aside_since = 0.0

@@ -193,6 +193,44 @@ def parse_line(line: bytes) -> Field:
     return field
 
 
+_ILLEGAL_TO_SPACE: Final = bytes([byte if byte in _VALUE_OCTETS else _SPACE for byte in range(256)])
+"""A translation that leaves exactly the legal values unchanged."""
+
+
+class LinePredictor:
+    """Parses the line at one position of successive heads.
+
+    Clients send their fields in a fixed order, so a line usually repeats the previous one, or at least its name. Comparing bytes is
+    cheaper than the hashing and splitting in `parse_line`, which handles every other case and gives the same result.
+    """
+
+    def __init__(self) -> None:
+        self._field: Field | None = None
+        self._prefix = b""
+        """``Name: `` if the previous field is one whose value is never kept."""
+        self._name = b""
+        self._flags = 0
+
+    def parse(self, line: bytes) -> Field:
+        previous = self._field
+        if previous is not None:
+            if previous.line == line:
+                return previous
+        elif len(self._prefix) > 0 and line.startswith(self._prefix):
+            value = line[len(self._prefix) :]
+            if len(value) > 0 and value[0] > _SPACE and value[-1] > _SPACE and value.translate(_ILLEGAL_TO_SPACE) == value:
+                return Field(self._name, value, line, self._flags)
+        field = parse_line(line)
+        if field.name in NEVER_KEPT:
+            self._field = None
+            self._prefix = line[: len(field.name)] + b": "
+            self._name = field.name
+            self._flags = field.flags
+        elif len(line) <= MEMO_LINE_BYTES_MAX:
+            self._field = field
+        return field
+
+
 def _name(raw: bytes, line: bytes) -> Name:
     if _TOKEN.fullmatch(raw) is None:
         raise BadMessage(400, _blame(line))

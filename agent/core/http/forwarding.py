@@ -81,7 +81,8 @@ def request_prefix(
         lines.append(b"Connection: TE")
         lines.append(b"TE: trailers")
     if head.minor == 1 and not head.flags & (f.VIA | f.FORWARDED):
-        return _CRLF.join(lines) + _CRLF + _tails.tail(head, policy, client)
+        lines.append(_tails.tail(head, policy, client))
+        return _CRLF.join(lines)
     _add_tail(lines, head, policy, client)
     lines.append(b"")
     return _CRLF.join(lines)
@@ -105,8 +106,13 @@ class Tails:
     def __init__(self) -> None:
         self.policy: HeaderPolicy | None = None
         self.known: dict[bytes, bytes] = {}
+        self.last_client = b""
+        self.last_authority = b""
+        self.last_tail = b""
 
     def tail(self, head: RequestHead, policy: HeaderPolicy, client: bytes) -> bytes:
+        if policy is self.policy and client == self.last_client and head.authority == self.last_authority:
+            return self.last_tail
         if policy is not self.policy or len(self.known) >= TAILS_MAX:
             self.policy = policy
             self.known = {}
@@ -118,6 +124,9 @@ class Tails:
             lines.append(b"")
             tail = _CRLF.join(lines)
             self.known[key] = tail
+        self.last_client = client
+        self.last_authority = head.authority
+        self.last_tail = tail
         return tail
 
 
@@ -196,7 +205,7 @@ def forward_response_head(
     shared = edits is None and not head.flags & f.CACHE_STATUS and head.flags & f.DATE != 0
     circumstances = framing << 2 | client_minor << 1 | keep_alive
     if shared and head.wire_policy is policy and head.wire_for == circumstances:
-        return head.wire + own + _CRLF
+        return b"%b%b\r\n" % (head.wire, own)
     lines = _response_lines(head, policy, edits, framing)
     flags = head.flags
     if not flags & f.DATE and head.status >= 200:

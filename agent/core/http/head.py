@@ -9,7 +9,7 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
-from agent.core.http.fields import Field, parse_line
+from agent.core.http.fields import Field, LinePredictor, parse_line
 from agent.core.http.repeats import NO_OPTIONS, options_of, read_request_line, read_status_line
 
 NO_BODY: Final = 0
@@ -24,6 +24,8 @@ LENGTH_DIGITS_MAX: Final = 18
 
 _OWN_OPTIONS: Final = frozenset({b"close", b"keep-alive", b"upgrade", b"te", b"proxy-connection", b"http2-settings"})
 """Options that name no field, or one that never passes."""
+KEEP_ALIVE_ONLY: Final = frozenset({b"keep-alive"})
+"""The options that most clients send; compared by identity."""
 _CONNECTION_OR_HOP: Final = f.CONNECTION | f.HOP
 _LENGTH_OR_CODING: Final = f.CONTENT_LENGTH | f.TRANSFER_ENCODING
 NON_REPEATABLE_METHODS: Final = frozenset({b"POST", b"PATCH", b"CONNECT"})
@@ -67,7 +69,7 @@ class Head:
         for field in self.fields:
             if field.flags & _CONNECTION_OR_HOP and (field.name == b"connection" or field.name == b"proxy-connection"):
                 value = field.value if value is None else value + b"," + field.value
-        found = options_of(value) if value is not None else NO_OPTIONS
+        found = NO_OPTIONS if value is None else KEEP_ALIVE_ONLY if value == b"keep-alive" else options_of(value)
         self.options = found
         return found
 
@@ -76,11 +78,13 @@ class Head:
         if not self.flags & _CONNECTION_OR_HOP:
             return NO_OPTIONS
         options = self.connection_options()
-        return NO_OPTIONS if options <= _OWN_OPTIONS else options
+        return NO_OPTIONS if options is KEEP_ALIVE_ONLY or options <= _OWN_OPTIONS else options
 
     def _read_connection(self) -> None:
         options = self.connection_options()
-        if b"close" in options:
+        if options is KEEP_ALIVE_ONLY:
+            self.keep_alive = True
+        elif b"close" in options:
             self.keep_alive = False
         elif b"keep-alive" in options:
             self.keep_alive = True
@@ -113,7 +117,7 @@ class Head:
         if not length.isdigit() or len(length) > LENGTH_DIGITS_MAX:
             raise BadMessage(400, f"Content-Length {length[:40]!r} is not a number of octets")
         self.content_length = int(length)
-        if length[:1] != b"0" or len(length) == 1:
+        if not length.startswith(b"0") or len(length) == 1:
             self.length_line = line
         return False
 
@@ -170,6 +174,10 @@ class ResponseHead(Head):
         self.wire_for = -1
 
 
+PREDICTED_LINES: Final = 24
+_predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
+
+
 def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max: int = 16_384) -> RequestHead:
     """A request's head from its first octet through the empty line. Raises `BadMessage` with the status to answer."""
     lines = raw[:-4].split(b"\r\n")
@@ -179,7 +187,7 @@ def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max
     fields: list[Field] = []
     flags = 0
     for index in range(1, len(lines)):
-        field = parse_line(lines[index])
+        field = _predictors[index].parse(lines[index]) if index < PREDICTED_LINES else parse_line(lines[index])
         flags |= field.flags
         fields.append(field)
     head = RequestHead(first.minor, fields, flags, first.method, first.target)

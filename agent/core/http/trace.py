@@ -8,15 +8,16 @@ from agent.core.http.head import RequestHead
 
 _TRACE_PARENT: Final = re.compile(rb"([0-9a-f]{2})-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]*)?")
 
-_VERSION_00: Final = re.compile(rb"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
-_NO_TRACE: Final = b"0" * 32
+_HEX_TO_ZERO: Final = bytes.maketrans(b"123456789abcdef", b"0" * 15)
+_NO_TRACE: Final = b"00-" + b"0" * 32
 _NO_PARENT: Final = b"0" * 16
+_VERSION_00_SHAPE: Final = _NO_TRACE + b"-" + _NO_PARENT + b"-00"
 
 
 def is_trace_parent(value: bytes) -> bool:
     """A traceparent of version 00, or of a later one as far as it can be understood. Neither id may be all zeros."""
-    if _VERSION_00.fullmatch(value) is not None:  # nearly all there are
-        return value[3:35] != _NO_TRACE and value[36:52] != _NO_PARENT
+    if value.startswith(b"00") and value.translate(_HEX_TO_ZERO) == _VERSION_00_SHAPE:  # the common case, without a regex
+        return not value.startswith(_NO_TRACE) and value[36:52] != _NO_PARENT
     match = _TRACE_PARENT.fullmatch(value)
     if match is None:
         return False
