@@ -11,9 +11,8 @@ from agent.core.routing.endpoint import OK, SERVER_ERROR, Board, Endpoint, Endpo
 
 def endpoints(count: int) -> list[Endpoint]:
     board = Board()
-    made = [
-        Endpoint(EndpointSpec("10.0.0.1", 80 + number), Balance(), Breaker(enabled=True), Outlier(), board, 0.0) for number in range(count)
-    ]
+    config = Breaker(failures="errors")
+    made = [Endpoint(EndpointSpec("10.0.0.1", 80 + number), Balance(), config, Outlier(), board, 0.0) for number in range(count)]
     board.dirty = False
     return made
 

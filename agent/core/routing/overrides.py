@@ -25,7 +25,7 @@ def parse_overrides(entries: Iterable[str]) -> dict[str, dict[str, Any]]:
         if name not in kinds:
             raise ValueError(f"{found}, expected a field among {', '.join(kinds)}")
         kind = kinds[name]
-        value = text.split() if get_origin(kind) is tuple else with_numbers(text.strip(), kind)
+        value: Any = text.split() if get_origin(kind) is tuple else with_numbers(text.strip(), kind)
         try:
             value = msgspec.convert(value, kind, strict=False)
         except msgspec.ValidationError as error:

@@ -75,7 +75,7 @@ def test_without_a_budget_the_same_is_four_times_the_load() -> None:
 
 
 def test_a_service_that_fails_wholly_is_spared_by_its_breaker() -> None:
-    world = World(10, 1)
+    world = World(10, 1, breaker=Breaker(failures="errors"))
     for server in world.servers.values():
         server.outcome = outcome.SERVER_ERROR
     world.load(1000.0, until=20.0)
