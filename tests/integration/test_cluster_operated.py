@@ -21,6 +21,7 @@ def cluster(agent: AgentProcess, *words: str, given: str = "") -> subprocess.Com
     return pilotfish("cluster", *words, "--admin", f"{agent.admin[0]}:{agent.admin[1]}", given=given)
 
 
+@pytest.mark.slow
 def test_a_member_that_was_killed_and_does_not_come_back_is_removed() -> None:
     with Mesh("a", "b", "c") as mesh:
         mesh.wait_for(["a", "b", "c"], **ALIVE)

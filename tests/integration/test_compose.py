@@ -5,7 +5,6 @@ import importlib
 import json
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -17,21 +16,13 @@ import yaml
 from agent.app.settings import load
 from agent.cli.main import COMMANDS
 from tests.harness.composed import Composed
+from tests.harness.programs import require_program
 from tests.harness.wait import wait_until
 from tests.integration.test_docs import shell_lines
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKER = ROOT / "docker"
 SCRIPTS = sorted(DOCKER.glob("*/*.sh"))
-
-
-def program(name: str) -> str:
-    """Beside this Python, or on the PATH."""
-    beside = Path(sys.executable).with_name(name)
-    found = str(beside) if beside.exists() else shutil.which(name)
-    if found is None:
-        pytest.skip(f"there is no {name}")
-    return found
 
 
 def said(*words: str) -> str:
@@ -44,7 +35,7 @@ def said(*words: str) -> str:
 def services() -> dict[str, Any]:
     """Every service, with what anchors, defaults and profiles make of it."""
     words = ("--file", "docker/compose.yaml", "--profile", "*", "config", "--format", "json")
-    found: dict[str, Any] = json.loads(said(program("docker-compose"), *words))["services"]
+    found: dict[str, Any] = json.loads(said(require_program("docker-compose"), *words))["services"]
     return found
 
 
@@ -86,7 +77,7 @@ def test_each_image_of_ours_is_built_once(services: dict[str, Any]) -> None:
 
 
 def test_the_image_is_built_from_what_is_there() -> None:
-    said(program("hadolint"), "docker/Dockerfile")
+    said(require_program("hadolint"), "docker/Dockerfile")
     ignored = (ROOT / ".dockerignore").read_text(encoding="utf-8").split()
     for line in (DOCKER / "Dockerfile").read_text(encoding="utf-8").splitlines():
         if line.startswith("COPY ") and "--from" not in line:
@@ -102,7 +93,7 @@ def test_prometheus_takes_its_file_and_scrapes_every_agent(services: dict[str, A
     hosts = [target.partition(":")[0] for target in scraped["static_configs"][0]["targets"]] + scraped["dns_sd_configs"][0]["names"]
     agents = {(one.get("network_mode") or f"service:{name}")[8:] for name, one in services.items() if one.get("image") == "pilotfish:local"}
     assert set(hosts) == agents
-    said(program("promtool"), "check", "config", str(tmp_path / "prometheus.yaml"))
+    said(require_program("promtool"), "check", "config", str(tmp_path / "prometheus.yaml"))
 
 
 def test_grafana_finds_its_dashboards_and_prometheus(services: dict[str, Any]) -> None:
@@ -115,7 +106,7 @@ def test_grafana_finds_its_dashboards_and_prometheus(services: dict[str, Any]) -
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
 def test_scripts_are_sound(script: Path) -> None:
-    said(program("shellcheck"), str(script))
+    said(require_program("shellcheck"), str(script))
 
 
 def test_the_commands_of_the_page_name_services_and_options_that_there_are(services: dict[str, Any]) -> None:
@@ -136,7 +127,7 @@ def test_the_commands_of_the_page_name_services_and_options_that_there_are(servi
 @pytest.mark.skipif(os.getuid() != 0, reason="networks of its own need root")
 def test_services_find_each_other_when_their_commands_run_in_such_networks(services: dict[str, Any], tmp_path: Path) -> None:
     """Two agents with their applications, the coordinator, and Redis, which becomes a cluster."""
-    program("redis-cli")
+    require_program("redis-cli")
     names = ["redis-1", "redis-2", "redis-3", "redis-cluster", "coordinator", "eu-1", "eu-1-agent", "eu-2", "eu-2-agent"]
     with Composed(services, names, tmp_path) as composed:
 

@@ -104,6 +104,7 @@ def test_a_set_that_cannot_be_placed_holds_up_no_other(monkeypatch: pytest.Monke
         wait_until(placed, "the other set's map")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["affinity", "slices", "exclusive"])
 def test_an_instance_that_can_answer_later_than_others_gets_its_share_then(mode: str) -> None:
     """It has been there all the while: its application had not started yet, or somebody had let it own nothing."""

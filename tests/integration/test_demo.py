@@ -80,6 +80,7 @@ def test_killing_an_instance_as_the_demo_suggests_shows_and_nothing_fails(termin
     assert re.search(r"stopped: \d+ requests, 0 failed", terminal.text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["SIGTERM", "the terminal closes", "SIGKILL"])
 def test_no_process_is_left_behind(terminal: Terminal, how: str) -> None:
     terminal.until(r"app\s+│\s+\d+", "the view")

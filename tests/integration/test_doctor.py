@@ -7,6 +7,8 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.harness.addresses import closed_address
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
@@ -88,6 +90,7 @@ def test_requests_that_no_service_claims_and_logs_and_traces_that_nobody_takes(t
             assert says(found, "the collector of traces took 0 of 1 exports", "4318")
 
 
+@pytest.mark.slow
 def test_an_agent_that_is_not_ready_and_one_that_stands_still() -> None:
     config = {
         "services": {},

@@ -148,6 +148,7 @@ def test_several_rolling_restarts_under_load_fail_no_request(load_of: type[Load]
         instance.kill()
 
 
+@pytest.mark.slow
 def test_a_younger_agent_that_leaves_hands_its_connections_to_the_older_one() -> None:
     """A rollout that is taken back."""
     instance = Instance()

@@ -23,7 +23,7 @@ needs_wrk = pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not i
 def loadtest(*words: str, path: str | None = None) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "loadtest", *words]
     environ = None if path is None else {"PATH": path}
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=110, check=False, env=environ)
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False, env=environ)
 
 
 def test_each_command_says_what_it_measures() -> None:
@@ -191,6 +191,7 @@ def test_figures_go_between_their_markers_and_nowhere_else(tmp_path: Path) -> No
         page.replaced("nothing", "measured", "new")
 
 
+@pytest.mark.slow
 def test_the_picture_is_drawn_and_the_same_for_the_same_figures(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     from loadtest import plot

@@ -32,8 +32,11 @@ sys.exit(serve())
 @pytest.mark.slow
 @pytest.mark.parametrize("workload", ["lin-kv", "broadcast", "txn-list-append", "txn-rw-register"])
 def test_workloads_under_partitions(workload: str) -> None:
-    result = run(Plan(workload=workload, seconds=5.0, clients=6, partition=True, partition_s=1.5, loss=0.01, client_timeout_s=0.5))
-    assert result.good, result.text + result.stderr
+    for seconds in (5.0, 20.0, 60.0):  # a busy machine needs longer for enough operations; every history must be valid
+        result = run(Plan(workload=workload, seconds=seconds, clients=6, partition=True, partition_s=1.5, loss=0.01, client_timeout_s=0.5))
+        assert result.good, result.text + result.stderr
+        if result.answered > 100:
+            break
     assert result.answered > 100, result.stderr
 
 

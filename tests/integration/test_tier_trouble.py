@@ -79,6 +79,7 @@ def test_a_slow_redis_is_not_asked_and_asked_again_when_it_is_quick(link: SlowLi
     uvloop.run(scenario())
 
 
+@pytest.mark.slow
 def test_a_stopped_redis_that_goes_on(server: RedisServer, link: SlowLink) -> None:
     async def scenario() -> None:
         tier = await through(link, timeout=TIMEOUT_S)
@@ -114,6 +115,7 @@ def test_who_only_asks_for_leases_finds_out_as_soon(server: RedisServer, link: S
     uvloop.run(scenario())
 
 
+@pytest.mark.slow
 def test_a_connection_that_is_half_open(link: SlowLink) -> None:
     """Nothing comes and nothing says so. Afterwards the old connections are dead, and new ones are made."""
 

@@ -72,6 +72,7 @@ def test_one_seed_is_one_schedule_in_every_process() -> None:
     assert len(set(traces.pop().split(","))) == 12
 
 
+@pytest.mark.slow
 def test_after_the_leaders_death_commands_are_answered_within_two_seconds() -> None:
     """With the default timings, from the crash to the next command that a client is told of."""
     found = measure(raft(RaftConfig()), range(1, 61))
