@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from agent.app.config_env import conceal
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
 from agent.core.routing.cluster import Cluster
@@ -152,7 +153,7 @@ class Agent(AgentContext):
             try:
                 await feature.start()
             except OSError as error:
-                self.log.error("cannot start", error=str(error))
+                self.log.error("cannot start", error=conceal(str(error)))
             else:
                 feature.started()
 

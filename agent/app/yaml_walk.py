@@ -129,7 +129,8 @@ class Walker:
         if depth > DEPTH_MAX:
             self._bad(path, node, f"merges are more than {DEPTH_MAX} levels deep (or a mapping merges itself)")
             raise _LimitError
-        pairs, sources = [], []
+        pairs = []
+        sources: list[yaml.Node] = []
         for key, value in node.value:
             if key.tag == "tag:yaml.org,2002:merge":
                 self._charge(path, key, 1, 0)

@@ -16,11 +16,11 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_prometheus
 
+from agent.admin.metric_definitions import definitions
+from agent.admin.openapi import build_document
 from agent.admin.server import AdminServer
 from agent.app.reference import CATALOGUE, DOCUMENT, PROCESS, sample_names
 from agent.app.registry import FEATURES
-from agent.features.cluster.openapi import PATHS as CLUSTER_PATHS
-from agent.features.consensus.openapi import PATHS as CONSENSUS_PATHS
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.upstream import Received, Upstream, response
@@ -150,13 +150,14 @@ def test_answers_are_as_documented(agent: AgentProcess, method: str, path: str, 
 def test_every_documented_endpoint_and_status_is_called_somewhere_above() -> None:
     """`/metrics` and `/drain`, what says that it is not ready, the cluster, consensus and the page have tests of their own; so has
     `/load` with a cluster (tests/integration/test_mesh_purges.py)."""
+    covered = build_document(spec for spec in FEATURES if spec.name == "prefetch")["paths"]
     called = {(path, method, status) for method, path, _, _, status in CALLS}
     documented = {
         (path, method, int(status))
         for path, methods in DOCUMENT["paths"].items()
         for method, one in methods.items()
         for status in one["responses"]
-        if path not in CLUSTER_PATHS and path not in CONSENSUS_PATHS
+        if path in covered
     }
     elsewhere = {("/metrics", "get", 200), ("/withdraw", "post", 200), ("/drain", "post", 202), ("/reload", "post", 409)}
     elsewhere |= {("/load", "post", 200), ("/load", "post", 400)}
@@ -226,36 +227,9 @@ def test_every_metric_is_described_and_every_described_one_is_there(agent: Agent
     described = {sample for name in (*CATALOGUE, *PROCESS) for sample in sample_names(name)}
     # An eviction and a plugin's own event need a store that is full and a plugin that counts.
     rare = {"pilotfish_plugin_events_total"}
-    # Those of the cluster need one (tests/integration/test_mesh_purges.py).
-    rare |= {name for name in described if name.startswith("pilotfish_mesh_")}
-    # Those of the replicated state need consensus (tests/unit/state/test_state_metrics.py).
-    rare |= {name for name in described if name.startswith("pilotfish_state_")}
-    # Those of the applications' API need one that listens (tests/unit/state/test_state_metrics.py).
-    rare |= {name for name in described if name.startswith("pilotfish_api_")}
-    # Those of scaling are a coordinator's (tests/integration/test_scaling.py).
-    rare |= {name for name in described if name.startswith("pilotfish_scaling_")}
-    # Those of the injector are another process's (tests/integration/test_injector.py).
-    rare |= {name for name in described if name.startswith("pilotfish_injector_")}
-    # So do the group's (tests/integration/test_consensus_operated.py).
-    rare |= {name for name in described if name.startswith("pilotfish_consensus_")}
-    # Those of the tiers need Redis (tests/integration/test_tier_operated.py, test_tier_trouble.py).
-    rare |= {name for name in described if name.startswith("pilotfish_tier_")}
-    # Those of the cache of objects need one (tests/integration/test_objects_agents.py).
-    rare |= {name for name in described if name.startswith("pilotfish_object_")}
-    # And those of the group of all regions (tests/integration/test_hierarchy.py).
-    rare |= {name for name in described if name.startswith("pilotfish_global_")}
-    # Those of a cache that agents have together need other agents (tests/integration/test_shared_cache.py).
-    rare |= {name for name in described if name.startswith(("pilotfish_cache_beyond_", "pilotfish_peer_cache_", "pilotfish_warm_"))}
-    # Those of a coordinator and of the way to one need one (tests/integration/test_control_processes.py).
-    rare |= {name for name in described if name.startswith(("pilotfish_control_", "pilotfish_coordinator_"))}
-    # Those of shards need a service that has some (tests/integration/test_shards.py).
-    rare |= {name for name in described if name.startswith("pilotfish_shards_")}
-    # Those of traces need a collector (tests/integration/test_tracing.py).
-    rare |= {name for name in described if name.startswith("pilotfish_tracing_")}
-    assert told - described == set()
-    assert {
-        name for name in described - told if not name.startswith("pilotfish_cluster_")
-    } <= rare  # tests of the cluster see to the others
+    # Features that this agent does not enable have their own tests.
+    enabled = definitions(spec for spec in FEATURES if spec.name == "prefetch")
+    assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}
     page = (ROOT / "docs" / "metrics.md").read_text()
     assert set(re.findall(r"`((?:pilotfish|process)_\w+)`", page)) == described
 

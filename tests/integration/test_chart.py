@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.app import check
 from agent.app.settings import load
+from agent.cli.commands import check
 from agent.injector.pod import inject
 from charts.document import made
 from tests.harness.chart import CHART, helm, rendered

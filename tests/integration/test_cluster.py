@@ -316,6 +316,4 @@ def test_an_agent_alone_serves_and_an_agent_without_a_cluster_loads_nothing_of_i
         "agent.cluster.hierarchy",
         "agent.cluster.hierarchy.config",
         "agent.cluster.consensus.config",
-        "agent.cluster.consensus.validate",
-        "agent.cluster.validate",
     ]

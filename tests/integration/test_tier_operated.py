@@ -79,10 +79,7 @@ def test_the_log_says_that_no_sentinel_tells_who_is_primary_and_why(tmp_path: Pa
 def test_without_tiers_nothing_of_redis_is_loaded() -> None:
     code = "import sys, agent.app.agent, agent.cli.commands.agent, agent.admin.server; print([m for m in sys.modules if 'redis' in m])"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
-    assert loaded.strip() in (
-        "['agent.runtime.redis', 'agent.runtime.redis.config', 'agent.runtime.redis.validate']",
-        "['agent.runtime.redis', 'agent.runtime.redis.config', 'agent.runtime.redis.interfaces', 'agent.runtime.redis.validate']",
-    )
+    assert loaded.strip() == "['agent.runtime.redis', 'agent.runtime.redis.config']"
 
 
 def test_the_catalogue_and_the_document_know_of_tiers() -> None:
