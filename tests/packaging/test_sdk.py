@@ -1,6 +1,7 @@
 """The `pilotfish` package and its `agent.client` alias."""
 
 import importlib
+import pickle
 import sys
 import tomllib
 
@@ -19,6 +20,12 @@ def test_old_import_paths_give_the_same_objects():
     for stub in stubs:
         declared = stub.read_text().split()[1]
         assert importlib.import_module(f"agent.client.{stub.stem}") is importlib.import_module(declared)
+
+
+def test_pickles_keep_the_released_class_path():
+    written = agent.client.Written(7, 1)
+    assert b"agent.client.types" in pickle.dumps(written)
+    assert pickle.loads(pickle.dumps(written)) == written
 
 
 def test_application_may_have_its_own_agent_module(tmp_path):
