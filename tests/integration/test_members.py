@@ -103,12 +103,15 @@ def test_members_find_each_other_speak_and_see_one_die(kind: str, tmp_path: Path
         members[1].driver.feed(SendUser("e", bytes(100_000)))
         await until(lambda: any(b"to all" in member.delivered for member in members), "the broadcast to reach the first")
         await until(lambda: bytes(100_000) in members[4].delivered, "the large message")
+        assert [member.driver.links.dropped for member in members] == [{}] * 5
         await members[4].stop()
         await until(lambda: all_see(members[:4], "dead", "e"), "the death")
         assert all_see(members[:4], "alive", "abcd")
         for member in members[:4]:
             await member.stop()
-            assert (member.driver.links.dropped, member.driver.links.faults) == ({}, 0)
+            # A member that stops cuts the streams that it has open, and its peers count those.
+            assert set(member.driver.links.dropped) <= {"stream_broken", "truncated"}
+            assert member.driver.links.faults == 0
 
     run(work)
 
