@@ -1,0 +1,42 @@
+// The application of app.py for Node, without WebSockets. Usage: node server.mjs LISTENING_FD
+// Extra script fields: duplex (echo the body as it arrives), hints (a Link for 103 Early Hints) and trailers.
+import { createHash } from "node:crypto";
+import { appendFileSync, existsSync } from "node:fs";
+import { createServer } from "node:http";
+import { setTimeout as sleep } from "node:timers/promises";
+import { gzipSync } from "node:zlib";
+
+const ECHOED = ["authorization", "cookie", "content-type", "accept-encoding", "user-agent", "range", "if-none-match", "x-custom"];
+
+async function handle(request, response) {
+  const script = JSON.parse(request.headers["x-script"] ?? "{}");
+  if (script.duplex) return request.pipe(response);
+  if (script.hints) response.writeEarlyHints({ link: script.hints });
+  if (script.trailers) response.addTrailers(script.trailers);
+  const hash = createHash("sha256");
+  if (!script.early) for await (const data of request) hash.update(data);
+  if (script.log) appendFileSync(script.log, "called\n");
+  if (script.delay) await sleep(script.delay * 1000);
+  const echo = { method: request.method, target: request.url, sha256: hash.digest("hex") };
+  for (const name of ECHOED) echo[name] = request.headers[name];
+  let piece = Buffer.from((script.text ?? JSON.stringify(echo)).repeat(script.repeat ?? 1));
+  response.statusCode = script.status ?? 200;
+  response.setHeader("x-seen-via", request.headers.via ?? "none");
+  for (const [name, value] of script.headers ?? []) response.appendHeader(name, value);
+  if (script.gzip) {
+    piece = gzipSync(piece);
+    response.setHeader("content-encoding", "gzip");
+  }
+  if (!script.pieces && ![204, 304].includes(script.status)) response.setHeader("content-length", piece.length);
+  if (!script.pieces) return response.end(piece);
+  const write = () => new Promise((done) => response.write(piece, done));
+  await write();
+  while (script.gate && !existsSync(script.gate)) await sleep(10);
+  for (let sent = 1; sent < script.pieces; sent++) {
+    if (script.gap) await sleep(script.gap * 1000);
+    await write();
+  }
+  return script.abort ? response.destroy() : response.end();
+}
+
+createServer((request, response) => handle(request, response).catch(() => response.destroy())).listen({ fd: Number(process.argv[2]) });
