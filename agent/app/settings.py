@@ -163,7 +163,8 @@ def _compose(text: str, source: str) -> yaml.Node | None:
     return node
 
 
-_LOOKALIKES = {
+_PASTE_MISTAKES = {
+    "```": "a Markdown code fence: remove it",
     "\t": "a tab: use spaces",
     "\u00a0": "a non-breaking space (U+00A0): use a plain space",
     "\u202f": "a non-breaking space (U+202F): use a plain space",
@@ -176,10 +177,10 @@ _LOOKALIKES = {
 
 
 def _typing_hints(text: str) -> dict[int, str]:
-    """Name the characters that are hard to see in an editor, by line number. Comments are ignored."""
-    present = [character for character in _LOOKALIKES if character in text]
+    """Name invisible or pasted characters, by line number. Comments are ignored."""
+    present = [character for character in _PASTE_MISTAKES if character in text]
     return {
-        number: f"; line {number} contains {_LOOKALIKES[character]}"
+        number: f"; line {number} contains {_PASTE_MISTAKES[character]}"
         for number, line in enumerate(text.splitlines(), 1)
         for character in present
         if character in line.partition("#")[0]

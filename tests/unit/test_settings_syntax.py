@@ -128,6 +128,7 @@ def test_warnings(loaded):
         ("agent:\n\tid: a", "line 2 contains a tab"),
         ("agent:\n\u00a0\u00a0id: a", "line 2 contains a non-breaking space"),
         ("agent:\n  id:\u00a0a\n  zone: b", "line 2 contains a non-breaking space"),
+        ("```yaml\nagent: {}\n```", "Markdown code fence"),
         ("agent: {id: ${A}}", "in quotes"),
         ("cache: {size: '${A}'}", "A is not set"),
         ("agent: {<<: 1}", "after <<, expected a mapping"),
