@@ -1,4 +1,4 @@
-"""What applications and operators tell the agent about data and load: purges, here and on every agent of the cluster, and reports."""
+"""Handlers that applications call: `POST /cache/purge` and `POST /load`."""
 
 import re
 from typing import TYPE_CHECKING, Any, Final

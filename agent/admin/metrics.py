@@ -1,4 +1,4 @@
-"""The agent's counters as Prometheus or OpenMetrics text, put together at the scrape."""
+"""Renders the proxy's and the features' metrics as Prometheus or OpenMetrics text."""
 
 from collections.abc import Iterable
 from time import perf_counter, time

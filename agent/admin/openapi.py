@@ -1,4 +1,4 @@
-"""The OpenAPI document of the admin API. Tests hold it against the routes, and every answer against its schema."""
+"""The admin API's OpenAPI document. Tests check routes and responses against it."""
 
 from collections.abc import Iterable
 from typing import Any, Final

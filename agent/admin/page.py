@@ -1,4 +1,4 @@
-"""The page that shows the mesh."""
+"""Serves the mesh dashboard."""
 
 from pathlib import Path
 from typing import Final

@@ -1,4 +1,4 @@
-"""HTTP for operators, on aiohttp and a port of its own. What it answers is in `agent/admin/openapi.py`."""
+"""The admin HTTP server. `agent.admin.openapi` describes its responses."""
 
 import asyncio
 import logging

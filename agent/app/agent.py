@@ -1,4 +1,4 @@
-"""Introduces the parts of an agent to one another, swaps them at a reload, and takes them down in order."""
+"""The agent's lifecycle: starts the proxy and the enabled features, applies reloads, drains and stops."""
 
 import asyncio
 import threading

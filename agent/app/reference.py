@@ -1,8 +1,4 @@
-"""Every metric that the agent has: its type, labels and meaning. What is not here cannot be exported; `docs/metrics.md` is made of it.
-
-Labels are bounded: services, the endpoints that exist now, code classes, outcomes, reason flags, listeners and plugins; never
-paths, hosts or clients.
-"""
+"""The metrics and admin API of all registered features, for generated docs and tests. A running agent does not import this."""
 
 from typing import Final
 

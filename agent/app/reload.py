@@ -1,4 +1,4 @@
-"""Taking a changed configuration while running: on SIGHUP, on a change of the file, or when the admin API is asked."""
+"""Reloads the configuration on SIGHUP, on a file change, or on `POST /reload`."""
 
 import asyncio
 import os

@@ -1,7 +1,6 @@
-"""From a YAML file and the environment to `Settings`, or to every problem with them at once.
+"""Loads `Settings` from YAML and the environment, compares versions for reloads, and masks secrets.
 
-The only reader of YAML and of the environment. The document is walked as nodes, beside the types, so that each problem
-knows its path (``services.web.endpoints[0]``) and line, and so that one wrong value does not hide the next.
+Loading reports every problem at once, each with its path (``services.web.endpoints[0]``) and line.
 """
 
 import argparse

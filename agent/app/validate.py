@@ -1,4 +1,4 @@
-"""What each part of a configuration allows and the whole does not: contradictions."""
+"""Cross-field validation of the proxy's settings. Also runs each enabled feature's validation."""
 
 import re
 from typing import Final

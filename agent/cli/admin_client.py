@@ -1,4 +1,4 @@
-"""A client of the admin API, for the commands that ask a running agent."""
+"""Admin API client for commands that query a running agent."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""What the cluster's answers look like on a terminal. What comes from members is shown as it is, never obeyed."""
+"""Terminal output for cluster commands. Control characters in text from members are neutralized."""
 
 import json
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What a group's answers look like on a terminal."""
+"""Terminal output for consensus commands."""
 
 from datetime import datetime
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""How commands reach the coordinator's API: by a token or by certificates, at whichever replica answers."""
+"""Coordinator API client. Authenticates with a token or certificate and uses any replica that responds."""
 
 import argparse
 import json

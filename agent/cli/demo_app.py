@@ -1,8 +1,8 @@
-"""One instance of the demo's application: a page, an API, an image of sorts; some instances are slow, one fails now and then.
+"""One instance of the demo application, with configurable latency and failure rate.
 
-    python -m agent.cli.demo_app NAME DELAY_S SHARE_THAT_FAILS [HOST:PORT [visits]]
+    python -m agent.cli.demo_app NAME DELAY_S FAILURE_RATE [HOST:PORT [visits]]
 
-Without an address the kernel gives a port, and it is printed. With `visits`, /visits/NAME counts in the PostgreSQL that PG… names.
+Without an address it binds a free port and prints it. With `visits`, /visits/NAME counts in the PostgreSQL server named by PG* variables.
 """
 
 import asyncio

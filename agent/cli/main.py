@@ -1,4 +1,4 @@
-"""The ``pilotfish`` command. Each subcommand's module is imported when it is called, so that an agent loads only its own."""
+"""The `pilotfish` command. Imports only the module of the subcommand being run."""
 
 import argparse
 import gc
@@ -10,17 +10,17 @@ from agent.app.registry import FEATURES
 COMMANDS = {
     "agent": ("agent.cli.commands.agent", "run an agent"),
     "check": ("agent.cli.commands.check", "check a configuration; exit 2 with every error"),
-    "up": ("agent.cli.commands.up", "the demo; with --fleet a whole fleet on this machine"),
-    "demo": ("agent.cli.commands.demo", "an application, an agent in front of it, and traffic"),
-    "status": ("agent.cli.commands.status", "what a running agent does"),
-    "why": ("agent.cli.commands.why", "why an URL is answered as it is"),
+    "up": ("agent.cli.commands.up", "run the demo, or a local fleet with --fleet"),
+    "demo": ("agent.cli.commands.demo", "run a demo application, an agent and traffic"),
+    "status": ("agent.cli.commands.status", "show a running agent's status"),
+    "why": ("agent.cli.commands.why", "explain the response to a URL"),
     **{name: command for spec in FEATURES for name, command in spec.commands.items()},
-    "doctor": ("agent.cli.commands.doctor", "what is wrong with an agent, and a bundle for whoever helps"),
-    "monitoring": ("agent.cli.commands.monitoring", "Prometheus' rules, Grafana's dashboards and the runbook for this version"),
+    "doctor": ("agent.cli.commands.doctor", "diagnose an agent and write a support bundle"),
+    "monitoring": ("agent.cli.commands.monitoring", "generate Prometheus rules, Grafana dashboards and the runbook"),
     "cache-sim": ("agent.cli.commands.simulate.cache", "replay a key trace through the eviction policies"),
-    "simulate": ("agent.cli.commands.simulate.command", "protocols in simulated time: membership of many members in one process"),
+    "simulate": ("agent.cli.commands.simulate.command", "run protocols in simulated time"),
     "maelstrom": ("agent.cli.commands.maelstrom", "a node for Maelstrom, and a runner that tests such nodes"),
-    "plugin": ("agent.cli.commands.plugin", "make a plugin, or list those there are"),
+    "plugin": ("agent.cli.commands.plugin", "create or list plugins"),
     "config": ("agent.cli.commands.config", "print the JSON schema or the reference"),
 }
 

@@ -1,4 +1,4 @@
-"""JSON objects that another build may have written."""
+"""Decodes JSON responses that may come from another Pilotfish version."""
 
 from collections.abc import Callable
 from typing import Any

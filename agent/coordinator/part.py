@@ -77,7 +77,7 @@ class Part:
         return ()
 
     def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        """For metrics: name without `pilotfish_`, labels, value; each is in `agent.admin.coordinator`."""
+        """For metrics: name without `pilotfish_`, labels, value; each is in `FeatureSpec.metrics`."""
         return ()
 
     def components(self) -> dict[str, Schema]:

@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from typing import Any, Final
+from typing import Final
 
 from agent.core.routing.config import EndpointConfig, Service
 from agent.core.routing.endpoint import EndpointSpec
@@ -29,7 +29,7 @@ def parse_address(text: str, port_min: int = 1) -> tuple[str, int] | None:
     return (host, int(port)) if labels_valid and _NAME.fullmatch(host) else None
 
 
-def listen_addresses(value: Any) -> list[str]:
+def listen_addresses(value: str | tuple[str, ...] | None) -> list[str]:
     """A listener's addresses, whether one, several or none are configured."""
     if value is None:
         return []

@@ -1,4 +1,4 @@
-"""How busy this agent and its application are, for the other members."""
+"""Measures the load of the agent and its application, for gossip and coordinator reports."""
 
 from collections import deque
 from time import perf_counter
@@ -30,15 +30,15 @@ class AppReport:
         self.until = perf_counter() + ttl_s
 
 
-class Recent:
+class LatencyWindow:
     """Latencies of one service within the window, from the counters of all time."""
 
     def __init__(self) -> None:
         self._readings: deque[list[int]] = deque(maxlen=WINDOW + 1)
 
-    def read(self, books: ServiceCounters) -> None:
+    def read(self, counters: ServiceCounters) -> None:
         buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
-        for series in books.table:
+        for series in counters.table:
             if series is not None:
                 for place, count in enumerate(series.buckets):
                     buckets[place] += count
@@ -69,7 +69,7 @@ class LoadMeter:
     def __init__(self) -> None:
         self.vitals = Vitals()
         self.app: AppReport | None = None
-        self._recent: dict[str, Recent] = {}
+        self._recent: dict[str, LatencyWindow] = {}
 
     def read(self, path: DataPath, application: Cluster | None, loop_lag_s: float) -> Load:
         """As measured; membership's damper decides what of it is worth telling."""
@@ -89,9 +89,9 @@ class LoadMeter:
         for name in self._recent.keys() - path.counters.keys():
             del self._recent[name]
         found: list[tuple[int, str, Latency]] = []
-        for name, books in path.counters.items():
-            recent = self._recent.setdefault(name, Recent())
-            recent.read(books)
+        for name, counters in path.counters.items():
+            recent = self._recent.setdefault(name, LatencyWindow())
+            recent.read(counters)
             latency, count = recent.latency()
             if latency is not None and len(name) <= 128:
                 found.append((count, name, latency))

@@ -1,4 +1,4 @@
-"""How the stream between agents and coordinators is secured, on either side: as its section says, else as the cluster is."""
+"""Selects keys or certificates for either end of the control stream, defaulting to the cluster's."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING

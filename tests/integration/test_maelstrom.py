@@ -20,9 +20,9 @@ sys.exit(serve())
 """A node whose reads ask nobody."""
 FORGETFUL = """
 import sys
-from agent.cli.maelstrom.broadcast import Flood
-kept = Flood.broadcast
-Flood.broadcast = lambda self, message: None if self._number == 5 else kept(self, message)
+from agent.cli.maelstrom.broadcast import GossipBroadcast
+kept = GossipBroadcast.broadcast
+GossipBroadcast.broadcast = lambda self, message: None if self._number == 5 else kept(self, message)
 from agent.cli.maelstrom.stdio import serve
 sys.exit(serve())
 """

@@ -1,4 +1,4 @@
-"""``pilotfish audit``: what was changed and decided, by whom, and whether the log is as it was written."""
+"""`pilotfish audit`: show, export and verify the audit log."""
 
 import argparse
 import json

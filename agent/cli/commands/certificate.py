@@ -1,4 +1,4 @@
-"""``pilotfish certificate``: make and renew the certificate of a cluster's injector. The chart runs it at installation and each week."""
+"""`pilotfish certificate`: create or renew the injector's certificate. The chart runs it at installation and weekly."""
 
 import argparse
 import asyncio

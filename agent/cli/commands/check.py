@@ -1,4 +1,4 @@
-"""``pilotfish check``: every problem with a configuration, or a summary of it."""
+"""`pilotfish check`: validate a configuration and print all problems, or a summary."""
 
 import argparse
 import os

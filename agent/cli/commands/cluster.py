@@ -1,4 +1,4 @@
-"""``pilotfish cluster``: the cluster that a running agent is a member of, through its admin port."""
+"""`pilotfish cluster`: inspect and manage cluster membership through an agent's admin API."""
 
 import argparse
 import base64

@@ -1,5 +1,4 @@
-"""``pilotfish config schema|reference|plugins|metrics|endpoints``: the configuration's JSON schema and the reference pages, made from the
-types."""
+"""`pilotfish config`: generate the configuration's JSON schema and the reference pages."""
 
 import argparse
 import ast

@@ -1,4 +1,4 @@
-"""``pilotfish consensus``: the group that a running agent takes part in, through its admin port; and the way out of a lost quorum."""
+"""`pilotfish consensus`: manage a consensus group through an agent's admin API, or recover from a lost quorum."""
 
 import argparse
 import sys

@@ -1,7 +1,7 @@
-"""The way out of a lost quorum: a new group of one from what a survivor's folder holds. Offline, on purpose, by an operator.
+"""Offline recovery from a lost quorum: builds a single-member group from a survivor's data directory.
 
-What the old group had committed and this survivor had not is lost; what it had and was not committed becomes so. Other members of the
-old group must be stopped, and their folders moved away, before they join the new one.
+Committed entries that the survivor lacks are lost, and its uncommitted entries become committed. The other members must be stopped
+and their data directories moved away before they join the new group.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""``pilotfish demo``: an application of four instances, an agent in front of it, a trickle of requests, and a live view."""
+"""`pilotfish demo`: run four application instances behind an agent, with traffic and a live view."""
 
 import argparse
 import io

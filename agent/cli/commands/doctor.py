@@ -1,4 +1,4 @@
-"""``pilotfish doctor``: what is wrong with the agent here, as far as that can be told, and a bundle for whoever helps."""
+"""`pilotfish doctor`: diagnose a local agent and write a support bundle."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""``pilotfish injector``: the webhook that puts agents into a cluster's pods; with ``--patch``, the same for what a file holds."""
+"""`pilotfish injector`: run the sidecar injection webhook, or patch a manifest with `--patch`."""
 
 import argparse
 import asyncio

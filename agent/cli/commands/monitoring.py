@@ -1,4 +1,4 @@
-"""``pilotfish monitoring``: rules for Prometheus, dashboards for Grafana, and what to do when an alert fires."""
+"""`pilotfish monitoring`: generate Prometheus rules, Grafana dashboards and the runbook."""
 
 import argparse
 import json

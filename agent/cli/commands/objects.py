@@ -1,4 +1,4 @@
-"""``pilotfish objects``: look into the cache of objects beside an application, through the API that the application uses."""
+"""`pilotfish objects`: inspect and change the object cache through the application API."""
 
 import argparse
 import json

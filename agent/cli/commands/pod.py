@@ -1,4 +1,4 @@
-"""``pilotfish pod``: what the containers that the injector puts into a pod do around the agent: redirect, await, leave."""
+"""`pilotfish pod`: lifecycle steps that injected containers run: redirect, await, leave."""
 
 import argparse
 import os

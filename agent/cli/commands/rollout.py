@@ -1,4 +1,4 @@
-"""``pilotfish rollout``: bring a new version in step by step, take it back, restart agents in order; by way of the coordinator."""
+"""`pilotfish rollout`: run or roll back a staged rollout, or a rolling restart, through the coordinator."""
 
 import argparse
 import sys

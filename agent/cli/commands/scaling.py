@@ -1,4 +1,4 @@
-"""``pilotfish scaling``: how many replicas services have and why, what the next day needs, and the policies."""
+"""`pilotfish scaling`: show scaling decisions and forecasts, and manage policies."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""``pilotfish shards``: which instance answers for which keys, why, and what people want otherwise."""
+"""`pilotfish shards`: show shard ownership and apply operator overrides."""
 
 import argparse
 import sys

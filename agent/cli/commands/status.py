@@ -1,4 +1,4 @@
-"""``pilotfish status``: what a running agent does, through its admin port."""
+"""`pilotfish status`: show a running agent's traffic and health."""
 
 import argparse
 import json

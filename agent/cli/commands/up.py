@@ -1,4 +1,4 @@
-"""``pilotfish up``: the demo; with ``--fleet`` a fleet on this machine, with what else runs beside agents."""
+"""`pilotfish up`: run the demo, or with `--fleet` a local fleet and its backing services."""
 
 import argparse
 import os

@@ -1,4 +1,4 @@
-"""``pilotfish wal``: look into a replica's log on the disk. Reads only; the agent may be stopped or running."""
+"""`pilotfish wal`: inspect a replica's write-ahead log. Read-only, so the agent may be running."""
 
 import argparse
 import json

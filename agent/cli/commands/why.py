@@ -1,4 +1,4 @@
-"""``pilotfish why URL``: ask for the URL through the agent, and the agent why."""
+"""`pilotfish why`: request a URL through the agent and explain the response."""
 
 import argparse
 import json

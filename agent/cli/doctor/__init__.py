@@ -1,1 +1,1 @@
-"""What `pilotfish doctor` does: collects what an agent and its machine say, names likely causes, and packs a bundle for whoever helps."""
+"""Diagnostics for `pilotfish doctor`: data collection, likely causes and the support bundle."""

@@ -1,4 +1,4 @@
-"""The bundle: what was collected, the metrics and the end of a log, without what is secret."""
+"""Writes the support bundle: diagnostics, metrics and the log's tail, with secrets removed."""
 
 import io
 import json

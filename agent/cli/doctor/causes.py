@@ -1,4 +1,4 @@
-"""From what was collected to likely causes: each a rule of a few lines, the worst first."""
+"""Rules that turn collected diagnostics into findings, most severe first."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

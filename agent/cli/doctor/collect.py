@@ -1,4 +1,4 @@
-"""Asks the agent, the machine and the configuration file. Nothing here fails for want of an answer: that is a finding too."""
+"""Collects diagnostics from the agent, host and config file. A missing response is a finding, not an error."""
 
 import os
 import platform

@@ -1,1 +1,1 @@
-"""Whole systems on one machine, to be looked at: what `pilotfish demo` and `pilotfish up --fleet` are made of."""
+"""Runs local processes for `pilotfish demo` and `pilotfish up --fleet`."""

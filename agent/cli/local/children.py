@@ -1,4 +1,4 @@
-"""Processes that end with the one that started them, and addresses for them."""
+"""Starts child processes that exit with their parent, and allocates their ports."""
 
 import contextlib
 import ctypes

@@ -1,4 +1,4 @@
-"""A whole fleet on this machine: started, looked after, ended."""
+"""Starts, supervises and stops a local fleet."""
 
 import signal
 import threading
@@ -7,11 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from agent.cli.local import backing_services as neighbours
-from agent.cli.local import members
-from agent.cli.local.backing_services import Missing
+from agent.cli.local import backing_services, members
+from agent.cli.local.backing_services import UnavailableError
 from agent.cli.local.children import end_children, free_address, unused_ports
-from agent.cli.local.process import Part
+from agent.cli.local.process import LocalProcess
 from agent.cli.local.traffic import Traffic
 
 READY_S: Final = 90.0
@@ -26,7 +25,7 @@ class Fleet:
     def __init__(self, folder: Path, agents: int, regions: int, coordinators: int, any_ports: bool, say: Callable[[str], None]) -> None:
         self.folder = folder
         self.say = say
-        self.parts: list[Part] = []
+        self.parts: list[LocalProcess] = []
         self.missing: list[str] = []
         port = unused_ports()
         self._usual: Callable[[str], str] = (lambda wanted: f"127.0.0.1:{port()}") if any_ports else free_address
@@ -38,24 +37,24 @@ class Fleet:
     def prepare(self) -> None:
         """Write every file, and find out what this machine has."""
         database: dict[str, str] = {}
-        parts: list[Part] = []
+        parts: list[LocalProcess] = []
         try:
-            parts, self.plan.tier = neighbours.redis_cluster(self.folder, self._port)
-        except Missing as missing:
+            parts, self.plan.tier = backing_services.redis_cluster(self.folder, self._port)
+        except UnavailableError as missing:
             self.missing.append(str(missing))
         try:
-            server, database = neighbours.postgresql(self.folder, self._port)
+            server, database = backing_services.postgresql(self.folder, self._port)
             parts.append(server)
             self.plan.database = f"{database['PGHOST']}:{database['PGPORT']}"
-        except Missing as missing:
+        except UnavailableError as missing:
             self.missing.append(str(missing))
         parts += members.parts(self.plan, self.folder, database)
         try:
             targets = [member.admin for member in self.plan.members] + [head["admin"] for head in self.plan.coordinators]
             address = self._usual("127.0.0.1:9090")
-            parts.append(neighbours.prometheus(self.folder, address, targets))
+            parts.append(backing_services.prometheus(self.folder, address, targets))
             self.prometheus = address
-        except Missing as missing:
+        except UnavailableError as missing:
             self.missing.append(str(missing))
         self.parts = parts
 
@@ -83,7 +82,7 @@ class Fleet:
             for one in self.traffic:
                 one.start()
 
-    def _give_up(self, part: Part, why: str) -> None:
+    def _give_up(self, part: LocalProcess, why: str) -> None:
         said = f"{part.name}: {why}: {part.last_words()}"
         if part.kind not in OPTIONAL:
             raise RuntimeError(said)

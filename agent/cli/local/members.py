@@ -1,4 +1,4 @@
-"""The agents and coordinators of a fleet on this machine: their configurations, as files that anybody could have written."""
+"""Generates the configuration files of the local fleet's agents and coordinators."""
 
 import base64
 import secrets
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import yaml
 
-from agent.cli.local.process import Part, accepts, answers, environment
+from agent.cli.local.process import LocalProcess, accepts, answers, environment
 
 REGIONS: Final = ("eu", "us", "ap")
 ZONES: Final = "ab"
@@ -155,24 +155,26 @@ def agent(fleet: Plan, own: Member) -> dict[str, Any]:
     }
 
 
-def parts(fleet: Plan, folder: Path, database: dict[str, str]) -> list[Part]:
+def parts(fleet: Plan, folder: Path, database: dict[str, str]) -> list[LocalProcess]:
     """Their processes, and the files that those read. `database`: for the applications' environment."""
     found = []
     for head in fleet.coordinators:
         command = _written(folder, "coordinator", head["name"], coordinator(fleet, head))
         leads = answers(head["console"], "/v1/status", lambda said: bool(said["leader"]))
-        found.append(Part(head["name"], "coordinator", command, folder / f"{head['name']}.log", leads, 1, options={"env": environment()}))
+        found.append(
+            LocalProcess(head["name"], "coordinator", command, folder / f"{head['name']}.log", leads, 1, options={"env": environment()})
+        )
     for member in fleet.members:
         command = _written(folder, "agent", member.name, agent(fleet, member))
         ready = answers(member.admin, "/readyz")
-        found.append(Part(member.name, "agents", command, folder / f"{member.name}.log", ready, 0, options={"env": environment()}))
+        found.append(LocalProcess(member.name, "agents", command, folder / f"{member.name}.log", ready, 0, options={"env": environment()}))
     places = [(f"application of {member.name}", member.name, member.application) for member in fleet.members]
     places += [(f"{NEXT} {number + 1}", f"{NEXT}-{number + 1}", address) for number, address in enumerate(fleet.new_version)]
     for number, (name, instance, address) in enumerate(places):
         delay_s = 0.002 * (1 + number % 4)
         command = [sys.executable, "-m", "agent.cli.demo_app", instance, str(delay_s), "0", address, *(["visits"] if database else [])]
         log = folder / f"application-{instance}.log"
-        found.append(Part(name, "applications", command, log, accepts(address), 1, options={"env": environment(**database)}))
+        found.append(LocalProcess(name, "applications", command, log, accepts(address), 1, options={"env": environment(**database)}))
     return found
 
 

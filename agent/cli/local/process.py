@@ -1,4 +1,4 @@
-"""One process of a system on this machine: how it is started, when it is ready, how it ends."""
+"""A supervised local process with a readiness check."""
 
 import http.client
 import os
@@ -23,7 +23,7 @@ LOG_TAIL: Final = 600
 
 
 @dataclass
-class Part:
+class LocalProcess:
     """`ready` raises OSError, or says no, until it is. `stage`: those with a lower one end first."""
 
     name: str

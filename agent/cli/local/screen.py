@@ -1,4 +1,4 @@
-"""What runs where, and what to try: what a person sees when the fleet is up."""
+"""The addresses and suggested commands shown once the local fleet is running."""
 
 from agent.cli.local.fleet import Fleet
 from agent.cli.local.members import NEXT, SERVICE

@@ -1,4 +1,4 @@
-"""A trickle of requests, as one application sends them."""
+"""Generates low-rate demo traffic."""
 
 import http.client
 import random

@@ -1,4 +1,4 @@
-"""The broadcast workload on the gossip core: each message is a key of the node that was given it."""
+"""The broadcast workload on the gossip core. Each message becomes a gossip key of the node that received it."""
 
 from collections.abc import Callable
 from math import ceil, log10
@@ -17,7 +17,7 @@ CONFIG: Final = GossipConfig(limits=Limits(keys_max=1_000_000, value_bytes_max=6
 """A Maelstrom test broadcasts as many messages as it likes, and an agent's facts are few."""
 
 
-class Flood:
+class GossipBroadcast:
     """`send(name, octets)`: to another node."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""A node of Maelstrom's: requests of clients and messages of other nodes in, answers and messages out; no I/O."""
+"""A Maelstrom node without I/O: turns client requests and peer messages into responses and messages."""
 
 import sys
 import time
@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from agent.cli.maelstrom import messages as texts
-from agent.cli.maelstrom.broadcast import Flood
+from agent.cli.maelstrom.broadcast import GossipBroadcast
 from agent.cli.maelstrom.messages import RequestError, field, octets
 from agent.cli.maelstrom.replica import MemoryReplica, WireError
 from agent.cli.maelstrom.transactions import TRANSACTIONS, completed, transact
@@ -38,7 +38,7 @@ class Node:
         self.name = ""
         self._number = 0
         self._replica: MemoryReplica | None = None
-        self._flood: Flood | None = None
+        self._flood: GossipBroadcast | None = None
         self._forwarded: dict[int, Callable[[Outcome | None, str], None]] = {}
         self._open: dict[int, tuple[float, Reply]] = {}
         """Requests without an answer, the oldest first."""
@@ -120,7 +120,7 @@ class Node:
         return self._replica
 
     @property
-    def _gossip(self) -> Flood:
+    def _gossip(self) -> GossipBroadcast:
         assert self._flood is not None
         return self._flood
 
@@ -135,7 +135,7 @@ class Node:
             return lambda to, data: self._send(to, {"type": kind, "data": b64encode(data).decode()})
 
         self._replica = MemoryReplica(self.name, names, Machine(registry), sender("raft"), self._now, random)
-        self._flood = Flood(self.name, names, time.time_ns() // 1_000_000, sender("gossip"), self._now, random)
+        self._flood = GossipBroadcast(self.name, names, time.time_ns() // 1_000_000, sender("gossip"), self._now, random)
         reply({"type": "init_ok"})
 
     # -- lin-kv, txn

@@ -1,7 +1,7 @@
-"""A replica's host whose log is in memory, for nodes that Maelstrom starts once and never again.
+"""An in-memory replica host for Maelstrom nodes.
 
-A process that ends takes its log along, and its id must not be used again: under a nemesis that restarts processes this host's
-promises end (Maelstrom's own nemeses cut the network only).
+The log is lost when the process exits, so a node id must not be reused. This is safe under Maelstrom's network partitions,
+but not under a nemesis that restarts processes.
 """
 
 from collections import deque

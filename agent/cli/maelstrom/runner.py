@@ -1,4 +1,4 @@
-"""A small stand-in for Maelstrom: node processes, a network between them that is slow, loses and is cut, clients, and a verdict."""
+"""A minimal Maelstrom substitute: runs nodes and clients over a faulty network and checks the history."""
 
 import asyncio
 import json

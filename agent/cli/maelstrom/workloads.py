@@ -1,4 +1,4 @@
-"""What the runner's clients ask, and how their histories are judged."""
+"""Request generators and history checks for the runner's workloads."""
 
 from collections.abc import Callable
 from random import Random

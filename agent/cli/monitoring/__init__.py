@@ -1,4 +1,4 @@
-"""Rules, alerts, their runbook, and dashboards: made here, for the metrics that this version has.
+"""Generates Prometheus rules, the runbook and dashboards.
 
-`pilotfish monitoring` prints them; the chart and docker/ have them as files. A test holds every query to the catalogue of metrics.
+`pilotfish monitoring` prints them, and the chart and docker/ ship them as files. A test checks each query against the defined metrics.
 """

@@ -1,4 +1,4 @@
-"""What somebody has to hear of, and what they do then. `docs/alerts.md` and Prometheus' rules are made of this."""
+"""Alert definitions and their runbook entries: the source of `docs/alerts.md` and the Prometheus rules."""
 
 from dataclasses import dataclass
 from typing import Final, Literal

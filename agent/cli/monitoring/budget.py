@@ -1,5 +1,4 @@
-"""Objectives, and how fast their error budget burns: over several windows, so that somebody hears of it soon and seldom in vain (Google's
-SRE Workbook, "Alerting on SLOs")."""
+"""Service level objectives and multi-window burn rates (Google SRE Workbook, "Alerting on SLOs")."""
 
 from dataclasses import dataclass
 from typing import Final, Literal

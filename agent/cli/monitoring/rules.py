@@ -1,4 +1,4 @@
-"""Prometheus' rule file: what is recorded for dashboards and alerts, and the alerts themselves."""
+"""Builds the Prometheus recording and alerting rules."""
 
 import re
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""The cluster, for operators: members, health, keys, pings, leaving, the stream of events, and all that the page shows."""
+"""Admin handlers under `/cluster`: members, health, keys, ping, leave, events and dashboard data."""
 
 import base64
 import binascii

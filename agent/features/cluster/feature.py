@@ -1,4 +1,4 @@
-"""Introduces the cluster to the agent. Imported only where `cluster` is configured."""
+"""Runs the cluster node and connects it to the proxy."""
 
 from agent.cluster.fabric import Fabric
 from agent.core.gossip.facts import CacheUse
@@ -22,7 +22,7 @@ class ClusterFeature(Feature):
         assert settings.cluster is not None
         agent = self.agent
         self.mesh = agent.provide(MESH, Mesh(agent, settings.cluster.keep_endpoints))
-        self.node = agent.provide(CLUSTER, make_fabric(agent, settings))
+        self.node = agent.provide(CLUSTER, make_node(agent, settings))
         self.mesh.attach(self.node)
         self._second = 0
         agent.discovered_endpoints = self.mesh.announced
@@ -64,7 +64,7 @@ class ClusterFeature(Feature):
         self.mesh.stop()
 
 
-def make_fabric(agent: AgentContext, settings: Settings) -> Fabric:
+def make_node(agent: AgentContext, settings: Settings) -> Fabric:
     """The agent's part in its cluster, not started yet."""
     assert settings.cluster is not None
     fabric = Fabric(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)

@@ -1,4 +1,4 @@
-"""The digest of what this agent's cache has that is asked for most, made a little at a time."""
+"""Incrementally builds the digest of this agent's most requested cache keys."""
 
 from time import time
 from typing import Final

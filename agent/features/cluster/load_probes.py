@@ -1,8 +1,7 @@
-"""Asks members how busy they are when what they said of it has grown old, and requests go to them.
+"""Probes the load of members that receive requests but whose last report is stale.
 
-Gossip tells a load when it changes, within a budget for the whole cluster: in a large one that is seldom (`agent.core.gossip.damper`).
-Who is silent may be as busy as before, or not. A member whose endpoints had requests of late is asked over the cluster, so many each
-second at most, the one that was heard of longest ago first. What is not answered expires as it would have.
+Load gossip has a cluster-wide budget (`agent.core.gossip.damper`), so updates are rare in a large cluster. Probes are rate-limited
+and go to the stalest member first. If a probe is not answered, the old report expires as usual.
 """
 
 import asyncio

@@ -1,7 +1,4 @@
-"""What the data path takes from the cluster and gives to it: endpoints, loads, judgements, purges.
-
-Everything here happens beside the requests. They see new endpoints, a cost, a breaker, an older store, and never wait for any of it.
-"""
+"""Exchanges endpoints, load, endpoint health and purges between the proxy and the cluster. Requests never wait for it."""
 
 import asyncio
 from collections.abc import Callable

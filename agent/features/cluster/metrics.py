@@ -1,4 +1,4 @@
-"""The cluster's figures at a scrape."""
+"""Membership, gossip and mesh metrics."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -1,4 +1,4 @@
-"""The part of the OpenAPI document that is about the cluster and the page."""
+"""OpenAPI description of the `/cluster` routes and the mesh dashboard."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""One agent's view of the mesh as JSON: members, the latency between them, services with what peers say of their endpoints, caches."""
+"""JSON views of members, latency, services and cache use for the admin API."""
 
 from typing import TYPE_CHECKING, Any, Final
 

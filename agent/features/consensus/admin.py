@@ -1,4 +1,4 @@
-"""Consensus, for operators: how the group stands, its members, and orders to whoever leads it."""
+"""Admin handlers under `/consensus`: status, membership changes, mode, limits and snapshots."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -1,4 +1,4 @@
-"""Introduces consensus to the agent. Imported only where `consensus` is configured."""
+"""Runs the agent's consensus replica, the optional cross-region group, and their state APIs."""
 
 import sys
 from collections.abc import Callable

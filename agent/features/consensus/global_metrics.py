@@ -1,4 +1,4 @@
-"""The figures of the group of all regions at a scrape."""
+"""Collects metrics of the cross-region group."""
 
 from math import inf
 from typing import TYPE_CHECKING, Final

@@ -1,4 +1,4 @@
-"""Consensus' figures at a scrape."""
+"""Collects metrics of the local consensus group."""
 
 from typing import TYPE_CHECKING, Final
 

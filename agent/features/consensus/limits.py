@@ -1,4 +1,4 @@
-"""The bounds of the replicated state, for operators. Imported only where somebody asks for them."""
+"""Reads and updates the replicated state's limits for `/consensus/limits`."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -1,4 +1,4 @@
-"""The part of the OpenAPI document that is about consensus."""
+"""OpenAPI description of the `/consensus` routes."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""The figures of the applications' API and of the replicated state at a scrape."""
+"""Collects metrics of the replicated state."""
 
 from typing import TYPE_CHECKING
 

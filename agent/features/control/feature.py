@@ -1,4 +1,4 @@
-"""Introduces the agent to its coordinator. Imported only where `control` is configured."""
+"""Runs the control stream to the coordinator."""
 
 from pathlib import Path
 from random import shuffle

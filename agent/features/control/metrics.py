@@ -1,4 +1,4 @@
-"""How this agent stands with its coordinator, and what a coordinator that runs here has of agents: for `/status` and at a scrape."""
+"""Metrics of the agent's control stream."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -1,4 +1,4 @@
-"""What an agent tells its coordinator of itself, from what it counts anyway: read every few seconds, and never on the data path."""
+"""Builds the periodic report to the coordinator from existing counters, off the request path."""
 
 from collections.abc import Callable
 from time import monotonic, perf_counter
@@ -10,12 +10,11 @@ from agent.features.control.spec import CONTROL
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.load import waiting
-from agent.proxy.counters import BYPASS, CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL, MISS, PASS, REVALIDATED, SHARED, STALE, ServiceCounters
+from agent.proxy.counters import CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL, MISS, REVALIDATED, SHARED, STALE, ServiceCounters
 
 SERVICES_MAX: Final = 128
 """What fits a section, whatever their names and figures are."""
 ANSWERED: Final = frozenset((HIT, STALE, REVALIDATED, SHARED))
-NOT_ASKED: Final = frozenset((PASS, BYPASS, LOCAL))
 SERVER_ERROR: Final = 5
 APPLICATION: Final = "application"
 """What the counters call the ingress's service."""

@@ -1,4 +1,4 @@
-"""Sends requests the way that the coordinator's rollouts want them to go: in effect at once, without a reload, and kept through reloads."""
+"""Applies rollout traffic splits from the coordinator. They take effect at once and survive reloads."""
 
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""Introduces the coordinator to the agent beside which it runs. Imported only where `coordinator` is configured."""
+"""Builds and runs a coordinator replica, and generates its API reference."""
 
 from collections.abc import Callable, Iterable
 from time import monotonic, time

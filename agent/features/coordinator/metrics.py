@@ -1,4 +1,4 @@
-"""How the replica of the coordinator that runs here stands, at a scrape. What it has of agents is in `control`."""
+"""Metrics of a coordinator replica, its agent streams and its parts."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -1,4 +1,4 @@
-"""What the injector did with the pods that it was shown."""
+"""Admission and certificate metrics of the injector."""
 
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final

@@ -1,4 +1,4 @@
-"""Introduces the object cache to what keeps it in step with others': the tiers, the mesh, the consensus group, other regions."""
+"""Connects the object cache to its invalidation sources: Redis tiers, gossip, consensus and other regions."""
 
 from functools import partial
 from random import Random

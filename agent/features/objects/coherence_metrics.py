@@ -1,4 +1,4 @@
-"""The figures of what keeps the object caches of a fleet in step: for a scrape, and for `/status`."""
+"""Metrics and `/status` fields for object cache coherence."""
 
 from typing import TYPE_CHECKING, Any, Final
 

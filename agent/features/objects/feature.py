@@ -1,4 +1,4 @@
-"""Introduces the cache of objects to the agent. Imported only where `objects` is configured."""
+"""Runs the object cache and registers its application API routes."""
 
 import os
 from random import SystemRandom

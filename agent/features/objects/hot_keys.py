@@ -1,4 +1,4 @@
-"""Introduces hot objects to the mesh: what this agent says of its own, and what it hears of others'."""
+"""Tracks hot objects and exchanges them with cluster members."""
 
 from typing import TYPE_CHECKING, Final
 

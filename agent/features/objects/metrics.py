@@ -1,4 +1,4 @@
-"""The figures of the cache of objects: for a scrape, and for `/status`."""
+"""Metrics and `/status` fields for the object cache."""
 
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,4 +1,4 @@
-"""The floors of linearizable objects, kept in the consensus group's key-value store: key → version of the newest acknowledged write."""
+"""Keeps each linearizable object's latest acknowledged version (its floor) in the replicated key-value store."""
 
 import asyncio
 import json

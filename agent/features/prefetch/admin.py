@@ -1,4 +1,4 @@
-"""What fetching ahead did, and the rows that its rankers are trained on."""
+"""Admin handlers under `/prefetch`: statistics, training samples and model upload."""
 
 import asyncio
 from typing import Final

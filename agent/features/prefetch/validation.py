@@ -1,4 +1,4 @@
-"""Introduces fetching ahead to the agent. Imported only where a service is configured so."""
+"""Checks that configured prefetch models can be loaded."""
 
 from pathlib import Path
 

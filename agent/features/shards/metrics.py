@@ -1,4 +1,4 @@
-"""An agent's part in shard sets, at a scrape."""
+"""Metrics for each shard set that this agent uses."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,4 @@
-"""Takes shard maps from the coordinator to the data path, and back what this agent's instance owns, lets go of and carries.
-
-Imported only where a service has `shards`.
-"""
+"""Installs the coordinator's shard maps in the proxy, and reports this instance's shard state and load."""
 
 import asyncio
 from collections.abc import Mapping
@@ -27,7 +24,7 @@ HAND_OVER_S: Final = 10.0
 """An agent that leaves waits so long for others to take its shards."""
 
 
-class Member:
+class ShardSetState:
     """This agent's end of one shard set."""
 
     def __init__(self, name: str, now: float) -> None:
@@ -46,7 +43,7 @@ class Sharding:
 
     def __init__(self, agent: AgentContext) -> None:
         self._agent = agent
-        self.members: dict[str, Member] = {}
+        self.members: dict[str, ShardSetState] = {}
         self._control = agent.get(CONTROL)
         if self._control is not None:
             self._control.report("shards", self.read)
@@ -65,11 +62,11 @@ class Sharding:
                 found[name] = ShardUse(member.shards, service.shards.key, clusters[name], name == APPLICATION)
         return found
 
-    def _member(self, name: str) -> Member:
+    def _member(self, name: str) -> ShardSetState:
         member = self.members.get(name)
         control = self._control
         if member is None:
-            member = self.members[name] = Member(name, self._agent.loop.time())
+            member = self.members[name] = ShardSetState(name, self._agent.loop.time())
             taker = member
             member.shards.meet = lambda address: self._meet(taker, address)
             if control is not None:
@@ -90,7 +87,7 @@ class Sharding:
             if not use.owner:
                 self._place(name, self.members[use.shards.name])
 
-    def _place(self, service: str, member: Member) -> None:
+    def _place(self, service: str, member: ShardSetState) -> None:
         specs = []
         known = member.map.places if member.map is not None else ()
         zones = {place.address: place.zone for place in known if place.address}
@@ -102,7 +99,7 @@ class Sharding:
 
     # -- from the coordinator
 
-    def _take(self, member: Member, document: bytes) -> None:
+    def _take(self, member: ShardSetState, document: bytes) -> None:
         """A newer map. One that cannot be read leaves this agent without a say in what is exclusive, until one comes that can."""
         try:
             found = decode(document)
@@ -120,7 +117,7 @@ class Sharding:
         shards.install(table)
         self._agent.loop.call_soon(self._tell, member)
 
-    def _meet(self, member: Member, address: str) -> None:
+    def _meet(self, member: ShardSetState, address: str) -> None:
         """An owner that no map has named here."""
         if address in member.learned or len(member.learned) >= LEARNED_MAX:
             return
@@ -156,13 +153,13 @@ class Sharding:
         host, port = advertised(application.shards.advertise, place)
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}", application.shards.weight
 
-    def _state(self, member: Member) -> tuple[bool, int, list[int]]:
+    def _state(self, member: ShardSetState) -> tuple[bool, int, list[int]]:
         application = self._agent.application
         up = application is not None and any(endpoint.healthy for endpoint in application.endpoints)
         table = member.shards.table
         return up, table.version if table is not None else 0, member.shards.busy()
 
-    def _tell(self, member: Member) -> None:
+    def _tell(self, member: ShardSetState) -> None:
         """Somebody may wait for this agent to let go of a slice, or its application has gone or come back: that is told at once."""
         control = self._control
         if control is None or not any(use.owner and use.shards is member.shards for use in self._agent.path.shard_uses.values()):

@@ -1,4 +1,4 @@
-"""Which services take part in shard sets. What that needs is loaded with the first that does."""
+"""Validates the `shards` settings of services and the application."""
 
 from agent.core.routing.keys import key_problem
 from agent.core.units import PLAIN_NAME

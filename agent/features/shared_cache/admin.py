@@ -1,4 +1,4 @@
-"""The cache that agents have together, for operators: who shares what, who is home to a key, and the figures at a scrape."""
+"""`GET /cluster/cache`: peer cache membership and the owner of a key."""
 
 from typing import TYPE_CHECKING, Any
 

@@ -1,4 +1,4 @@
-"""The metrics of a cache that agents have together and of responses in tiers; part of `catalogue.CATALOGUE`."""
+"""Metrics for remote cache lookups, the peer cache and warm-up."""
 
 from typing import TYPE_CHECKING, Final
 

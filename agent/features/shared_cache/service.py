@@ -1,4 +1,4 @@
-"""Introduces what this agent has cached to other agents and to the tiers. Imported only where one of the two is configured."""
+"""Connects the HTTP and object caches to peers and Redis tiers."""
 
 import asyncio
 import random

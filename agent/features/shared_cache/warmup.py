@@ -1,4 +1,4 @@
-"""A new agent fetches what its peers are asked for most, or were, before it says that it is ready."""
+"""Fills a new agent's cache with the fleet's hottest entries before it reports ready."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""The tiers on Redis. Imported only where one is configured, and with it all of Redis."""
+"""Runs the Redis tiers and logs their breaker and topology changes."""
 
 from agent.features.tiers.metrics import tier_metrics, tier_rows
 from agent.features.tiers.spec import TIERS

@@ -1,4 +1,4 @@
-"""The figures of tiers on Redis: for a scrape, and for `/status`."""
+"""Metrics and `/status` fields for the Redis tiers."""
 
 from typing import TYPE_CHECKING, Any, Final
 

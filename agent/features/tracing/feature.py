@@ -1,4 +1,4 @@
-"""Introduces the parts of tracing to one another, where it is configured."""
+"""Connects the proxy's tracer to an OTLP exporter, and replaces both on reload."""
 
 from time import perf_counter, time
 

@@ -1,4 +1,4 @@
-"""What becomes of spans, and the traces that buckets of the latency histogram lead to."""
+"""Span export metrics."""
 
 from typing import TYPE_CHECKING, Final
 

@@ -4,6 +4,7 @@ import random
 
 import msgspec
 import pytest
+from agent.injector.wishes import BadPod, wishes
 
 from agent.core.layered import mark_explicit
 from agent.core.routing.cluster import ADMITTED, BREAKER_OPEN
@@ -15,7 +16,6 @@ from agent.core.routing.shift import Shift, shifted
 from agent.core.routing.table import RouteTable
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.containers import environment
-from agent.injector.wishes import BadPod, wishes
 from tests.unit.routing.support import cluster_of, head_of
 
 HEAD = head_of("GET / HTTP/1.1\nHost: web")

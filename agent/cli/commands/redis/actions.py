@@ -1,4 +1,4 @@
-"""What the commands of ``pilotfish redis`` do, once it is known where."""
+"""Implements the `pilotfish redis` subcommands."""
 
 import argparse
 import asyncio
@@ -13,8 +13,8 @@ import msgspec
 
 from agent.cli.cluster_text import plain, tell
 from agent.cli.commands.redis import output as text
-from agent.cli.commands.redis.hot_slots import told_operations
-from agent.cli.commands.redis.target import Place, WrongUse, where
+from agent.cli.commands.redis.hot_slots import reported_operations
+from agent.cli.commands.redis.target import RedisTarget, UsageError, where
 from agent.core.rediscluster.finding import CRITICAL, WARNING, Bounds, worst
 from agent.core.rediscluster.load import Measures
 from agent.core.rediscluster.plan import Move, Plan, Rules
@@ -39,12 +39,12 @@ MIXED: Final = (
     "Finish the upgrade first, or keep the nodes up until it is done"
 )
 
-__all__ = ["COMMANDS", "FAILURES", "WrongUse", "where"]
+__all__ = ["COMMANDS", "FAILURES", "UsageError", "where"]
 
 
-async def _look(place: Place, args: argparse.Namespace) -> tuple[Look, Fleet | None]:
+async def _look(place: RedisTarget, args: argparse.Namespace) -> tuple[Look, Fleet | None]:
     """And the fleet, of a cluster; the caller closes it."""
-    hot = told_operations(args.hot)
+    hot = reported_operations(args.hot)
     effort = Effort(interval_s=args.interval, scan_keys=args.scan_keys)
     mode = place.mode or await look.mode_of(place.seeds, place.access if not place.sentinel_access.password else place.sentinel_access)
     if mode == look.STANDALONE:
@@ -59,14 +59,14 @@ async def _look(place: Place, args: argparse.Namespace) -> tuple[Look, Fleet | N
         raise
 
 
-async def _of_cluster(place: Place, args: argparse.Namespace) -> tuple[Look, Fleet]:
+async def _of_cluster(place: RedisTarget, args: argparse.Namespace) -> tuple[Look, Fleet]:
     seen, fleet = await _look(place, args)
     if fleet is None:
-        raise WrongUse(f"{place.seeds[0]} is {seen.mode}: only a cluster has slots")
+        raise UsageError(f"{place.seeds[0]} is {seen.mode}: only a cluster has slots")
     return seen, fleet
 
 
-async def _status(place: Place, args: argparse.Namespace) -> int:
+async def _status(place: RedisTarget, args: argparse.Namespace) -> int:
     seen, fleet = await _look(place, args)
     if fleet is not None:
         await fleet.close()
@@ -74,7 +74,7 @@ async def _status(place: Place, args: argparse.Namespace) -> int:
     return 0
 
 
-async def _check(place: Place, args: argparse.Namespace) -> int:
+async def _check(place: RedisTarget, args: argparse.Namespace) -> int:
     repaired: list[Any] = []
     if args.fix:
         repaired = await _fix(place, args)
@@ -88,9 +88,9 @@ async def _check(place: Place, args: argparse.Namespace) -> int:
     return {CRITICAL: 3, WARNING: 1}.get(worst(seen.findings), 0)
 
 
-async def _fix(place: Place, args: argparse.Namespace) -> list[Any]:
+async def _fix(place: RedisTarget, args: argparse.Namespace) -> list[Any]:
     if (place.mode or await look.mode_of(place.seeds, place.access)) != look.CLUSTER:
-        raise WrongUse("--fix is for a cluster")
+        raise UsageError("--fix is for a cluster")
     fleet = Fleet(place.seeds, place.access)
     try:
         await fleet.refresh()
@@ -114,7 +114,7 @@ def _throttle(args: argparse.Namespace) -> Throttle:
     return Throttle(pace, time.monotonic, asyncio.sleep)
 
 
-async def _plan(place: Place, args: argparse.Namespace) -> int:
+async def _plan(place: RedisTarget, args: argparse.Namespace) -> int:
     seen, fleet = await _of_cluster(place, args)
     await fleet.close()
     made = _made(seen, args)
@@ -129,28 +129,28 @@ def _made(seen: Look, args: argparse.Namespace) -> Plan:
     for word in args.weight:
         name, _, number = word.rpartition("=")
         if re.fullmatch(r"\d{1,6}(\.\d+)?", number) is None:
-            raise WrongUse(f"--weight: found {word!r}, expected NODE=NUMBER, such as {next(iter(serving))}=2; 0 drains it")
+            raise UsageError(f"--weight: found {word!r}, expected NODE=NUMBER, such as {next(iter(serving))}=2; 0 drains it")
         capacity[_id(name, serving)] = float(number)
     capacity |= dict.fromkeys((_id(name, serving) for name in args.drain), 0.0)
     by = {word.strip() for word in args.by.split(",") if word.strip()}
     if not by or by - {"keys", "bytes", "ops"}:
-        raise WrongUse(f"--by: found {args.by!r}, expected some of keys, bytes, ops")
+        raise UsageError(f"--by: found {args.by!r}, expected some of keys, bytes, ops")
     measures = Measures(keys=float("keys" in by), bytes=float("bytes" in by), ops=float("ops" in by))
     try:
         return look.planned(seen, Rules(args.tolerance, args.slots_max, args.bytes_max, measures), capacity)
     except ValueError as error:
-        raise WrongUse(str(error)) from error
+        raise UsageError(str(error)) from error
 
 
 def _id(name: str, serving: dict[str, str]) -> str:
     """By address, or the beginning of an id."""
     found = [id_ for address, id_ in serving.items() if address == name or (len(name) >= 4 and id_.startswith(name))]
     if len(found) != 1:
-        raise WrongUse(f"found node {name!r}, expected one of {', '.join(serving)}")
+        raise UsageError(f"found node {name!r}, expected one of {', '.join(serving)}")
     return found[0]
 
 
-async def _rebalance(place: Place, args: argparse.Namespace) -> int:
+async def _rebalance(place: RedisTarget, args: argparse.Namespace) -> int:
     seen, fleet = await _of_cluster(place, args)
     try:
         made = _made(seen, args)
@@ -204,7 +204,7 @@ async def _carry_out(fleet: Fleet, mover: Mover, made: Plan) -> Outcome:
         return Outcome(mover.figures, (), why, 0.0, mover.throttle.paused_s)
 
 
-COMMANDS: Final[dict[str, Callable[[Place, argparse.Namespace], Coroutine[Any, Any, int]]]] = {
+COMMANDS: Final[dict[str, Callable[[RedisTarget, argparse.Namespace], Coroutine[Any, Any, int]]]] = {
     "status": _status,
     "check": _check,
     "plan": _plan,

@@ -1,4 +1,4 @@
-"""``pilotfish redis``: look at the Redis servers behind the agents, and move the slots of a cluster while it is used."""
+"""Arguments and dispatch for `pilotfish redis`."""
 
 import argparse
 import os
@@ -107,16 +107,16 @@ def run(args: argparse.Namespace) -> int:
     import asyncio
 
     from agent.cli.cluster_text import plain
-    from agent.cli.commands.redis.actions import COMMANDS, FAILURES, WrongUse, where
+    from agent.cli.commands.redis.actions import COMMANDS, FAILURES, UsageError, where
 
     try:
         place = where(args)
-    except WrongUse as error:
+    except UsageError as error:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return 2
     try:
         return asyncio.run(COMMANDS[args.command](place, args))
-    except WrongUse as error:
+    except UsageError as error:
         print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
         return 2
     except FAILURES as error:

@@ -1,4 +1,4 @@
-"""What agents measured of the operations on slots and keys: Redis itself does not know it."""
+"""Reads per-slot and per-key operation rates from agents, because Redis does not track them."""
 
 import json
 from collections.abc import Sequence
@@ -6,15 +6,15 @@ from pathlib import Path
 from typing import Final
 
 from agent.cli import http_client
-from agent.cli.commands.redis.target import WrongUse
+from agent.cli.commands.redis.target import UsageError
 from agent.core.rediscluster.slots import SLOTS, key_slot
 
 BYTES_MAX: Final = 16 * 1024 * 1024
 
 
-def told_operations(sources: Sequence[str]) -> dict[int, float]:
+def reported_operations(sources: Sequence[str]) -> dict[int, float]:
     """Operations a second by slot, of all sources together: files, or URLs as an agent's ``/v1/hot``, with ``keys`` and ``slots`` in JSON.
-    Raises WrongUse."""
+    Raises UsageError."""
     found: dict[int, float] = {}
     for source in sources:
         try:
@@ -22,9 +22,9 @@ def told_operations(sources: Sequence[str]) -> dict[int, float]:
             rates = [(int(slot), float(ops)) for slot, ops in told.get("slots", {}).items()]
             rates += [(key_slot(key.encode()), float(ops)) for key, ops in told.get("keys", {}).items()]
         except (OSError, ValueError, AttributeError, TypeError) as error:
-            raise WrongUse(f"{source}: {error}") from error
+            raise UsageError(f"{source}: {error}") from error
         if not all(0 <= slot < SLOTS and 0 <= ops < float("inf") for slot, ops in rates):
-            raise WrongUse(f"{source}: expected slots 0 to {SLOTS - 1} and operations a second of 0 or more")
+            raise UsageError(f"{source}: expected slots 0 to {SLOTS - 1} and operations a second of 0 or more")
         for slot, ops in rates:
             found[slot] = found.get(slot, 0.0) + ops
     return found

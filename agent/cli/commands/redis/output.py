@@ -1,4 +1,4 @@
-"""What Redis servers look like on a terminal, and in JSON. What comes from them is shown as it is, never obeyed."""
+"""Terminal and JSON output for `pilotfish redis`. Text from servers is treated as untrusted."""
 
 from typing import Any, Final
 

@@ -1,4 +1,4 @@
-"""Where the Redis servers are and how they are reached: from the command line, or from an agent's file."""
+"""Resolves Redis addresses and credentials from the command line or an agent's configuration."""
 
 import argparse
 import os
@@ -15,11 +15,11 @@ from agent.runtime.redis.manager.sole import own_name
 from agent.runtime.redis.validate import split_place
 
 
-class WrongUse(Exception):
+class UsageError(Exception):
     """What was said on the command line, or in the file, cannot be done."""
 
 
-class Place(Struct, frozen=True):
+class RedisTarget(Struct, frozen=True):
     """`mode`: as the file says; empty where the servers are to be asked."""
 
     seeds: tuple[str, ...]
@@ -29,22 +29,22 @@ class Place(Struct, frozen=True):
     sentinel_access: Access
 
 
-def where(args: argparse.Namespace) -> Place:
-    """Raises WrongUse."""
+def where(args: argparse.Namespace) -> RedisTarget:
+    """Raises UsageError."""
     config, mode = _from_flags(args) if args.nodes else _from_file(args)
     for node in config.nodes:
         if split_place(node) is None:
-            raise WrongUse(f"found node {node!r}, expected host:port")
+            raise UsageError(f"found node {node!r}, expected host:port")
     try:
         context = tls_context(config)
         password, sentinels = secret(config.password_file), secret(config.sentinel_password_file)
     except TierError as error:
-        raise WrongUse(error.detail) from error
+        raise UsageError(error.detail) from error
     name = config.tls.server_name if config.tls is not None else ""
     # Who only looks gives its connections no name: it is no manager at work, and may be a user that cannot.
     own = own_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
     access = Access(config.username, password, context, name, args.timeout, own)
-    return Place(config.nodes, mode, config.master, access, Access("", sentinels, context, name, args.timeout))
+    return RedisTarget(config.nodes, mode, config.master, access, Access("", sentinels, context, name, args.timeout))
 
 
 def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:
@@ -67,12 +67,12 @@ def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:
 
 def _from_file(args: argparse.Namespace) -> tuple[TierConfig, str]:
     if args.config is None:
-        raise WrongUse("--nodes host:port,… or --config FILE is needed")
+        raise UsageError("--nodes host:port,… or --config FILE is needed")
     try:
         settings = load(Path(args.config), os.environ)
     except ConfigError as error:
-        raise WrongUse(str(error)) from error
+        raise UsageError(str(error)) from error
     config: TierConfig | None = getattr(settings.tiers, args.tier)
     if config is None:
-        raise WrongUse(f"{args.config} has no tiers.{args.tier}")
+        raise UsageError(f"{args.config} has no tiers.{args.tier}")
     return config, config.mode

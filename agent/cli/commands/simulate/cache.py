@@ -1,4 +1,4 @@
-"""``pilotfish cache-sim``: key traces through the agent's own eviction policies, beside the best that hindsight could do."""
+"""`pilotfish cache-sim`: replay key traces through the eviction policies and compare with the offline optimum."""
 
 import argparse
 import gzip

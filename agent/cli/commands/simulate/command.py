@@ -1,4 +1,4 @@
-"""``pilotfish simulate``: the protocol cores in simulated time, many members in one process, one seed a run."""
+"""`pilotfish simulate`: seeded simulations of many members in one process."""
 
 import argparse
 import gc

@@ -1,4 +1,4 @@
-"""``pilotfish simulate fleet``: a fleet larger than any machine holds, from what a small real one was measured to cost."""
+"""`pilotfish simulate fleet`: extrapolate a large fleet from the measured costs of a small one."""
 
 import argparse
 import gc

@@ -1,4 +1,4 @@
-"""``pilotfish simulate raft``: many short schedules of misfortunes, each from its seed, and how long a failover takes."""
+"""`pilotfish simulate raft`: run seeded fault schedules and measure failover time."""
 
 import argparse
 import gc

@@ -1,4 +1,4 @@
-"""Policies that the agent does not offer and the simulator compares with: ARC, LIRS and GDSF, as their papers have them."""
+"""ARC, LIRS and GDSF as published. The cache simulator uses them as baselines; the agent does not offer them."""
 
 import heapq
 from collections import OrderedDict
@@ -14,7 +14,7 @@ LIRS_GHOSTS: Final = 2
 """Blocks that are not held and still known, in multiples of the capacity; the paper leaves it open."""
 
 
-class Replayed(Protocol):
+class ReplayPolicy(Protocol):
     """What a replay needs of a policy; `Policy` has it. (That one is compiled where it is installed, and has no interpreted heirs.)"""
 
     def hit(self, node: Node) -> None: ...
@@ -206,7 +206,7 @@ class Gdsf:
 NAMES: Final = (*OFFERED, "arc", "lirs", "gdsf")
 
 
-def make(name: str, capacity: int) -> Replayed:
+def make(name: str, capacity: int) -> ReplayPolicy:
     """A policy that the agent offers, or one of these."""
     if name == "arc":
         return Arc(capacity)

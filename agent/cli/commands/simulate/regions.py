@@ -1,4 +1,4 @@
-"""``pilotfish simulate regions``: schedules of misfortunes for a group in each region and the global group of the regions' leaders."""
+"""`pilotfish simulate regions`: run fault schedules against regional groups and the global group."""
 
 import argparse
 import gc

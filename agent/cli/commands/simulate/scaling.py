@@ -1,4 +1,4 @@
-"""``pilotfish simulate scaling`` and ``forecast``: a traffic trace under the HPA's rules and ours, and how good the forecasts are."""
+"""`pilotfish simulate scaling|forecast`: compare autoscaling with the HPA on a trace, and score forecasts."""
 
 import argparse
 import json

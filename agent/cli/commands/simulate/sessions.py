@@ -1,4 +1,4 @@
-"""``pilotfish simulate sessions``: what fetching objects ahead removes of the agent's misses, and what it costs."""
+"""`pilotfish simulate sessions`: measure the misses that object prefetching avoids, and its cost."""
 
 import argparse
 
