@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from agent.core.probes import probe_config
 from agent.runtime.probes import ProbeServer
+from tests.harness.authority import Authority
 from tests.harness.upstream import Upstream, response
 from tests.unit.injector.test_pod import agent_of, injected, pod
 
@@ -68,3 +70,16 @@ def test_a_grpc_probe_reports_the_serving_status(service, expected):
             assert status("grpc", {"service": service}, port) == expected
         finally:
             app.stop(0).wait()
+
+
+def test_an_https_probe_accepts_any_certificate(tmp_path):
+    files = Authority().write(tmp_path, "spiffe://test/app")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    with socket.create_server(("127.0.0.1", 0)) as app, ThreadPoolExecutor(1) as pool:
+        app.settimeout(30)
+        result = pool.submit(status, "httpGet", {"scheme": "HTTPS", "path": "ok"}, app.getsockname()[1])
+        with context.wrap_socket(app.accept()[0], server_side=True) as connection:
+            assert connection.recv(4096).startswith(b"GET /ok ")
+            connection.sendall(response("ok"))
+        assert result.result() == 200

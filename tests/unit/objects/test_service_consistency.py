@@ -1,5 +1,6 @@
 """The object cache over tiers in memory: versions, compare-and-set, and reads that are no older than they may be."""
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -260,3 +261,25 @@ def test_no_two_writes_of_an_agent_have_one_version_though_it_was_stamped_above_
     a.invalidate("n", b"k")
     rig.run(a.delete(part, b"k"))
     assert rig.get(b, b"k") == ("miss", None)
+
+
+def test_a_linearizable_fill_does_not_return_a_deleted_value(make):
+    rig, oracle = make(default=NamespaceConfig(coherence="linearizable")), Floors()
+    a, b = rig.agent("a"), rig.agent("b", "us")
+    a.version_oracle = b.version_oracle = oracle
+    rig.put(b, b"k", b"v")
+    rig.now += 1
+    oracle.floors[b"k"] = rig.run(a.delete(a.open("n"), b"k")).version
+    assert not rig.run(b.get_or_lease(b.open("n"), b"k")).found
+
+
+def test_a_queued_deletion_outlasts_its_tombstone_ttl(make):
+    rig = make(l3=False, tombstone_ttl=0.001)  # shorter than the queue's delay
+    a = rig.agent("a")
+    rig.put(a, b"k", b"v")
+    rig.l2["eu"].failing = "timeout"
+    rig.run(a.delete(a.open("n"), b"k"))
+    rig.run(asyncio.sleep(0.02))
+    rig.l2["eu"].failing = None
+    assert rig.run(a.drain(30)) == 0
+    assert rig.get(rig.agent("b"), b"k") == ("miss", None)
