@@ -1,0 +1,1 @@
+"""Route matching, load balancing and upstream protection."""
