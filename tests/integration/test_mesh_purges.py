@@ -104,6 +104,7 @@ def test_every_metric_of_the_mesh_that_is_described_is_there(fleet: Fleet) -> No
             assert all(f"\n{sample}" in told for sample in sample_names(name)), name
 
 
+@pytest.mark.slow
 def test_an_origin_that_is_gone_leaves_the_vectors_and_contexts_that_name_it_still_count() -> None:
     with Fleet("a", "b", "c", service={"cache": {"enabled": True}}) as fleet:
         fleet.wait_for_endpoints("a", "b", "c")

@@ -153,6 +153,7 @@ def counted(chance: Random, slices: Iterable[Slice], each_s: float, more: Mappin
     return Loads(gathered(reports), len(held) * base_rate(Rules().tolerance))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(PLANNERS))
 @pytest.mark.parametrize("each_s", [0.3, 5.0, 50.0])
 def test_what_is_uneven_by_chance_stays_where_it_is(kind: str, each_s: float) -> None:

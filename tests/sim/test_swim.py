@@ -66,6 +66,7 @@ def test_who_leaves_is_not_taken_for_dead() -> None:
     assert report.refutations == 0 or report.false_suspicions == 0
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_history_in_every_process() -> None:
     program = "from agent.sim.run import *; print([simulate(Plan(30, 0.7, 21, s)).trace for s in ('crash', 'loss', 'pause', 'partition')])"
     traces = set()
