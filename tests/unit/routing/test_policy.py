@@ -4,7 +4,6 @@ import random
 
 import msgspec
 import pytest
-from agent.injector.wishes import BadPod, wishes
 
 from agent.core.layered import mark_explicit
 from agent.core.routing.cluster import ADMITTED, BREAKER_OPEN
@@ -14,6 +13,7 @@ from agent.core.routing.endpoint import CONNECT_FAILURE
 from agent.core.routing.overrides import parse_overrides
 from agent.core.routing.shift import Shift, shifted
 from agent.core.routing.table import RouteTable
+from agent.injector.annotations import BadPod, parse_annotations
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.containers import environment
 from tests.unit.routing.support import cluster_of, head_of
@@ -102,7 +102,7 @@ def test_clients_giving_up_is_overload():
 def test_policy_annotations_reach_the_agent():
     policy = "timeouts.request=30s, retries.on=reset 429, breaker.enabled=false"
     annotations = {"pilotfish.io/inbound-port": "80", "pilotfish.io/ingress-policy": policy, "pilotfish.io/passthrough-policy": policy}
-    variables = {row["name"]: row.get("value") for row in environment(InjectorConfig(), wishes(annotations, SidecarConfig()))}
+    variables = {row["name"]: row.get("value") for row in environment(InjectorConfig(), parse_annotations(annotations, SidecarConfig()))}
     expected = {"timeouts": {"request": 30}, "retries": {"on": ("reset", "429")}, "breaker": {"enabled": False}}
     for name in ("PILOTFISH_INGRESS_POLICY", "PILOTFISH_PASSTHROUGH_POLICY"):
         assert parse_overrides(variables[name].split(",")) == expected
@@ -111,4 +111,4 @@ def test_policy_annotations_reach_the_agent():
 @pytest.mark.parametrize("policy", ["30s", "timeout.request=1", "timeouts.total=1", "timeouts.request=soon", "timeouts.request=inf"])
 def test_a_bad_policy_annotation_is_refused(policy):
     with pytest.raises(BadPod, match="passthrough-policy: found"):
-        wishes({"pilotfish.io/passthrough-policy": policy}, SidecarConfig())
+        parse_annotations({"pilotfish.io/passthrough-policy": policy}, SidecarConfig())
