@@ -95,7 +95,7 @@ asyncio.run(main())
     )
     leaves = [name for name in loaded if name.startswith(optional) and not any(other.startswith(f"{name}.") for other in loaded)]
     assert [name for name in leaves if not name.endswith(".config")] == []
-    assert not {"redis", "hiredis", "cryptography", "rich", "numpy"} & set(loaded)
+    assert not {"redis", "hiredis", "cryptography", "psutil", "rich", "numpy"} & set(loaded)
 
 
 class Calls(defaultdict):
