@@ -136,7 +136,7 @@ class DataPath:
         self.local_ports: frozenset[int] = frozenset()
         """Ports that are open to this host alone, as the admin port is: whoever comes from elsewhere is not taken there either."""
         self.passthrough: Any = None
-        """Makes policies for destinations that no service claims (agent.app.wiring)."""
+        """Makes policies for destinations that no service claims (agent.app.agent)."""
         self.tell: Any = None
         """Called with service, host and target of what an unsafe request made stale, where other agents are to know of it."""
         self.visits: Any = None
@@ -157,7 +157,7 @@ class DataPath:
         self.recent_large: deque[Story] = deque()
         """The latest requests (`agent.proxy.explain`), and those of them with large heads, of which fewer are kept."""
         self.explain: Any = None
-        """Makes the answer to a request that asks why (agent.proxy.explain, introduced by agent.app.wiring)."""
+        """Makes the answer to a request that asks why (agent.proxy.explain, introduced by agent.app.agent)."""
         self.now = 0.0
         """The latest reading of `clock`, which whatever the loop calls first takes anew, and what follows in the same turn from here."""
         self._wall_offset_s = 0.0

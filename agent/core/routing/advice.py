@@ -123,7 +123,7 @@ class Advice:
 
 
 FRESH_S: Final = 10.0
-"""A load reported longer ago counts for nothing; before that whoever gets requests is asked (`agent.app.load_probes`)."""
+"""Older load reports are ignored. Members in use are probed before then (`agent.features.cluster.load_probes`)."""
 CPU_BUSY: Final = 0.8
 """Share of its processor limit above which an endpoint costs more, linearly, twice as much at the limit."""
 ADDED_MAX: Final = 3.0
