@@ -182,6 +182,7 @@ def test_there_is_a_case_for_each_alert() -> None:
     assert {name for names, _ in FIRES for name in names} == {alert.name for alert in ALERTS}
 
 
+@pytest.mark.slow
 @needs_promtool
 def test_each_alert_fires_for_what_it_is_about_and_no_other_does(tmp_path: Path) -> None:
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(Objective())), encoding="utf-8")
