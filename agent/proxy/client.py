@@ -248,7 +248,13 @@ class ClientConnection(Downstream):
         self.path.clock()
         self._limit(self.path.client_timeouts.body_idle)
         pieces = self._body_pieces(data)
-        if pieces is None or exchange is None or not self._serves(exchange):
+        if exchange is None:
+            self.lingered += len(data)
+            self.exchange_done(pieces is not None and self.lingered <= LINGER_BYTES_MAX and not self.path.draining)
+            if self.body_complete:
+                self.lingered = 0
+            return
+        if pieces is None or not self._serves(exchange):
             return
         for piece in pieces:
             exchange.on_request_body(piece)
@@ -270,6 +276,7 @@ class ClientConnection(Downstream):
             return None
         if body.done:
             self.body_complete = True
+            self.request_trailers = body.trailers()
             self.buffer = body.rest
             self.body = None
         return pieces
@@ -291,6 +298,10 @@ class ClientConnection(Downstream):
             return
         if not keep or (self.eof and not self.buffer):
             self._close_after_response()
+            return
+        if not self.body_complete:  # the response ended first: discard the rest of the upload before the next request
+            self.resume_reading()
+            self._limit(self.path.client_timeouts.body_idle or self.path.client_timeouts.keep_alive)
             return
         self.state = IDLE
         self.head_timed = False

@@ -97,6 +97,10 @@ class RoutePolicy:
             statuses.add(409)
         if "429" in on:
             statuses.add(429)
+        self.default_retries = not settings.retries.explicit() & {"on", "attempts"}
+        """Unless configured, a response is retried only on another endpoint, and never at ingress."""
+        if self.default_retries and cluster.name == "application":
+            statuses.clear()
         self._statuses = frozenset(statuses)
 
     def retries_status(self, status: int) -> bool:

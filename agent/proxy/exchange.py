@@ -5,6 +5,7 @@ from typing import Any, Final
 from agent.core.cache import cache_status
 from agent.core.cache.entry import Entry
 from agent.core.http import fields as f
+from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import flags, rescue
@@ -111,6 +112,19 @@ class Exchange(Reply):
             self.body_copy.end()
         if self.forward is not None:
             self.forward.end_body()
+
+    def last_request_chunk(self) -> bytes:
+        """A trailer must not supply a field that the agent interprets, or that a plugin or route sets or removes."""
+        trailers = self.connection.request_trailers
+        if not trailers:
+            return LAST_CHUNK
+        reserved = {field.name for field in self.extra_request_fields}
+        reserved.update(self.removed_request_fields, self.head.named_by_connection())
+        target = self.plan.target
+        if target is not None and target.request_edits is not None:
+            reserved.update(target.request_edits.dropped)
+        lines = [field.line for field in trailers if not field.flags and field.name not in reserved]
+        return _CRLF.join([b"0", *lines, _CRLF])
 
     def hand_over_body(self, forward: Forward) -> None:
         """Give a new `Forward` what has come of the body while there was none."""

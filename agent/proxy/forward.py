@@ -6,7 +6,7 @@ still be tried again; after it, nothing is.
 
 from typing import Any, Final
 
-from agent.core.http.body import LAST_CHUNK, encode_chunk
+from agent.core.http.body import encode_chunk
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.core.routing import endpoint as outcome
@@ -139,14 +139,14 @@ class Forward(Contest):
         return not connection.writing_paused
 
     def end_body(self) -> None:
-        """The request body is complete. (Trailers of a request are not passed on: RFC 9110 section 6.5.1 lets us.)"""
+        """The request body is complete."""
         self.body_done = True
         if self.over or self.attempt is None:
             return
         connection = self.attempt.connection
         if connection is not None and connection.user is self.attempt:
             if self.head.chunked:
-                connection.transport.write(LAST_CHUNK)
+                connection.transport.write(self.sink.last_request_chunk())
             connection.request_sent = True
             limits.arm_response_limit(self, connection, self.path.clock())
 
@@ -186,6 +186,10 @@ class Forward(Contest):
 
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
         return self.cluster.pick(now, self.hash_key, avoid)
+
+    def _has_alternative(self, endpoint: Endpoint, now: float) -> bool:
+        """Whether a retry would go to a different endpoint."""
+        return self.tries < len(self.cluster.endpoints) and self.cluster.has_other(endpoint, now)
 
     def _nobody(self, now: float) -> None:
         flag, text = self.cluster.explain_none(now)
@@ -240,7 +244,7 @@ class Forward(Contest):
             for piece in self.body:
                 pieces.append(encode_chunk(piece) if head.chunked else piece)
             if self.body_done and head.chunked:
-                pieces.append(LAST_CHUNK)
+                pieces.append(self.sink.last_request_chunk())
             connection.send(pieces, self.body_bytes)
             connection.request_sent = self.body_done
             if self.body_bytes > self.retries.body_bytes_max:
@@ -332,6 +336,8 @@ class Forward(Contest):
         twin = self.hedge if attempt is self.attempt else self.attempt
         waits = twin is not None and not twin.over
         if not waits:
+            if self.policy.default_retries and not self._has_alternative(attempt.endpoint, now):
+                return False
             if attempt.retry_after_s > 0.0 and not self.cluster.has_other(attempt.endpoint, now):
                 return False  # asked to wait, and there is nobody else to ask
             if not self._may_retry(attempt, now, attempt.code):

@@ -9,9 +9,11 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service, TrafficPolicy
 from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.table import RouteTable
+from agent.proxy.callers import is_local
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.pinned_pool import PinnedPool
 from agent.proxy.pool import Pool
+from agent.proxy.upstream import UpstreamConnection
 
 PASSTHROUGH_MAX: Final = 1024
 
@@ -24,7 +26,7 @@ class Passthrough:
         self._zone = zone
         self._pinned = True
         self._service = Service(endpoints=())
-        self._policies: OrderedDict[tuple[str, int], RoutePolicy] = OrderedDict()
+        self._policies: OrderedDict[tuple[str, int, bool], RoutePolicy] = OrderedDict()
         table = RouteTable({"passthrough": self._service})
         self._target = table.services["passthrough"].default
 
@@ -44,18 +46,39 @@ class Passthrough:
             if isinstance(endpoint.pool, Pool):
                 endpoint.pool.close()
 
-    def policy(self, host: str, port: int) -> RoutePolicy:
-        known = self._policies.get((host, port))
+    def _application_hosts(self, port: int) -> list[str]:
+        application = self._path.clusters.get("application")
+        return [endpoint.host for endpoint in application.endpoints if endpoint.port == port] if application is not None else []
+
+    def _veto_application(self, connection: UpstreamConnection) -> str:
+        """Checks the connected address, because any number of names and spellings lead to this host."""
+        peer = connection.transport.get_extra_info("peername")
+        own = connection.transport.get_extra_info("sockname")
+        if isinstance(peer, tuple) and peer[0] != own[0]:
+            host = str(peer[0]).removeprefix("::ffff:")
+            if not is_local(host.encode()) and host not in self._application_hosts(peer[1]):
+                return ""
+        return "remote clients must reach the application through the ingress listener"
+
+    def policy(self, host: str, port: int, client: bytes = b"") -> RoutePolicy:
+        """Remote clients get separate connections to the application's port, so that each can be checked when it opens."""
+        guarded = not is_local(client) and bool(self._application_hosts(port))
+        key = (host, port, guarded)
+        known = self._policies.get(key)
         if known is not None:
-            self._policies.move_to_end((host, port))
+            self._policies.move_to_end(key)
             known.cluster.limit.tick(self._path.now)
             return known
         cluster = Cluster("passthrough", self._service, self._zone, self._path.random_u32())
         cluster.update([EndpointSpec(host, port)], self._path.loop.time())
         if self._pinned:
             cluster.endpoints[0].pool = PinnedPool(self._path.loop, self._path.wheel, host, port, self._path.pool_limits(cluster))
+        if guarded:
+            pool = cluster.endpoints[0].pool or self._path.make_pool(cluster, cluster.endpoints[0])
+            assert isinstance(pool, Pool)
+            pool.veto = self._veto_application
         policy = RoutePolicy(self._target, cluster, self._path.service_counters("passthrough"))
         if len(self._policies) >= PASSTHROUGH_MAX:
             self._drop_oldest()
-        self._policies[(host, port)] = policy
+        self._policies[key] = policy
         return policy

@@ -283,7 +283,7 @@ def _pass_target(exchange: Exchange) -> Plan | None:
             return None
     else:
         return None
-    policy = path.passthrough.policy(host, port)
+    policy = path.passthrough.policy(host, port, exchange.connection.client)
     exchange.plan = Plan(policy.target, policy)
     return exchange.plan
 

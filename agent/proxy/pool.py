@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from random import random
 from time import perf_counter
 from typing import Any, Final
@@ -70,6 +71,8 @@ class Pool(ConnectionHome):
         self.connect_failures = 0
         self.overflows = 0
         self.closed = False
+        self.veto: Callable[[UpstreamConnection], str] | None = None
+        """Returns the reason why a new connection must not be used, if there is one."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def acquire(self, user: Try, fresh: bool = False) -> None:
@@ -193,6 +196,11 @@ class Pool(ConnectionHome):
             # It was closed, or sent octets that nobody asked for, before there was anything to ask.
             code = outcome.RESET
             detail = f"{self.address} closed the connection at once"
+        elif connection is not None and self.veto is not None:
+            detail = self.veto(connection)
+            if detail:
+                code = outcome.LOCAL
+                connection.close()
         if connection is None or detail:
             if self.name is not None:
                 self.name.expire()  # the name may have moved

@@ -35,6 +35,8 @@ class Downstream:
         """Octets written to the client that it had not taken when `reads_on` was asked last."""
         self.body_complete = True
         """The request body has been read whole."""
+        self.request_trailers: list[Field] | None = None
+        """The trailers of the last complete request body."""
         self.asked = False
         """Whether there is still somebody (`agent.proxy.presence`)."""
         self.original_destination: tuple[str, int] | None = None
@@ -179,7 +181,9 @@ class Reply(ResponseSink):
     def settle_keep(self) -> None:
         """Decide whether the connection outlives this response, before its head says so."""
         if self.keep and (self.path.draining or not self.connection.body_complete):
-            self.keep = False
+            # An upstream may accept an upload and respond while it continues. After `Expect`, the body may never come.
+            accepted = self.status < 300 and self.outcome != counters.LOCAL and not self.head.flags & f.EXPECT
+            self.keep = accepted and not self.path.draining
 
     def own_fields(self) -> bytes:
         """Raw lines that the agent adds to a response: Cache-Status, and what plugins asked for."""

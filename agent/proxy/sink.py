@@ -5,6 +5,7 @@ A response travels upstream connection -> `Try` -> `ResponseSink` (an exchange w
 
 from typing import Final
 
+from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead
 
@@ -46,6 +47,10 @@ class ResponseSink:
     def on_flush(self) -> None:
         """No more of the response is at hand just now: send what is held."""
         raise NotImplementedError
+
+    def last_request_chunk(self) -> bytes:
+        """The end of a chunked request body, including any trailers."""
+        return LAST_CHUNK
 
     def on_end(self, trailers: list[Field]) -> None:
         """The response is complete."""

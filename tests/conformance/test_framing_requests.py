@@ -146,4 +146,4 @@ def test_the_upstream_gets_one_framing_of_ours(bench: Bench) -> None:
     first, second = bench.upstream.requests[before : before + 2]
     assert (first.header("content-length"), first.body) == ("5", b"hello")
     assert second.header("content-length") is None
-    assert (second.header("transfer-encoding"), second.body) == ("chunked", b"5\r\nhello\r\n0\r\n\r\n")
+    assert (second.header("transfer-encoding"), second.body) == ("chunked", b"5\r\nhello\r\n0\r\nX-Trailer: a\r\n\r\n")

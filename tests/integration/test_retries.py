@@ -46,6 +46,17 @@ def test_a_post_is_never_sent_twice_and_idempotent_methods_are(failure: Any, sta
             assert calls == {"POST": 1, "PATCH": 1, "PUT": 2, "DELETE": 2, "GET": 2}
 
 
+@pytest.mark.parametrize(("listener", "calls"), [("egress", [1, 1]), ("ingress", [0, 1])])
+def test_by_default_only_a_service_retries_a_response_and_elsewhere(listener, calls):
+    with Upstream(lambda _: response("no", 503)) as one, Upstream(lambda _: response("no", 503)) as two:
+        both = [one.address, two.address]
+        with AgentProcess({**service(*both), "application": {"endpoints": both}, "listen": {"ingress": "127.0.0.1:0"}}) as agent:
+            host, port = agent.addresses[listener][0].split(":")
+            with RawClient((host, int(port))) as client:
+                assert send(client, "PUT") == 503
+        assert sorted([len(one.requests), len(two.requests)]) == calls
+
+
 def test_a_post_that_could_not_be_sent_goes_to_another_endpoint() -> None:
     with Upstream(lambda request: response(request.body)) as good:
         config = service(closed_address(), good.address)

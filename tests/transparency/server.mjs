@@ -18,6 +18,7 @@ async function handle(request, response) {
   if (script.log) appendFileSync(script.log, "called\n");
   if (script.delay) await sleep(script.delay * 1000);
   const echo = { method: request.method, target: request.url, sha256: hash.digest("hex") };
+  if (request.headers.trailer) echo.trailers = request.trailers;
   for (const name of ECHOED) echo[name] = request.headers[name];
   let piece = Buffer.from((script.text ?? JSON.stringify(echo)).repeat(script.repeat ?? 1));
   response.statusCode = script.status ?? 200;

@@ -1,5 +1,6 @@
 """Ordinary, large, bursty and partly failing HTTP/1 traffic."""
 
+import json
 import subprocess
 
 import pytest
@@ -86,13 +87,35 @@ def test_request_and_response_stream_at_once(deployments):
     def scenario(path):
         with stdlib_connection(path) as connection:
             connection.request("POST", "/", b"ping", {"Host": path.address, "Content-Length": "8", **script(duplex=True)})
-            socket = connection.sock
             response = connection.getresponse()
             first = response.read(4)
-            socket.sendall(b"pong")
+            connection.send(b"pong")
             return first, response.read()
 
     assert deployments("node").compare(scenario) == (b"ping", b"pong")
+
+
+def test_connection_survives_a_response_that_ends_before_the_upload(deployments):
+    def scenario(path):
+        with stdlib_connection(path) as connection:
+            connection.request("POST", "/", b"ping", {"Host": path.address, "Content-Length": "8", **script(early=True, text="a")})
+            first = connection.getresponse().read()
+            connection.send(b"pong")
+            connection.request("GET", "/", None, {"Host": path.address, **script(text="b")})
+            return first, connection.getresponse().read()
+
+    assert deployments("node").compare(scenario) == (b"a", b"b")
+
+
+@pytest.mark.parametrize("size", [1, 1_000_000])
+def test_request_trailers(deployments, size):
+    def scenario(path):
+        with stdlib_connection(path) as connection:
+            body = b"%x\r\n%b\r\n0\r\nX-Sum: 1\r\n\r\n" % (size, b"a" * size)
+            connection.request("POST", "/", body, {"Host": path.address, "Transfer-Encoding": "chunked", "Trailer": "X-Sum"})
+            return json.load(connection.getresponse())["trailers"]
+
+    assert deployments("node").compare(scenario) == {"x-sum": "1"}
 
 
 def test_early_hints_and_trailers(deployments):
@@ -144,7 +167,7 @@ def test_failing_route_does_not_affect_a_healthy_one(deployment):
     assert statuses(deployment.compare(lambda path: with_httpx(path, calls))) == [call.expected_status for call in calls]
 
 
-@pytest.mark.parametrize("method", ["POST", "PATCH"])
+@pytest.mark.parametrize("method", ["POST", "PATCH", "PUT", "GET"])
 def test_failed_request_runs_once(deployment, tmp_path, method):
     def scenario(path):
         log = tmp_path / path.name

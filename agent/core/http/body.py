@@ -187,6 +187,10 @@ class RequestBody:
             self.rest = decoder.rest
         return pieces
 
+    def trailers(self) -> list[Field] | None:
+        """The trailers of a complete body; None unless it was chunked."""
+        return self._decoder.trailers if self._decoder is not None else None
+
 
 def encode_chunk(piece: bytes) -> bytes:
     """One chunk. `piece` must not be empty: an empty chunk would end the body."""

@@ -60,7 +60,7 @@ def request_prefix(
         drops |= _TRACE
     unplain = strip_conditionals or len(replaced) > 0
     for field in fields:
-        if field.flags & drops and not _kept_in_request(field, policy):
+        if field.flags & drops and not _kept_in_request(field, policy, head.chunked):
             continue
         if unplain:
             name = field.name
@@ -133,8 +133,10 @@ class Tails:
 _tails: Final = Tails()
 
 
-def _kept_in_request(field: Field, policy: HeaderPolicy) -> bool:
+def _kept_in_request(field: Field, policy: HeaderPolicy, chunked: bool) -> bool:
     """Dropped fields that are written anew below are not kept; X-Forwarded-Port has no new form and is, when trusted."""
+    if field.flags & f.TRAILER:
+        return chunked
     return field.name == b"x-forwarded-port" and policy.trust_forwarded
 
 
