@@ -97,7 +97,7 @@ class RoutePolicy:
             statuses.add(409)
         if "429" in on:
             statuses.add(429)
-        self.default_retries = not settings.retries.explicit() & {"on", "attempts"}
+        self.default_retries = not settings.retries.explicit()
         """Unless configured, a response is retried only on another endpoint, and never at ingress."""
         if self.default_retries and cluster.name == "application":
             statuses.clear()

@@ -142,7 +142,7 @@ def test_the_upstream_gets_one_framing_of_ours(bench: Bench) -> None:
         assert client.reply("POST").status == 200
         client.send(request(b"transfer-ENCODING: ChUnKeD", body=b"0005;a=b\r\nhello\r\n000;x\r\nX-Trailer: a\r\n\r\n"))
         assert client.reply("POST").status == 200
-    assert bench.seen_since(before) == [b"POST /a HTTP/1.1"] * 2
+    assert [received.lines[0] for received in bench.upstream.requests[before:]] == [b"POST /a HTTP/1.1"] * 2
     first, second = bench.upstream.requests[before : before + 2]
     assert (first.header("content-length"), first.body) == ("5", b"hello")
     assert second.header("content-length") is None
