@@ -31,9 +31,42 @@ REQUESTS = (
     *(
         f"agent/proxy/{name}.py"
         for name in (
-            *("aside", "attempt", "callers", "client", "counters", "crowd", "datapath", "effects", "exchange", "fill", "flags", "flight"),
-            *("forward", "gate", "hit", "keeper", "limits", "lookup", "owned", "passes", "phases", "pipeline", "placed", "pool", "release"),
-            *("pinned_pool", "reply", "rescue", "serve", "shardset", "sink", "spans", "story", "tracer", "upstream", "wire"),
+            "plugins/mirror",
+            "upstream/attempt",
+            "callers",
+            "downstream/connection",
+            "telemetry/counters",
+            "downstream/connection_limiter",
+            "datapath",
+            "cache/effects",
+            "exchange",
+            "cache/fill",
+            "flags",
+            "cache/flight",
+            "upstream/forward",
+            "listener_context",
+            "cache/hit",
+            "cache/cache_writer",
+            "upstream/timeouts",
+            "cache/lookup",
+            "shards/ownership",
+            "cache/hit_for_pass",
+            "downstream/phases",
+            "pipeline",
+            "shards/forward",
+            "upstream/pool",
+            "cache/release",
+            "upstream/pinned_pool",
+            "reply",
+            "error_responses",
+            "cache/serve",
+            "shards/shard_set",
+            "sink",
+            "telemetry/spans",
+            "telemetry/request_record",
+            "telemetry/tracer",
+            "upstream/connection",
+            "upstream/wire",
         )
     ),
 )
@@ -41,11 +74,11 @@ CONSENSUS = (
     "agent/core/histogram.py",
     "agent/core/raft/*.py",
     "agent/core/raft/fast/*.py",
-    *(f"agent/core/machine/{name}.py" for name in ("history", "kv", "kv_part", "machine", "once", "ordered", "sessions")),
-    *(f"agent/core/modes/{name}.py" for name in ("epochs", "plain")),
+    *(f"agent/core/machine/{name}.py" for name in ("history", "kv", "kv_part", "machine", "idempotency", "sorted_keys", "sessions")),
+    *(f"agent/core/modes/{name}.py" for name in ("epochs", "passthrough")),
     *(
         f"agent/cluster/consensus/{name}.py"
-        for name in ("applier", "faces", "figures", "forwarder", "host", "machine_time", "post", "read_queue", "reader")
+        for name in ("applier", "interfaces", "stats", "forwarder", "host", "machine_time", "messaging", "read_queue", "reader")
     ),
     *(f"agent/runtime/peers/{name}.py" for name in ("handshake", "link", "transport")),
 )

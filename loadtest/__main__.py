@@ -5,11 +5,14 @@ import json
 import sys
 from pathlib import Path
 
-from loadtest import hitratio, micro, overload, page, plot, profile, proxies, raft_micro, scenarios, soak, tables, traced
-from loadtest.compare import Results, compare
+from loadtest.cache import hitratio
 from loadtest.consensus import command as consensus
+from loadtest.consensus import raft_micro
 from loadtest.fleet import command as fleet
 from loadtest.fleet_stream import measure as fleet_stream
+from loadtest.harness import page
+from loadtest.proxy import micro, overload, plot, profile, proxies, scenarios, soak, tables, traced
+from loadtest.proxy.compare import Results, compare
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -79,40 +82,41 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _failover(options: argparse.Namespace) -> int:
-    from loadtest import failover
+    from loadtest.coordinator import failover
 
     return failover.main(options.rounds, options.stores.split(","))
 
 
 def _stampede(options: argparse.Namespace) -> int:
-    from loadtest import stampede  # and with it Redis
+    from loadtest.cache import stampede  # and with it Redis
 
     compiled, fleets = not options.interpreted, options.fleets.split(",")
     return stampede.main(options.agents, options.requests, options.rounds, compiled, options.agent_python, options.json, fleets)
 
 
 def _coherence(options: argparse.Namespace) -> int:
-    from loadtest import coherence, tracking_modes
+    from loadtest.cache import tracking_modes
+    from loadtest.objects import coherence
 
     return tracking_modes.main() if options.modes else coherence.main(options.rounds, options.ways.split(","), options.json)
 
 
 def _api(options: argparse.Namespace) -> int:
-    from loadtest import api_micro  # and with it the tests' stand-ins
+    from loadtest.consensus import api_micro  # and with it the tests' stand-ins
 
     return api_micro.main()
 
 
 def _tier(options: argparse.Namespace) -> int:
-    from loadtest import tier, tier_trouble  # and with them Redis
+    from loadtest.cache import tier, tier_failures  # and with them Redis
 
-    return tier_trouble.main() if options.trouble else tier.main(options.rounds, options.calls, options.json)
+    return tier_failures.main() if options.trouble else tier.main(options.rounds, options.calls, options.json)
 
 
 def _objects(options: argparse.Namespace) -> int:
-    from loadtest import objects
+    from loadtest.objects import reads
 
-    return objects.main(options.rounds, options.seconds, not options.interpreted, options.agent_python, options.json)
+    return reads.main(options.rounds, options.seconds, not options.interpreted, options.agent_python, options.json)
 
 
 def _build(parser: argparse.ArgumentParser) -> None:

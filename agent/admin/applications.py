@@ -8,11 +8,11 @@ from aiohttp import web
 from agent.admin.api import error_response
 from agent.core.units import quantity
 from agent.framework.context import AgentContext, LoadReport
-from agent.proxy.purging import KINDS, purge, subject
+from agent.proxy.cache.purging import KINDS, purge, subject
 from agent.runtime.bodies import read_json
 
 if TYPE_CHECKING:
-    from agent.core.gossip.face import PurgeResult
+    from agent.core.gossip.interfaces import PurgeResult
 
 WAIT_S_MAX: Final = 60.0
 TTL_S_MAX: Final = 3_600.0

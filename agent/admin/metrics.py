@@ -17,14 +17,14 @@ from agent.admin.metric_definitions import definitions
 from agent.framework.context import AgentContext
 from agent.framework.feature import FeatureSet
 from agent.framework.metrics import Families
-from agent.proxy.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
+from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.runtime.build import build
 
 if TYPE_CHECKING:
     from agent.core.routing.cluster import Cluster
-    from agent.proxy.counters import ListenerCounters, ServiceCounters
     from agent.proxy.datapath import DataPath
-    from agent.proxy.tracer import Tracer
+    from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
+    from agent.proxy.telemetry.tracer import Tracer
 
 _BOUNDS = (*map(str, LATENCY_BOUNDS_S), "+Inf")
 

@@ -16,13 +16,13 @@ from agent.admin.metrics import render
 from agent.framework.context import AgentContext
 from agent.framework.feature import FeatureSet
 from agent.framework.spec import FeatureSpec, resolve
-from agent.proxy.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
-from agent.proxy.explain import explain, find
+from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
+from agent.proxy.telemetry.explain import explain, find
+from agent.runtime.origin_checks import foreign_site, known_name
 from agent.runtime.runner import make_runner
-from agent.runtime.sites import foreign_site, known_name
 
 if TYPE_CHECKING:
-    from agent.proxy.counters import ServiceCounters
+    from agent.proxy.telemetry.counters import ServiceCounters
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

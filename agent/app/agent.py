@@ -21,18 +21,18 @@ from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature, FeatureSet
 from agent.framework.spec import FeatureSpec, StopPhase
-from agent.proxy.accesslog import AccessLogger
-from agent.proxy.counters import ListenerCounters
-from agent.proxy.explain import told
-from agent.proxy.gate import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, Gate
-from agent.proxy.health import check_health, keep_resolved
-from agent.proxy.listener import Listener
+from agent.proxy.downstream.listener import Listener
+from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, ListenerContext
 from agent.proxy.passthrough import Passthrough
-from agent.proxy.pool import Pool
-from agent.proxy.resolver import is_name
-from agent.proxy.sources import Sources
+from agent.proxy.telemetry.access_log import AccessLogger
+from agent.proxy.telemetry.counters import ListenerCounters
+from agent.proxy.telemetry.explain import told
+from agent.proxy.upstream.health import check_health, keep_resolved
+from agent.proxy.upstream.pool import Pool
+from agent.proxy.upstream.resolver import is_name
+from agent.proxy.upstream.sources import Sources
+from agent.runtime.addresses import own_places
 from agent.runtime.log import Logger
-from agent.runtime.places import own_places
 
 TICK_S = 0.1
 
@@ -59,9 +59,9 @@ class Agent(AgentContext):
         self.features.load(settings)
         self.install(settings)
         if settings.plugins:
-            from agent.proxy.aside import Asides
+            from agent.proxy.plugins.mirror import Mirrors
 
-            self.plugins.sender = Asides(self.path).send
+            self.plugins.sender = Mirrors(self.path).send
         self.plugins.start(self.agent_id)
         own: set[tuple[str, int]] = set()
         for listener in self.listeners:
@@ -88,7 +88,7 @@ class Agent(AgentContext):
             if not addresses:
                 continue
             counters = ListenerCounters(KIND_NAMES[kind])
-            gate = Gate(self.path, kind, self.path.table, counters)
+            gate = ListenerContext(self.path, kind, self.path.table, counters)
             self.path.listeners.append(counters)
             self.gates.append(gate)
             for address in addresses:

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from agent.cli import http_client
 from agent.cli.responses import objects_of
-from agent.coordinator.edition import edition
+from agent.coordinator.etag import edition
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0

@@ -20,7 +20,7 @@ SKEW_WINDOW: Final = 60
 """Seconds."""
 
 
-class Stamps:
+class FrameCodec:
     """Frames with this agent's clock. `wall_ms`: milliseconds since 1970."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:

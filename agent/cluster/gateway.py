@@ -3,10 +3,10 @@
 Endpoints: a gateway exports its region's endpoints and imports the others', in a few keys per region. Gateways of one region publish
 the same data, and each one's copy is valid while it is alive.
 
-Invalidations: relayed both ways with the origin's sequence numbers (`agent.core.gossip.across`), so receivers detect duplicates and
+Invalidations: relayed both ways with the origin's sequence numbers (`agent.core.gossip.cross_region`), so receivers detect duplicates and
 gaps.
 
-Global consensus addresses (`agent.cluster.doors`): relayed every second.
+Global consensus addresses (`agent.cluster.region_endpoints`): relayed every second.
 """
 
 import asyncio
@@ -19,15 +19,27 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.cluster.config import ClusterDiscovery, ClusterWan
-from agent.cluster.doors import Passage
-from agent.cluster.fabric import Fabric
-from agent.cluster.far import KEYS, NAMED_MAX, PURGE, SHARE_ACROSS, WAN_MEMBERS, FarKeys, FarPurge, RegionPurged, greeted, not_known, said
+from agent.cluster.node import ClusterNode
 from agent.cluster.peers import Endpoints
+from agent.cluster.region_endpoints import EndpointRelay
 from agent.cluster.snapshot import row_shown
 from agent.cluster.validate import blamed
-from agent.core.gossip.across import Bridge, Carried, renamed
-from agent.core.gossip.face import AnnouncedEndpoint
-from agent.core.gossip.facts import Announced, Far, FarRegions, encode
+from agent.cluster.wan_rpc import (
+    KEYS,
+    NAMED_MAX,
+    PURGE,
+    SHARE_ACROSS,
+    WAN_MEMBERS,
+    FarKeys,
+    FarPurge,
+    RegionPurged,
+    greeted,
+    not_known,
+    said,
+)
+from agent.core.gossip.cross_region import Bridge, Carried, renamed
+from agent.core.gossip.facts import Announced, RemoteEndpoints, RemoteRegions, encode
+from agent.core.gossip.interfaces import AnnouncedEndpoint
 from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import Invalidation
 
@@ -42,23 +54,23 @@ ALONE_S: Final = 5.0
 
 
 class Gateway:
-    """Beside `lan`, which starts and stops it. The second cluster is a `Fabric` of its own, with the same keys and certificates."""
+    """Beside `lan`, which starts and stops it. The second cluster is a `ClusterNode` of its own, with the same keys and certificates."""
 
-    def __init__(self, lan: Fabric, config: ClusterWan) -> None:
+    def __init__(self, lan: ClusterNode, config: ClusterWan) -> None:
         self.lan = lan
         self.config = config
-        self.wan: Fabric | None = None
+        self.wan: ClusterNode | None = None
         self.left_out = 0
         """Endpoints for which there was no room when they were told last."""
         self._own: tuple[Announced, ...] = ()
         self._across: list[AnnouncedEndpoint] = []
         self.bridge = Bridge(lan.region, lan.name)
-        self.passage = Passage(lan)
-        self.far: FarRegions | None = None
+        self.passage = EndpointRelay(lan)
+        self.far: RemoteRegions | None = None
         self._started_at = 0.0
 
     async def start(self) -> None:
-        """Listen, and look for other gateways. Raises OSError as `Fabric.start` does."""
+        """Listen, and look for other gateways. Raises OSError as `ClusterNode.start` does."""
         lan, config = self.lan, self.config
         settings = replace(
             lan.config,
@@ -70,7 +82,7 @@ class Gateway:
             discovery=ClusterDiscovery(),
             wan=None,
         )
-        wan = Fabric(settings, f"{lan.name}.{lan.region}", lan.region, "", lan.log, lan.keys)
+        wan = ClusterNode(settings, f"{lan.name}.{lan.region}", lan.region, "", lan.log, lan.keys)
         wan.on_endpoints = self._on_endpoints
         wan.on_invalidation = self._on_invalidation
         wan.passes_fences = True
@@ -191,9 +203,9 @@ class Gateway:
             names.sort(key=lambda name: (wan.swim.rtt_s(name) or float("inf"), name))
         return dict(sorted(found.items()))
 
-    def _far(self, wan: Fabric) -> FarRegions:
+    def _far(self, wan: ClusterNode) -> RemoteRegions:
         by_region = self.by_region()
-        return FarRegions(
+        return RemoteRegions(
             self.lan.region, {name: round(wan.swim.rtt_s(names[0]), 5) for name, names in list(by_region.items())[:REGIONS_MAX]}
         )
 
@@ -267,4 +279,4 @@ def parts(region: str, endpoints: Iterable[Announced]) -> tuple[dict[str, bytes]
             continue
         several.append(found[key])
         room[part] -= size
-    return {f"far:{region}:{part}": encode(Far(tuple(each))) for part, each in sorted(chosen.items()) if each}, left_out
+    return {f"far:{region}:{part}": encode(RemoteEndpoints(tuple(each))) for part, each in sorted(chosen.items()) if each}, left_out

@@ -11,7 +11,7 @@ from agent.cluster.config import ClusterConfig
 from agent.cluster.validate import KEYS_MAX
 from agent.core.security import key_octets
 from agent.core.swim.keyring import KeyRing
-from agent.runtime import durable
+from agent.runtime import atomic_file
 
 FILE_BYTES_MAX: Final = 65_536
 
@@ -38,7 +38,7 @@ def read_file(path: str) -> tuple[bytes, ...]:
 
 def write_file(path: str, keys: tuple[bytes, ...]) -> None:
     """As `read_file` wants it, by rename, readable by nobody else. Raises OSError."""
-    durable.write(Path(path), json.dumps([base64.b64encode(key).decode() for key in keys]).encode())
+    atomic_file.write(Path(path), json.dumps([base64.b64encode(key).decode() for key in keys]).encode())
 
 
 class Keys:

@@ -10,8 +10,21 @@ from sys import intern
 from msgspec.structs import replace
 
 from agent.cluster.identity import Profile
-from agent.core.gossip.face import AnnouncedEndpoint, Reported
-from agent.core.gossip.facts import Announced, Chair, Door, Doors, Fact, Far, FarRegions, Judgements, Load, Seat, Shares, decode
+from agent.core.gossip.facts import (
+    Announced,
+    CoordinatorEndpoint,
+    EndpointReports,
+    Fact,
+    Load,
+    MemberInfo,
+    RegionEndpoint,
+    RegionEndpoints,
+    RemoteEndpoints,
+    RemoteRegions,
+    Shares,
+    decode,
+)
+from agent.core.gossip.interfaces import AnnouncedEndpoint, Reported
 from agent.core.gossip.messages import UnreadableError
 
 Endpoints = dict[str, tuple[AnnouncedEndpoint, ...]]
@@ -92,7 +105,18 @@ class Peers:
         old = next((_announced(each) for name, each in held if name == key), ())
         new: tuple[Announced, ...] = ()
         others = [pair for pair in held if pair[0] != key]
-        if isinstance(fact, Judgements | Announced | Far | FarRegions | Seat | Door | Doors | Shares | Chair):
+        if isinstance(
+            fact,
+            EndpointReports
+            | Announced
+            | RemoteEndpoints
+            | RemoteRegions
+            | MemberInfo
+            | RegionEndpoint
+            | RegionEndpoints
+            | Shares
+            | CoordinatorEndpoint,
+        ):
             lean = _lean(fact)
             new = _announced(lean)
             others.append((intern(key), lean))
@@ -121,22 +145,22 @@ class Peers:
         """Of live peers, as told last."""
         return {member: Reported(load, now - at) for member, (load, at) in self._loads.items() if member in self._live}
 
-    def judgements(self) -> dict[str, dict[str, Judgements]]:
+    def judgements(self) -> dict[str, dict[str, EndpointReports]]:
         """Member → service → its judgements, of live peers."""
         found = {}
         for member in self._live:
-            said = {key.partition(":")[2]: fact for key, fact in self._facts.get(member, ()) if isinstance(fact, Judgements)}
+            said = {key.partition(":")[2]: fact for key, fact in self._facts.get(member, ()) if isinstance(fact, EndpointReports)}
             if said:
                 found[member] = said
         return found
 
-    def far_regions(self) -> dict[str, FarRegions]:
+    def far_regions(self) -> dict[str, RemoteRegions]:
         """Gateway → what it says of other regions, of live peers."""
         return {
             member: fact
             for member in self._live
             for key, fact in self._facts.get(member, ())
-            if key == "regions" and isinstance(fact, FarRegions)
+            if key == "regions" and isinstance(fact, RemoteRegions)
         }
 
     @property
@@ -175,15 +199,15 @@ class Peers:
 def _announced(fact: Fact | None) -> tuple[Announced, ...]:
     if isinstance(fact, Announced):
         return (fact,)
-    return fact.endpoints if isinstance(fact, Far) else ()
+    return fact.endpoints if isinstance(fact, RemoteEndpoints) else ()
 
 
 def _lean(fact: Fact) -> Fact:
     """As much of it as is used, with one object for what many members say: of a thousand of them everything is there a thousand times."""
     if isinstance(fact, Announced):
         return _shared(fact)
-    if isinstance(fact, Far):
-        return Far(tuple(_shared(each) for each in fact.endpoints))
+    if isinstance(fact, RemoteEndpoints):
+        return RemoteEndpoints(tuple(_shared(each) for each in fact.endpoints))
     return fact
 
 

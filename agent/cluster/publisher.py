@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.core.gossip.damper import Damper
-from agent.core.gossip.face import LocalFacts
-from agent.core.gossip.facts import Asked, CacheUse, FarRegions, RoundTrips, encode
+from agent.core.gossip.facts import Asked, CacheUse, RemoteRegions, RoundTrips, encode
+from agent.core.gossip.interfaces import LocalFacts
 from agent.core.gossip.io import Publish
 
 HOT_S: Final = 30.0
@@ -44,7 +44,7 @@ class Publisher:
         self._asked_at = float("-inf")
         self._asked: dict[bytes, float] = {}
         self._peers: dict[str, float] = {}
-        self._regions: FarRegions | None = None
+        self._regions: RemoteRegions | None = None
 
     def tell(self, facts: LocalFacts, now: float, members: int) -> None:
         """The difference to what was told before. members: how many the cluster has."""
@@ -79,7 +79,7 @@ class Publisher:
             self._say([(f"seat:{group}", value)], urgent=True)
 
     def tell_door(self, group: str, value: bytes) -> None:
-        """Where we hear other regions' global group, a `Door`."""
+        """Where we hear other regions' global group, a `RegionEndpoint`."""
         if self._said.get(f"door:{group}") != value:
             self._say([(f"door:{group}", value)], urgent=True)
 
@@ -95,17 +95,17 @@ class Publisher:
             self._say([("shares", value)], urgent=True)
 
     def tell_chair(self, value: bytes) -> None:
-        """Where the coordinator beside us hears agents, a `Chair`."""
+        """Where the coordinator beside us hears agents, a `CoordinatorEndpoint`."""
         if self._said.get("chair") != value:
             self._say([("chair", value)], urgent=True)
 
     def tell_far(self, parts: dict[str, bytes]) -> None:
-        """Endpoints of regions, by key, each a `Far`; what was told and is not among them any more is withdrawn."""
+        """Endpoints of regions, by key, each a `RemoteEndpoints`; what was told and is not among them any more is withdrawn."""
         items: list[tuple[str, bytes | None]] = [(key, value) for key, value in parts.items() if self._said.get(key) != value]
         items.extend((key, None) for key in self._said if key.startswith("far:") and key not in parts)
         self._say(items, urgent=True)
 
-    def tell_regions(self, regions: FarRegions) -> None:
+    def tell_regions(self, regions: RemoteRegions) -> None:
         """Which other regions there are; where one came or went, or its round trip moved."""
         before = self._regions
         steady = before is not None and before.own == regions.own and before.seconds.keys() == regions.seconds.keys()

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.gossip.face import PurgeResult
+from agent.core.gossip.interfaces import PurgeResult
 from agent.core.gossip.io import Effect, Invalidate, Issued, PurgeAnswer
 from agent.core.gossip.messages import Stream
 

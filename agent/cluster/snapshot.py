@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Struct
 
 from agent.cluster.identity import Profile, decode_profile
-from agent.core.gossip.facts import HEALTH_LEVELS, Announced, CacheUse, Fact, Health, HotKeys, Judgements, Load, RoundTrips
+from agent.core.gossip.facts import HEALTH_LEVELS, Announced, CacheUse, EndpointReports, Fact, Health, HotKeys, Load, RoundTrips
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import STATE_NAMES, NodeState
 
@@ -93,7 +93,7 @@ def member_json(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
         "judgements": [
             {"service": key.partition(":")[2], "address": address, "breaker": BREAKERS[state.breaker], "ejected": state.ejected}
             for key, fact in sorted(facts.items(), key=lambda item: item[0])
-            if isinstance(fact, Judgements)
+            if isinstance(fact, EndpointReports)
             for address, state in sorted(fact.endpoints.items())
         ],
     }

@@ -3,18 +3,18 @@
 import time
 from typing import Any, Protocol
 
-from agent.cluster.asks import Asks
 from agent.cluster.config import ClusterConfig
 from agent.cluster.events import Events
-from agent.cluster.frame import Stamps
+from agent.cluster.frame import FrameCodec
 from agent.cluster.gossiper import Gossiper
-from agent.cluster.inlet import Inlet
 from agent.cluster.keys import Keys
+from agent.cluster.local_health import LocalHealth
+from agent.cluster.packet_throttle import PacketThrottle
 from agent.cluster.peers import Peers
 from agent.cluster.publisher import Publisher
 from agent.cluster.purges import Purges
-from agent.cluster.wellbeing import Wellbeing
-from agent.core.gossip.facts import Fact, FarRegions, readable
+from agent.cluster.rpc import MemberRpc
+from agent.core.gossip.facts import Fact, RemoteRegions, readable
 from agent.core.swim.core import Swim
 from agent.runtime.discovery import Discovery
 from agent.runtime.discovery.joiner import Joiner
@@ -26,7 +26,7 @@ from agent.runtime.throttle import Throttle
 class RegionGateway(Protocol):
     """What the components need from this agent's WAN gateway."""
 
-    far: FarRegions | None
+    far: RemoteRegions | None
 
     @property
     def wan(self) -> "ClusterState | None": ...
@@ -39,11 +39,11 @@ class ClusterState:
 
     # These exist once the node has started.
     keys: Keys
-    inlet: Inlet
+    inlet: PacketThrottle
     swim: Swim
     driver: Driver
     gossiper: Gossiper
-    asks: Asks
+    asks: MemberRpc
     publisher: Publisher
     purges: Purges
     joiner: Joiner
@@ -55,8 +55,8 @@ class ClusterState:
         self.region = region
         self.zone = zone
         self.log = log
-        self.stamps = Stamps(lambda: int(time.time() * 1000))
-        self.wellbeing = Wellbeing(Throttle())
+        self.stamps = FrameCodec(lambda: int(time.time() * 1000))
+        self.wellbeing = LocalHealth(Throttle())
         self.running = False
         self.peers = peers
         self.events = events

@@ -14,10 +14,10 @@ import msgspec
 from aiohttp import web
 from msgspec import Struct
 
-from agent.coordinator.fleet import AgentRecord, Happening, OrderError
+from agent.coordinator.access_control import caller
+from agent.coordinator.fleet import AgentCommandError, AgentRecord, Happening
 from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.roles import caller
-from agent.coordinator.store.face import COMMIT_BYTES_MAX, Term
+from agent.coordinator.store.interfaces import COMMIT_BYTES_MAX, Term
 from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation
 from agent.runtime.api.errors import ApiError, bad
 
@@ -198,7 +198,7 @@ class AgentsPart(Part):
         await self.context.audit.record(caller(request).name, "agents.drain", record.id, before, {"draining": True})
         try:
             await self.context.fleet.order(record.id, "drain", {})
-        except OrderError as error:
+        except AgentCommandError as error:
             raise ApiError(409, f"agent_{error.reason}", str(error)) from None
         return web.json_response({"id": record.id, "order": "drain"}, status=202)
 

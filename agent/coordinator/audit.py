@@ -13,8 +13,8 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from agent.coordinator.chain import GENESIS, Record, seal
-from agent.coordinator.store.face import Conflict, OutcomeUnknown, Store, StoreUnavailable, Term, TermOver
+from agent.coordinator.audit_chain import GENESIS, Record, seal
+from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, Store, StoreUnavailable, Term, TermOver
 
 HEAD: Final = "audit/head"
 RECORDS: Final = "audit/records/"

@@ -13,7 +13,7 @@ from agent.coordinator.record import AgentState as AgentState
 from agent.coordinator.record import Happening as Happening
 from agent.coordinator.topics import Topics
 from agent.core.control import lease
-from agent.core.control.lease import Judge, Timings
+from agent.core.control.lease import LivenessDetector, Timings
 from agent.core.control.messages import (
     VERSION,
     Again,
@@ -32,7 +32,7 @@ from agent.core.control.messages import (
     Welcome,
     encode,
 )
-from agent.core.control.picture import Listener
+from agent.core.control.report_delta import DeltaDecoder
 from agent.core.control.sections import misread
 
 AGENTS_MAX: Final = 20_000
@@ -61,11 +61,11 @@ class _Seat:
         """The instance that had the name before…"""
         self.free_at = 0.0
         """…and when its lease is over for certain."""
-        self.listener = Listener()
+        self.listener = DeltaDecoder()
         self.pace: Pace | None = None
 
 
-class OrderError(Exception):
+class AgentCommandError(Exception):
     """The agent does not carry it out. `reason`: gone, timeout, refused."""
 
     def __init__(self, reason: str, text: str) -> None:
@@ -94,7 +94,7 @@ class Fleet:
         self.fault: Callable[[str], None] = lambda where: None
         """Called in the handler of an exception that a watcher raised."""
         self.timings = timings
-        self.judge = Judge(timings)
+        self.judge = LivenessDetector(timings)
         self._now = now
         self._seats: dict[str, _Seat] = {}
         self.topics = Topics()
@@ -145,11 +145,11 @@ class Fleet:
         self._orders[number] = (agent, done)
         try:
             if not self.say(agent, encode(Order(number, action, arguments))):
-                raise OrderError("gone", f"{agent} is not connected")
+                raise AgentCommandError("gone", f"{agent} is not connected")
             async with asyncio.timeout(wait_s):
                 await done
         except TimeoutError:
-            raise OrderError("timeout", f"{agent} has not answered within {wait_s:g} s") from None
+            raise AgentCommandError("timeout", f"{agent} has not answered within {wait_s:g} s") from None
         finally:
             del self._orders[number]
 
@@ -286,7 +286,7 @@ class Fleet:
         record.started_at, record.addresses = enter.started_at, enter.addresses
         seat.entered = True
         seat.pace = None
-        seat.listener = Listener()
+        seat.listener = DeltaDecoder()
         self.topics.gone(name)
         for follow in enter.follows:
             self.topics.follow(name, follow.topic, follow.digest)
@@ -384,7 +384,7 @@ class Fleet:
         agent, future = self._orders.get(done.number, ("", None))
         if agent == name and future is not None and not future.done():
             if done.error:
-                future.set_exception(OrderError("refused", f"{name}: {done.error}"))
+                future.set_exception(AgentCommandError("refused", f"{name}: {done.error}"))
             else:
                 future.set_result(None)
 

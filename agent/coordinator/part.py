@@ -6,11 +6,11 @@ from typing import Any, Literal
 
 from aiohttp import web
 
+from agent.coordinator.access_control import Role
 from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import Fleet
-from agent.coordinator.roles import Role
-from agent.coordinator.store.face import Store, Term, TermOver
+from agent.coordinator.store.interfaces import Store, Term, TermOver
 from agent.core.schema import Schema
 from agent.runtime.log import Logger
 
@@ -24,7 +24,8 @@ class Route:
     `anywhere`: any replica answers, as all that it needs is in the store; otherwise the leader does, to whom the others pass the request
     on.
 
-    A handler raises `agent.runtime.api.errors.ApiError` for what is wrong; `agent.coordinator.roles.caller(request)` is who asks."""
+    A handler raises `agent.runtime.api.errors.ApiError` for what is wrong; `agent.coordinator.access_control.caller(request)` is
+    who asks."""
 
     method: Literal["GET", "POST", "PUT", "DELETE"]
     path: str

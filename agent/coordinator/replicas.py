@@ -11,7 +11,7 @@ import aiohttp
 import msgspec
 from msgspec import Struct
 
-from agent.coordinator.store.face import Conflict, OutcomeUnknown, Store, StoreError, Term
+from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, Store, StoreError, Term
 from agent.runtime.log import Logger
 
 PLACES: Final = "replicas/"

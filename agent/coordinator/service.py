@@ -8,18 +8,18 @@ from typing import Any, Final
 
 import msgspec
 
+from agent.coordinator.access_control import AccessControl
+from agent.coordinator.api.core_routes import COMPONENTS, CoreRoutes
 from agent.coordinator.api.document import document
 from agent.coordinator.api.forward import Forwarder
-from agent.coordinator.api.own import COMPONENTS, OwnRoutes
 from agent.coordinator.api.server import Api
-from agent.coordinator.archive import Archive
-from agent.coordinator.chain import Record
+from agent.coordinator.audit_archive import Archive
+from agent.coordinator.audit_chain import Record
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import AgentRecord, Fleet, Happening
 from agent.coordinator.part import Context, Part
 from agent.coordinator.replicas import Replica, Replicas
-from agent.coordinator.roles import Doorkeeper
-from agent.coordinator.store.face import StoreError, Term, TermOver
+from agent.coordinator.store.interfaces import StoreError, Term, TermOver
 from agent.coordinator.stream import AgentStream
 from agent.coordinator.tls import ApiTls
 from agent.runtime.events import EventRing
@@ -53,7 +53,7 @@ class Coordinator:
         self.terms = 0
         self.faults = dict.fromkeys(("leader", "replicas", "audit", *(part.name for part in self.parts)), 0)
         self.events = self._ring()
-        self.door = Doorkeeper(config, context.now, context.wall)
+        self.door = AccessControl(config, context.now, context.wall)
         self.tls = ApiTls(config.tls) if config.tls is not None else None
         self._client = self.tls.client if self.tls is not None else lambda: None
         self.replicas = Replicas(context.store, Replica(self.identity, "", build, self.started_at), context.log, self._client)
@@ -61,7 +61,7 @@ class Coordinator:
         self.archive = Archive(context.audit, context.store, config.audit, lambda text: self._tell("fault", "audit", text))
         self._seen: Replica | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        own = OwnRoutes(self)
+        own = CoreRoutes(self)
         routes = [*own.routes(), *(route for part in self.parts for route in part.routes())]
         schemas = {name: schema for part in self.parts for name, schema in part.components().items()}
         self.document = document(routes, {**COMPONENTS, **schemas})

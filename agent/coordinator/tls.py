@@ -4,10 +4,10 @@ import ssl
 from typing import Any
 
 from agent.coordinator.config import CoordinatorTls
-from agent.runtime.transport.renewed import RenewedFiles
+from agent.runtime.transport.cert_reload import ReloadingFiles
 
 
-class ApiTls(RenewedFiles):
+class ApiTls(ReloadingFiles):
     """Raises OSError (of which ssl.SSLError is one) where the files cannot be read."""
 
     def __init__(self, config: CoordinatorTls) -> None:

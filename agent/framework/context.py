@@ -16,10 +16,10 @@ from agent.core.routing.table import RouteTable
 from agent.framework.config import Settings
 from agent.framework.spec import FeatureSpec, ServiceKey
 from agent.proxy.datapath import DataPath
-from agent.proxy.gate import Gate
-from agent.proxy.plugins import PluginHost
-from agent.proxy.shardset import ShardUse
-from agent.proxy.sources import Sources
+from agent.proxy.listener_context import ListenerContext
+from agent.proxy.plugins.host import PluginHost
+from agent.proxy.shards.shard_set import ShardUse
+from agent.proxy.upstream.sources import Sources
 from agent.runtime.garbage import Collector
 from agent.runtime.log import Logger
 from agent.runtime.wheel import TimerWheel
@@ -27,7 +27,7 @@ from agent.runtime.wheel import TimerWheel
 if TYPE_CHECKING:
     from aiohttp.typedefs import Middleware
 
-    from agent.core.gossip.face import PurgeResult
+    from agent.core.gossip.interfaces import PurgeResult
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class AgentContext(ABC):
         store = CacheStore(settings.cache.size, settings.cache.policy, settings.cache.object_bytes_max)
         self.path = DataPath(self.loop, TimerWheel(self.loop), store, self.plugins)
         self.path.seed(int.from_bytes(os.urandom(8), "big"))
-        self.gates: list[Gate] = []
+        self.gates: list[ListenerContext] = []
         self.application: Cluster | None = None
         """The local application behind the ingress listener."""
         self.sources: dict[str, Sources] = {}

@@ -7,10 +7,10 @@ from typing import Final
 from agent.core.gossip.facts import Latency, Load
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
-from agent.proxy.counters import LATENCY_BOUNDS_S, ServiceCounters
 from agent.proxy.datapath import DataPath
-from agent.proxy.pool import Pool
-from agent.runtime.vitals import Vitals
+from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S, ServiceCounters
+from agent.proxy.upstream.pool import Pool
+from agent.runtime.resource_usage import Vitals
 
 WINDOW: Final = 10
 """Latencies are those of so many of the latest readings, one a second."""

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING
 from agent.core.security import StreamSecurity, key_octets
 
 if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
+    from agent.cluster.node import ClusterNode
     from agent.runtime.transport.tls import MutualTls
 
 
-def secured(config: StreamSecurity, fabric: "Fabric | None") -> "tuple[Callable[[], tuple[bytes, ...]], MutualTls | None]":
+def secured(config: StreamSecurity, fabric: "ClusterNode | None") -> "tuple[Callable[[], tuple[bytes, ...]], MutualTls | None]":
     """Keys as they are at any time (of a cluster's, once it runs), and certificates. Raises OSError where files cannot be read."""
     tls = config.tls
     if tls is None and not config.keys and not config.plaintext and fabric is not None:

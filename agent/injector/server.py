@@ -15,7 +15,7 @@ from agent.injector.review import BadReview, answer
 from agent.runtime.bodies import read_json
 from agent.runtime.log import Logger
 from agent.runtime.runner import make_runner
-from agent.runtime.transport.renewed import RenewedFiles
+from agent.runtime.transport.cert_reload import ReloadingFiles
 
 REVIEW_BYTES_MAX: Final = 8 * 1024 * 1024
 """The API server takes requests of 3 MiB; a review holds one twice at most."""
@@ -29,7 +29,7 @@ class WebhookStats:
         self.certificate: Certificate | None = None
 
 
-class Certificate(RenewedFiles):
+class Certificate(ReloadingFiles):
     """A server's certificate and key. Raises OSError where they cannot be read."""
 
     def __init__(self, certificate: str, key: str) -> None:

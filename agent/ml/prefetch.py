@@ -15,8 +15,8 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.modes.forest import Forest
+from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.samples import FEATURES, loss
-from agent.core.prefetch.worth import Budget, Price
 from agent.ml.export import flat
 from agent.ml.needed import missing
 from agent.ml.training import Rows, believed_loss, divided, watch

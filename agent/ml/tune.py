@@ -20,13 +20,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.core.modes.adviser import FEATURES, TIMEOUTS_MS, choose, row
-from agent.core.modes.controller import Figures, Rules
+from agent.core.modes.controller import GroupStats, Rules
 from agent.core.modes.epoch import ELECTION_MS, FAST, ORDERED, clip
 from agent.core.modes.forest import Forest
 from agent.ml.export import flat
 from agent.ml.needed import missing
+from agent.sim.mode_switching import RAFT, Group, Plan, simulate
 from agent.sim.network import NetworkConfig
-from agent.sim.switching import RAFT, Group, Plan, simulate
 
 DEFAULT_MS: Final = 1000
 WORST_S: Final = 15.0
@@ -90,7 +90,7 @@ def conflicts(group: Group, rtt_s: float) -> float:
     return found / len(group.asked)
 
 
-def by_rules(figures: Figures) -> Choice:
+def by_rules(figures: GroupStats) -> Choice:
     """The mode as `Controller` enters it, and ten round trips (Raft dissertation, 3.9 and 9: broadcast time is to be an order of magnitude
     below)."""
     rules = Rules()
@@ -116,7 +116,7 @@ def each(pool: Executor, scenarios: list[Scenario]) -> list[dict[Choice, tuple[f
 
 def compare(forest: Forest, scenarios: list[Scenario], pool: Executor) -> dict[str, float]:
     """Mean time of a command in seconds (the geometric mean over scenarios, so that slow networks do not decide alone), by who chooses."""
-    chosen: dict[str, Callable[[Figures], Choice]] = {
+    chosen: dict[str, Callable[[GroupStats], Choice]] = {
         "ordered, 1 s": lambda figures: (ORDERED, DEFAULT_MS),
         "rules for the mode, 1 s": lambda figures: (by_rules(figures)[0], DEFAULT_MS),
         "rules for both": by_rules,
@@ -126,7 +126,7 @@ def compare(forest: Forest, scenarios: list[Scenario], pool: Executor) -> dict[s
     found: dict[str, list[float]] = {name: [] for name in (*chosen, "best tried")}
     others: list[tuple[str, Future[tuple[float, float]]]] = []
     for one, results in zip(scenarios, each(pool, scenarios), strict=True):
-        figures = Figures(5, conflicts=mean(share for _, share in results.values()), rtt_s=one.rtt_s, loss=one.loss)
+        figures = GroupStats(5, conflicts=mean(share for _, share in results.values()), rtt_s=one.rtt_s, loss=one.loss)
         found["best tried"].append(min(cost for cost, _ in results.values()))
         for name, who in chosen.items():
             choice = who(figures)

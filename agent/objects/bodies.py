@@ -13,8 +13,8 @@ from agent.objects.put_request import PutRequest
 from agent.objects.request_options import checked_affinity, checked_key, checked_tags, checked_type, checked_value
 from agent.runtime.api.bodies import Body, Duration, Text, octets
 from agent.runtime.api.errors import bad
+from agent.runtime.api.json_bytes import octets_json
 from agent.runtime.api.plan import duration
-from agent.runtime.api.texts import octets_json
 
 BATCH_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 8 * 1024 * 1024

@@ -17,7 +17,7 @@ LOOKED_AT_MAX: Final = 4_096
 
 
 class PeerObjectStore:
-    """What this agent's memory has for others: a space of the fleet's (agent.cluster.fleet.home)."""
+    """What this agent's memory has for others: a space of the fleet's (agent.cluster.peer_cache.owner)."""
 
     def __init__(self, service: ObjectService) -> None:
         self._service = service

@@ -11,9 +11,9 @@ from zlib import crc32
 
 from agent.core.objects.config import AheadConfig
 from agent.core.objects.store import FRESH, name_of
-from agent.core.prefetch.company import Subjects
+from agent.core.prefetch.cooccurrence import Subjects
+from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner
-from agent.core.prefetch.worth import Budget, Price
 from agent.objects.interfaces import L1, MISS, STALE, Refused
 from agent.objects.service import ObjectService
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from agent.core.routing.endpoint import EndpointSpec
 from agent.proxy.config import Announcement
-from agent.proxy.health import JITTER, Streak, probe
+from agent.proxy.upstream.health import JITTER, Streak, probe
 
 EAGER_S = 0.5
 """How soon an application that has not answered yet is asked again: it is starting beside this agent."""

@@ -22,13 +22,13 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Retries
 from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.table import RouteTable, RouteTarget
-from agent.proxy.counters import ListenerCounters, ServiceCounters
-from agent.proxy.crowd import Crowd
-from agent.proxy.plugins import PluginHost
-from agent.proxy.pool import Pool, PoolLimits
-from agent.proxy.shardset import ShardUse
-from agent.proxy.story import Story
-from agent.proxy.tracer import Tracer
+from agent.proxy.downstream.connection_limiter import ConnectionLimiter
+from agent.proxy.plugins.host import PluginHost
+from agent.proxy.shards.shard_set import ShardUse
+from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
+from agent.proxy.telemetry.request_record import RequestRecord
+from agent.proxy.telemetry.tracer import Tracer
+from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.wheel import TimerWheel
 
 SET_BACK_S: Final = 1.0
@@ -144,24 +144,24 @@ class DataPath:
         self.tell: Any = None
         """Called with service, host and target of what an unsafe request made stale, where other agents are to know of it."""
         self.visits: Any = None
-        """Told of look-ups in the store, where any service fetches ahead (agent.proxy.prefetch)."""
+        """Told of look-ups in the store, where any service fetches ahead (agent.proxy.cache.prefetch)."""
         self.beyond: Any = None
         """Where a response may be that is not stored here: other agents and tiers (agent.proxy.remote_cache), where any are configured."""
         self.draining = False
         self.connections: set[Any] = set()
         """Open client connections, for draining."""
-        self.crowd = Crowd()
+        self.crowd = ConnectionLimiter()
         self.fills: dict[bytes, Any] = {}
         self.hit_for_pass: dict[bytes, float] = {}
         self.in_flight = 0
         self.access_log: Any = None
         self.tracer: Tracer | None = None
         """Where requests have spans."""
-        self.recent: deque[Story] = deque(maxlen=1024)
-        self.recent_large: deque[Story] = deque()
-        """The latest requests (`agent.proxy.explain`), and those of them with large heads, of which fewer are kept."""
+        self.recent: deque[RequestRecord] = deque(maxlen=1024)
+        self.recent_large: deque[RequestRecord] = deque()
+        """The latest requests (`agent.proxy.telemetry.explain`), and those of them with large heads, of which fewer are kept."""
         self.explain: Any = None
-        """Makes the answer to a request that asks why (agent.proxy.explain, introduced by agent.app.agent)."""
+        """Makes the answer to a request that asks why (agent.proxy.telemetry.explain, introduced by agent.app.agent)."""
         self.now = 0.0
         """The latest reading of `clock`, which whatever the loop calls first takes anew, and what follows in the same turn from here."""
         self._wall_offset_s = 0.0
@@ -256,7 +256,7 @@ class DataPath:
             self._date = format_http_date(second)
         return self._date
 
-    def remember(self, story: Story) -> None:
+    def remember(self, story: RequestRecord) -> None:
         """So that it can be explained later."""
         self.recent.append(story)
         head = story.head

@@ -8,14 +8,14 @@ from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.proxy import flags, rescue
-from agent.proxy.effects import after_pass, after_response
-from agent.proxy.forward import Forward
-from agent.proxy.gate import Plan
-from agent.proxy.keeper import Keeper, keeper_of
+from agent.proxy import error_responses, flags
+from agent.proxy.cache.cache_writer import CacheWriter, keeper_of
+from agent.proxy.cache.effects import after_pass, after_response
+from agent.proxy.listener_context import Plan
 from agent.proxy.reply import Downstream, Mute, Reply
 from agent.proxy.sink import Failure, ResponseSink
-from agent.proxy.story import Story
+from agent.proxy.telemetry.request_record import RequestRecord
+from agent.proxy.upstream.forward import Forward
 from agent.runtime.sockets import reset
 
 _CRLF: Final = b"\r\n"
@@ -55,11 +55,11 @@ class Exchange(Reply):
         """The next piece of the source's body to be written."""
         self.entry: Entry | None = None
         self.tunnel = False
-        self.story: Story | None = None
+        self.story: RequestRecord | None = None
         """Takes note of what is decided; None where nobody could ask."""
         self.why = False
         self.body_copy: Any = None
-        """Keeps the request's body for plugins (agent.proxy.changes)."""
+        """Keeps the request's body for plugins (agent.proxy.plugins.changes)."""
         self.next_waiter: Any = None
         """To be told when this exchange is over, or, where `at_head`, as soon as it is answered."""
         self.counted = False
@@ -85,7 +85,7 @@ class Exchange(Reply):
         self.timer: Any = None
         self.epoch = 0
         """Of the store when the request was sent."""
-        self.keeper: Keeper | None = None
+        self.keeper: CacheWriter | None = None
         self.priority = 5
         self.hash_key = -1
 
@@ -368,11 +368,11 @@ class Exchange(Reply):
     def answer_why(self) -> None:
         """The client asked why: it gets the explanation in place of the response, which is read and dropped."""
         self.why = True
-        self.story = Story(self.head, self.gate.table, self.started)
+        self.story = RequestRecord(self.head, self.gate.table, self.started)
         self.story.in_full = True
         self.transport = Mute()
 
-    def tell_story(self, story: Story, elapsed: float, keep: bool) -> None:
+    def tell_story(self, story: RequestRecord, elapsed: float, keep: bool) -> None:
         """Remember what an explanation needs, and answer who asked for it."""
         path = self.path
         story.head = self.head
@@ -396,4 +396,4 @@ class Exchange(Reply):
         if not transport.is_closing():
             body: bytes = path.explain(path.agent_id, story)
             fields = [(b"Content-Type", b"application/json"), (b"Cache-Control", b"no-store"), (b"X-Pilotfish-Why", b"1")]
-            transport.write(rescue.plain(200, fields, body, path.date(path.wall()), keep, self.head.method != b"HEAD"))
+            transport.write(error_responses.plain(200, fields, body, path.date(path.wall()), keep, self.head.method != b"HEAD"))

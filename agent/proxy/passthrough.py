@@ -11,9 +11,9 @@ from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.table import RouteTable
 from agent.proxy.callers import is_local
 from agent.proxy.datapath import DataPath, RoutePolicy
-from agent.proxy.pinned_pool import PinnedPool
-from agent.proxy.pool import Pool
-from agent.proxy.upstream import UpstreamConnection
+from agent.proxy.upstream.connection import UpstreamConnection
+from agent.proxy.upstream.pinned_pool import PinnedPool
+from agent.proxy.upstream.pool import Pool
 
 PASSTHROUGH_MAX: Final = 1024
 

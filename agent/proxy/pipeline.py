@@ -1,6 +1,6 @@
 """The way of a request, top to bottom. Each layer may answer; what none answers goes to the cache or to an upstream.
 
-The commonest case, a plain request for a fresh stored response, is answered by `agent.proxy.client` before it gets here,
+The commonest case, a plain request for a fresh stored response, is answered by `agent.proxy.downstream.connection` before it gets here,
 from the plan that `plan_for` left on the head.
 """
 
@@ -15,17 +15,18 @@ from agent.core.routing.deadline import deadline_of
 from agent.core.routing.endpoint import hash_of
 from agent.core.routing.keys import cookie_value
 from agent.core.routing.table import RouteTarget
-from agent.proxy import counters, flags
+from agent.proxy import flags
+from agent.proxy.cache.lookup import Lookup, start_forward
 from agent.proxy.callers import caller_of, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
-from agent.proxy.gate import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, Gate, Plan
-from agent.proxy.lookup import Lookup, start_forward
-from agent.proxy.owned import refused
-from agent.proxy.plugins import RequiredPluginFault
+from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, ListenerContext, Plan
+from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.reply import Downstream
+from agent.proxy.shards.ownership import refused
 from agent.proxy.sink import Failure
-from agent.proxy.story import Story, note_look
+from agent.proxy.telemetry import counters
+from agent.proxy.telemetry.request_record import RequestRecord, note_look
 from agent.proxy.tunnel_ports import is_other_port
 
 LOOP_MAX: Final = 8
@@ -39,7 +40,7 @@ PLAN_LINE_BYTES_MAX: Final = 512
 _LOOKUP: Final = Lookup()
 
 
-def plan_for(gate: Gate, head: RequestHead) -> Plan:
+def plan_for(gate: ListenerContext, head: RequestHead) -> Plan:
     """The plan of a head under the gate's table, worked out once for a remembered head."""
     plan = head.memo
     if head.memo_of is gate.table and isinstance(plan, Plan):
@@ -75,7 +76,7 @@ def plan_for(gate: Gate, head: RequestHead) -> Plan:
     return known
 
 
-def _tunnel_plan(gate: Gate, head: RequestHead) -> Plan:
+def _tunnel_plan(gate: ListenerContext, head: RequestHead) -> Plan:
     """The plan of a CONNECT. Never memoised, because it depends on the service's current endpoints."""
     if gate.kind == INGRESS:
         return Plan(None, None)  # a tunnel would bypass routes, limits and plugins
@@ -86,7 +87,7 @@ def _tunnel_plan(gate: Gate, head: RequestHead) -> Plan:
     return plan
 
 
-def _plan(gate: Gate, head: RequestHead) -> Plan:
+def _plan(gate: ListenerContext, head: RequestHead) -> Plan:
     path = gate.path
     target = gate.table.match(head)
     policy: RoutePolicy | None = None
@@ -122,7 +123,7 @@ def start(connection: Downstream, head: RequestHead, plan: Plan, started: float)
     exchange = Exchange(connection, head, plan, started)
     path = exchange.path
     if path.tells:
-        exchange.story = Story(head, connection.gate.table, started)
+        exchange.story = RequestRecord(head, connection.gate.table, started)
         if path.tracer is not None:
             path.tracer.begin(exchange.story)
     if head.flags & f.WHY and path.why.header and not head.upgrade and head.method != b"CONNECT":

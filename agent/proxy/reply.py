@@ -9,12 +9,13 @@ from agent.core.http.fields import Field
 from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH, FRAME_NONE, forward_response_head
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE, RequestHead, ResponseHead
 from agent.hooks import RequestView
-from agent.proxy import counters, flags, rescue
+from agent.proxy import error_responses, flags
 from agent.proxy.datapath import RoutePolicy
-from agent.proxy.gate import KIND_NAMES, Gate, Plan
-from agent.proxy.plugins import RequiredPluginFault
+from agent.proxy.listener_context import KIND_NAMES, ListenerContext, Plan
+from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.sink import COPY_MAX, Failure, ResponseSink
-from agent.proxy.upstream import PinnedConnections
+from agent.proxy.telemetry import counters
+from agent.proxy.upstream.connection import PinnedConnections
 
 _CRLF: Final = b"\r\n"
 _NO_DATE: Final = b""
@@ -23,7 +24,7 @@ _NO_DATE: Final = b""
 class Downstream:
     """What an exchange needs of its client's connection."""
 
-    def __init__(self, gate: Gate) -> None:
+    def __init__(self, gate: ListenerContext) -> None:
         self.gate = gate
         self.path = gate.path
         self.transport: Any = None
@@ -38,7 +39,7 @@ class Downstream:
         self.request_trailers: list[Field] | None = None
         """The trailers of the last complete request body."""
         self.asked = False
-        """Whether there is still somebody (`agent.proxy.presence`)."""
+        """Whether there is still somebody (`agent.proxy.downstream.half_close`)."""
         self.original_destination: tuple[str, int] | None = None
         self.pinned: PinnedConnections | None = None
 
@@ -249,7 +250,9 @@ class Reply(ResponseSink):
         self.settle_keep()
         if failure.status in (400, 408, 413, 414, 431, 501, 505):
             self.keep = False
-        wire = rescue.problem(failure, self.path.agent_id, self.path.date(self.path.wall()), self.keep, self.head.method != b"HEAD")
+        wire = error_responses.problem(
+            failure, self.path.agent_id, self.path.date(self.path.wall()), self.keep, self.head.method != b"HEAD"
+        )
         self.answered = True
         self.transport.write(wire)
         self.finish(self.keep)
@@ -260,7 +263,7 @@ class Reply(ResponseSink):
         self.status = status
         self.flag = flag
         self.settle_keep()
-        wire = rescue.plain(status, fields, body, self.path.date(self.path.wall()), self.keep, self.head.method != b"HEAD")
+        wire = error_responses.plain(status, fields, body, self.path.date(self.path.wall()), self.keep, self.head.method != b"HEAD")
         self.bytes_out = len(body)
         self.answered = True
         self.transport.write(wire)

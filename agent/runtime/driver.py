@@ -21,7 +21,7 @@ from agent.core.swim.io import Broadcast, Effect, Input, Join, OpenStream, Packe
 from agent.core.swim.messages import Foreign, Place
 from agent.core.swim.serf import Relay
 from agent.core.swim.wire import decode_packet, pack
-from agent.runtime.links import Links
+from agent.runtime.link_stats import LinkStats
 from agent.runtime.log import Logger
 from agent.runtime.streams import StreamBounds, Streams
 from agent.runtime.transport import Connection, Transport
@@ -65,7 +65,7 @@ class Driver:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self._running = False
-        self.links = Links(log, clock)
+        self.links = LinkStats(log, clock)
         self._relay = Relay()
         self.streams = Streams(transport, envelope, self._receive, self.links, bounds or StreamBounds())
 

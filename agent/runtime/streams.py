@@ -12,7 +12,7 @@ from agent.core.swim.errors import WireError
 from agent.core.swim.io import Input, OpenStream, StreamAnswer, StreamFailed, StreamReply, StreamRequest
 from agent.core.swim.messages import Foreign, Message, Place
 from agent.core.swim.stream import StreamReader, encode_slices
-from agent.runtime.links import Links
+from agent.runtime.link_stats import LinkStats
 from agent.runtime.transport import Connection, Stream, Transport
 
 CLOSED: Final = "closed without an answer"
@@ -55,7 +55,9 @@ class StreamBounds(Struct, frozen=True):
 class Streams:
     """The streams of one member. `feed` takes what comes of them."""
 
-    def __init__(self, transport: Transport, envelope: Envelope, feed: Callable[[Input], None], links: Links, bounds: StreamBounds) -> None:
+    def __init__(
+        self, transport: Transport, envelope: Envelope, feed: Callable[[Input], None], links: LinkStats, bounds: StreamBounds
+    ) -> None:
         self._transport = transport
         self._envelope = envelope
         self._feed = feed

@@ -10,9 +10,9 @@ from msgspec import Struct
 from agent.core.cache.eviction import Node, make_policy
 from agent.core.cache.eviction.base import IDENT_MASK
 from agent.core.modes.forest import Forest
-from agent.core.prefetch.planner import Planner, PrefetchFigures
+from agent.core.prefetch.cost_model import Budget, Price
+from agent.core.prefetch.planner import Planner, PrefetchStats
 from agent.core.prefetch.samples import Reservoir
-from agent.core.prefetch.worth import Budget, Price
 
 LINKS_MAX: Final = 12
 SPREAD: Final = 0x9E3779B97F4A7C15
@@ -46,7 +46,7 @@ class Result(Struct, frozen=True, kw_only=True):
     misses: int
     waited_ms: float
     demand_bytes: int
-    figures: PrefetchFigures
+    figures: PrefetchStats
     samples: Reservoir
 
 

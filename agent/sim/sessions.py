@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from agent.core.cache.eviction import Node, make_policy
 from agent.core.cache.eviction.base import IDENT_MASK
-from agent.core.prefetch.planner import Planner, PrefetchFigures
-from agent.core.prefetch.worth import Budget, Price
+from agent.core.prefetch.cost_model import Budget, Price
+from agent.core.prefetch.planner import Planner, PrefetchStats
 
 KINDS: Final = 16
 PAGES: Final = 6
@@ -51,7 +51,7 @@ class Result(Struct, frozen=True, kw_only=True):
     late: int
     waited_ms: float
     demand_bytes: int
-    figures: PrefetchFigures
+    figures: PrefetchStats
 
 
 class Sessions:

@@ -11,13 +11,13 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.json_bytes import octets_json
 from agent.runtime.api.plan import duration
-from agent.runtime.api.texts import octets_json
 from agent.state.bodies import BarrierBody
 from agent.state.context import StateContext
 from agent.state.errors import of_outcome, of_reason
-from agent.state.holds import POLL_S, RELEASE_S, WAIT_S_MAX, lease_of, still_wanted
 from agent.state.kv import counted
+from agent.state.locks import POLL_S, RELEASE_S, WAIT_S_MAX, lease_of, still_wanted
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.waits import Wait
 from agent.state.writes import Heard

@@ -3,17 +3,17 @@
 import asyncio
 
 from agent.runtime.api.server import ApiServer
-from agent.state.figures import StateFigures
-from agent.state.hub import Hub
-from agent.state.questions import Questions
 from agent.state.reads import Reads
+from agent.state.remote_reads import RemoteReads
 from agent.state.service import Service
+from agent.state.stats import StateStats
 from agent.state.waits import Waits
+from agent.state.watch_hub import WatchHub
 from agent.state.writes import Writes
 
 
 class StateContext:
-    """Create it after registering the routes: `Questions` indexes them."""
+    """Create it after registering the routes: `RemoteReads` indexes them."""
 
     def __init__(self, service: Service, server: ApiServer, agent_id: str) -> None:
         self.service = service
@@ -22,9 +22,9 @@ class StateContext:
         self.agent_id = agent_id
         self.loop = asyncio.get_running_loop()
         self.wheel = server.wheel
-        self.figures = StateFigures()
-        self.questions = Questions(service, server.router)
+        self.figures = StateStats()
+        self.questions = RemoteReads(service, server.router)
         self.reads = Reads(service, self.questions)
         self.writes = Writes(service, self.figures)
-        self.hub = Hub(service, self.config, self.figures, self.wheel)
+        self.hub = WatchHub(service, self.config, self.figures, self.wheel)
         self.waits = Waits(self.loop)

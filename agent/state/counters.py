@@ -10,7 +10,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
-from agent.runtime.api.texts import octets_json
+from agent.runtime.api.json_bytes import octets_json
 from agent.state.bodies import CounterBody
 from agent.state.context import StateContext
 from agent.state.outcomes import answer_outcome

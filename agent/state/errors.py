@@ -4,8 +4,8 @@ from typing import Any, Final
 
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
-from agent.runtime.api.texts import octets_json
-from agent.state.texts import item_json
+from agent.runtime.api.json_bytes import octets_json
+from agent.state.record_encoding import item_json
 
 _REASONS: Final[dict[str, tuple[int, str, str]]] = {
     "not_leader": (503, "no_leader", "the group has no leader that can be reached now; try again"),

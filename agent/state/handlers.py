@@ -4,7 +4,7 @@ from functools import partial
 
 from agent.runtime.api.call import Call
 from agent.runtime.api.router import ALL, ONE, Handler, Router
-from agent.state import barriers, counters, holds, kv, leases, txn, value, watches
+from agent.state import barriers, counters, kv, leases, locks, txn, value, watches
 from agent.state.context import StateContext
 
 
@@ -39,13 +39,13 @@ def register(router: Router, api: StateContext, scope: str) -> None:
     add("GET", "leases", ONE, leases.one_lease)
     add("DELETE", "leases", ONE, leases.revoke)
     add("POST", "leases", f"{ONE}/keepalive", leases.keep)
-    add("GET", "locks", ONE, holds.one_lock)
-    add("POST", "locks", ONE, holds.acquire)
-    add("DELETE", "locks", ONE, holds.release)
-    add("GET", "elections", ONE, holds.one_election)
-    add("POST", "elections", ONE, holds.campaign)
-    add("PUT", "elections", ONE, holds.proclaim)
-    add("DELETE", "elections", ONE, holds.resign)
+    add("GET", "locks", ONE, locks.one_lock)
+    add("POST", "locks", ONE, locks.acquire)
+    add("DELETE", "locks", ONE, locks.release)
+    add("GET", "elections", ONE, locks.one_election)
+    add("POST", "elections", ONE, locks.campaign)
+    add("PUT", "elections", ONE, locks.proclaim)
+    add("DELETE", "elections", ONE, locks.resign)
     add("GET", "elections", f"{ONE}/observe", watches.observe, endless=True)
     add("GET", "counters", ONE, counters.get)
     add("POST", "counters", ONE, counters.add)

@@ -7,18 +7,18 @@ import msgspec
 
 from agent.core.machine import commands as c
 from agent.core.machine.machine import Machine
-from agent.core.machine.ordered import end_of_prefix
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.bodies import octets
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
+from agent.runtime.api.json_bytes import from_base64
 from agent.runtime.api.plan import Plan, duration, whole
-from agent.runtime.api.texts import from_base64
 from agent.state.bodies import CasBody, Condition
 from agent.state.context import StateContext
 from agent.state.outcomes import answer_outcome, value_of
+from agent.state.record_encoding import record_json
 from agent.state.service import ReadContext
-from agent.state.texts import record_json
 
 LIMIT: Final = 100
 LIMIT_MAX: Final = 1_000

@@ -11,8 +11,8 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.json_bytes import octets_json
 from agent.runtime.api.plan import whole
-from agent.runtime.api.texts import octets_json
 from agent.state.bodies import LeaseBody, SessionBody
 from agent.state.context import StateContext
 from agent.state.kv import ttl_of

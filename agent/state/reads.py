@@ -9,7 +9,7 @@ from agent.core.machine.machine import Machine
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.state.errors import of_reason
-from agent.state.questions import Questions, Told
+from agent.state.remote_reads import ReadResponse, RemoteReads
 from agent.state.service import Service
 
 Answer = Callable[[Machine, Call], None]
@@ -17,12 +17,12 @@ Answer = Callable[[Machine, Call], None]
 STALE: Final = "stale"
 
 
-def _tell(call: Call, told: Told) -> None:
+def _tell(call: Call, told: ReadResponse) -> None:
     call.reply(told.status, told.kind, told.body, told.fields)
 
 
 class Reads:
-    def __init__(self, service: Service, questions: Questions) -> None:
+    def __init__(self, service: Service, questions: RemoteReads) -> None:
         self._service = service
         self._questions = questions
         self._loop = asyncio.get_running_loop()

@@ -8,8 +8,8 @@ from agent.runtime.api.plan import Plan
 from agent.runtime.api.wire import date, to_json
 from agent.runtime.wheel import Alarm
 from agent.state.context import StateContext
-from agent.state.hub import Watch
-from agent.state.told import event_text
+from agent.state.event_encoding import event_text
+from agent.state.watch_hub import Watch
 
 RETRY_MS: Final = 2_000
 BEAT: Final = b": still here\n\n"

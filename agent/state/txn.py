@@ -5,8 +5,8 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.machine import commands as c
-from agent.core.machine.ordered import end_of_prefix
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.bodies import octets
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
@@ -14,7 +14,7 @@ from agent.state.bodies import NUMBERS, OPERATORS, CompareBody, OpBody, RangeOp,
 from agent.state.context import StateContext
 from agent.state.kv import counted
 from agent.state.outcomes import answer_outcome, value_of
-from agent.state.texts import item_json
+from agent.state.record_encoding import item_json
 
 _TXN: Final = msgspec.json.Decoder(TxnBody)
 

@@ -6,8 +6,8 @@ from agent.core.machine.machine import Machine
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
+from agent.state.record_encoding import record_json
 from agent.state.service import ReadContext
-from agent.state.texts import record_json
 
 MEMO_BYTES_MAX: Final = 1_024
 """An answer of so many octets is kept with its request's head: the next is the same until something is written, or the second is over."""

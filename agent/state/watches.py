@@ -3,23 +3,23 @@
 from typing import Any, Final
 
 from agent.core.machine.history import Compacted
+from agent.core.machine.locks import ELECTIONS
 from agent.core.machine.machine import Machine
-from agent.core.machine.ordered import end_of_prefix
 from agent.core.machine.records import Event
-from agent.core.machine.seats import ELECTIONS
+from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import Plan, whole
 from agent.runtime.api.websocket import wants_websocket
-from agent.state import asked_watches
+from agent.state import remote_watches
 from agent.state.context import StateContext
-from agent.state.holds import election_json
-from agent.state.hub import Watch, page
+from agent.state.event_encoding import event_json
 from agent.state.kv import PAGE_BYTES
+from agent.state.locks import election_json
 from agent.state.sse import EventStream, is_of_another
-from agent.state.told import event_json
 from agent.state.waits import Wait
-from agent.state.websocket import Socket
+from agent.state.watch_hub import Watch, page
+from agent.state.websocket import WatchSocket
 
 EVENTS: Final = 100
 EVENTS_MAX: Final = 1_000
@@ -63,10 +63,10 @@ def watch(api: StateContext, call: Call) -> None:
     if wants_websocket(plan.sender.head):
         if api.service.client_only:
             raise ApiError(503, "not_ready", "this agent has no copy of the state: watch here without a WebSocket, or at another agent")
-        call.become(Socket(api, call, (start, end, after, values) if plan.parameters else None))
+        call.become(WatchSocket(api, call, (start, end, after, values) if plan.parameters else None))
         return
     if api.service.client_only:
-        asked_watches.stream(api, call, after)
+        remote_watches.stream(api, call, after)
         return
     api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(_NOWHERE, 0, start, end, after, values)))
 
@@ -137,7 +137,7 @@ def events(api: StateContext, call: Call) -> None:
         raise bad("after", "nothing", "the revision after which events are wanted")
     if wait_s > 0.0 and api.service.client_only:
         check_room(api)
-        asked_watches.hold(api, call, plan.number("after", 0), wait_s)
+        remote_watches.hold(api, call, plan.number("after", 0), wait_s)
         return
     api.reads.add(call, lambda machine, call: _events(api, machine, call))
 

@@ -15,10 +15,10 @@ from agent.runtime.wheel import Alarm
 from agent.state.bodies import SocketBody, WatchBody
 from agent.state.context import StateContext
 from agent.state.errors import of_reason
-from agent.state.hub import Watch
+from agent.state.event_encoding import event_json
 from agent.state.kv import counted
-from agent.state.told import event_json
 from agent.state.txn import range_of
+from agent.state.watch_hub import Watch
 
 MESSAGE_BYTES_MAX: Final = 65_536
 _MESSAGES: Final = msgspec.json.Decoder(SocketBody)
@@ -27,7 +27,7 @@ Query = tuple[bytes, bytes, int, bool]
 """From which key, to before which, after which revision (-1: from now on), with values."""
 
 
-class Socket(WebSocket):
+class WatchSocket(WebSocket):
     """first: the watch that the request itself asked for (id 0)."""
 
     def __init__(self, api: StateContext, call: Call, first: Query | None) -> None:

@@ -17,8 +17,8 @@ from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.state.errors import of_outcome, of_reason
-from agent.state.figures import StateFigures
 from agent.state.service import Service
+from agent.state.stats import StateStats
 
 TTL_S: Final = 600.0
 """An agent that is not heard of for so long loses its session; far more than any request lasts."""
@@ -54,7 +54,7 @@ class Caller:
 
     __slots__ = ("answer", "call", "figures")
 
-    def __init__(self, call: Call, answer: Answer, figures: StateFigures) -> None:
+    def __init__(self, call: Call, answer: Answer, figures: StateStats) -> None:
         self.call = call
         self.answer = answer
         self.figures = figures
@@ -76,7 +76,7 @@ class Caller:
 
 
 class Writes:
-    def __init__(self, service: Service, figures: StateFigures) -> None:
+    def __init__(self, service: Service, figures: StateStats) -> None:
         self._service = service
         self._figures = figures
         self._loop = asyncio.get_running_loop()

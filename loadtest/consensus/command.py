@@ -7,8 +7,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from loadtest import machine, page
 from loadtest.consensus import groups, measure, report
+from loadtest.harness import machine, page
 
 PAGE = "consensus-performance.md"
 PICTURE = "consensus-performance.svg"

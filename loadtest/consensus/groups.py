@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from loadtest import builds
-from loadtest.processes import Process, free_port, get, until
-from loadtest.upstream import Upstream
+from loadtest.harness import builds
+from loadtest.harness.processes import Process, free_port, get, until
+from loadtest.harness.upstream import Upstream
 
 SIZE = 3
 INTERPRETED = "interpreted"

@@ -7,9 +7,9 @@ import subprocess
 import time
 from dataclasses import asdict, dataclass
 
-from loadtest import wrk
 from loadtest.consensus.groups import Group, Nginx
-from loadtest.processes import cpu_s
+from loadtest.harness import wrk
+from loadtest.harness.processes import cpu_s
 
 ASK_TIMEOUT_S = 0.25
 """How long the client of a failover waits for one member before it asks another."""

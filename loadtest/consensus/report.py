@@ -5,7 +5,7 @@ from statistics import median
 from typing import Any
 
 from loadtest.consensus.measure import LOADS, Failover, Sample
-from loadtest.tables import markdown
+from loadtest.proxy.tables import markdown
 
 HEAD = ("work", "group", "per s", "÷ etcd", "p50 ms", "p99 ms", "CPU µs/request, 3 members", "errors")
 FAILOVER_HEAD = ("kill -9 of the leader, to the next commit", "times", "median s", "p99 s", "longest s")

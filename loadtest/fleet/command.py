@@ -30,9 +30,9 @@ def add(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None
 
 def run(options: argparse.Namespace) -> int:
     """The exit code."""
-    from loadtest.fleet import sweep, whole
+    from loadtest.fleet import scenario, sweep
 
-    return sweep.run(options.sweep) if options.sweep else whole.run(options)
+    return sweep.run(options.sweep) if options.sweep else scenario.run(options)
 
 
 def run_model(options: argparse.Namespace) -> int:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
-from loadtest.fleet.judge import Step
+from loadtest.fleet.checks import Step
 from loadtest.fleet.rig import EXCLUSIVE, PATIENCE_S, Fleet
 from tests.harness.agent import ROOT
 from tests.harness.wait import wait_until

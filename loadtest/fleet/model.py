@@ -9,13 +9,13 @@ from typing import Final
 
 import msgspec
 
-from agent.sim.fleet.assumed import Asked, Assumed, Found
+from agent.sim.fleet.assumptions import Assumptions, Found, Workload
 from agent.sim.fleet.world import simulate
 from loadtest.fleet.rig import EXCLUSIVE, FRESH_S, PAGES, PLAIN, Fleet
+from loadtest.fleet.scenario import tell
 from loadtest.fleet.traffic import Asked as Request
 from loadtest.fleet.traffic import Clients, Mix
-from loadtest.fleet.whole import tell
-from loadtest.processes import cpu_s, memory
+from loadtest.harness.processes import cpu_s, memory
 
 WARM_S: Final = 3.0
 PHASE_S: Final = 6.0
@@ -34,7 +34,7 @@ def run(options: argparse.Namespace) -> int:
         assumed = measured(fleet)
         tell("the assumptions are measured")
         cores = len(os.sched_getaffinity(0))
-        asked = Asked(
+        asked = Workload(
             agents=options.agents,
             users=options.users,
             think_s=options.think,
@@ -61,7 +61,7 @@ def _cpu_s(fleet: Fleet) -> float:
     return sum(cpu_s(fleet.agents[name].pid) for name in fleet.wanted)
 
 
-def measured(fleet: Fleet) -> Assumed:
+def measured(fleet: Fleet) -> Assumptions:
     """One kind of request after the other, by few clients."""
     count = len(fleet.wanted)
     head = fleet.heads.agents[fleet.heads.chief()]
@@ -79,8 +79,8 @@ def measured(fleet: Fleet) -> Assumed:
             spent, log = _cpu_s(fleet) - used - idle * (time.monotonic() - began), clients.log[before:]
         costs[service] = (max(spent, 0.0) / len(log) * 1000, statistics.median(one.took_s for one in log) * 1000)
     octets = head.metric(OCTETS) - octets
-    return Assumed(
-        coordinator_idle_cpu=max(lead - count * Assumed().coordinator_cpu_ms / 1000, 0.0),
+    return Assumptions(
+        coordinator_idle_cpu=max(lead - count * Assumptions().coordinator_cpu_ms / 1000, 0.0),
         coordinator_bytes=octets / (time.monotonic() - first) / count,
         hit_cpu_ms=costs[PAGES][0],
         hit_ms=costs[PAGES][1],
@@ -93,7 +93,7 @@ def measured(fleet: Fleet) -> Assumed:
     )
 
 
-def real(fleet: Fleet, asked: Asked) -> Found:
+def real(fleet: Fleet, asked: Workload) -> Found:
     """The same in reality: an agent and its application are killed after a third of the time."""
     head = fleet.heads.agents[fleet.heads.chief()]
     memory_gib = sum(memory(fleet.agents[name].pid).pss for name in fleet.wanted) / 2**20
@@ -120,7 +120,7 @@ def real(fleet: Fleet, asked: Asked) -> Found:
 
 
 def _found(
-    log: Sequence[Request], asked: Asked, passed: float, killed: float, cores: float, memory_gib: float, lead: float, kb_s: float
+    log: Sequence[Request], asked: Workload, passed: float, killed: float, cores: float, memory_gib: float, lead: float, kb_s: float
 ) -> Found:
     took = sorted(one.took_s for one in log)
     pages = [one.hit for one in log if one.service == PAGES]

@@ -7,9 +7,9 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from loadtest import wrk
 from loadtest.fleet.rig import PAGES, PATIENCE_S, Fleet
-from loadtest.processes import cpu_s, memory
+from loadtest.harness import wrk
+from loadtest.harness.processes import cpu_s, memory
 from tests.harness.wait import wait_until
 
 SPARE: Final = 0.15

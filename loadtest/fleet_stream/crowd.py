@@ -12,9 +12,9 @@ from typing import Any
 
 import uvloop
 
-from agent.control import patience
-from agent.control.control import Control, Identity
-from agent.core.control.sections import CacheFigures, Configuration, ServiceFigures, State, Vitals
+from agent.control import timeouts
+from agent.control.client import ControlClient, Identity
+from agent.core.control.sections import CacheReport, Configuration, ServiceReport, State, Vitals
 from agent.runtime.log import Logger
 from loadtest.fleet_stream.head import TOPIC
 
@@ -34,17 +34,17 @@ class Figures:
         chance = self._random.random
         return Vitals(cpu=round(chance(), 2), memory=round(0.5 + chance() / 20, 2), loop_lag_ms=round(chance(), 1), connections=40)
 
-    def services(self) -> dict[str, ServiceFigures]:
+    def services(self) -> dict[str, ServiceReport]:
         return {name: self._service(name) for name in SERVICES}
 
-    def _service(self, name: str) -> ServiceFigures:
+    def _service(self, name: str) -> ServiceReport:
         new = self._random.randrange(500, 1500)
         self._requests[name] += new
         latency = self._latency[name]
         for place in range(3, 12):
             latency[place] += new // 9
         rate = float(f"{new / 5:.3g}")
-        return ServiceFigures(
+        return ServiceReport(
             requests_per_s=rate,
             p50_ms=2.5,
             p99_ms=self._random.choice((25.0, 50.0)),
@@ -56,8 +56,8 @@ class Figures:
             latency=tuple(latency),
         )
 
-    def cache(self) -> CacheFigures:
-        return CacheFigures(entries=self._random.randrange(10_000), used_bytes=60_000_000, size_bytes=67_108_864)
+    def cache(self) -> CacheReport:
+        return CacheReport(entries=self._random.randrange(10_000), used_bytes=60_000_000, size_bytes=67_108_864)
 
 
 class Crowd:
@@ -69,9 +69,9 @@ class Crowd:
         log = Logger("error")
         self.agents = [self._agent(number, place, log) for number in range(count)]
 
-    def _agent(self, number: int, place: tuple[str, int], log: Logger) -> Control:
+    def _agent(self, number: int, place: tuple[str, int], log: Logger) -> ControlClient:
         identity = Identity(f"agent-{number:05}", "eu", "abc"[number % 3], "0.1.0", 1_700_000_000.0 + number)
-        control = Control(identity, lambda: (place,), lambda: 5.0 * self._slow, log, lambda: self._keys)
+        control = ControlClient(identity, lambda: (place,), lambda: 5.0 * self._slow, log, lambda: self._keys)
         figures = Figures(number)
         config, state = Configuration(hash="0123456789ab"), State()
         control.report("vitals", figures.vitals)
@@ -102,7 +102,7 @@ class Crowd:
 async def run(count: int, place: tuple[str, int], port: int, slow: float, keys: tuple[bytes, ...]) -> None:
     """For ever. slow: everything takes so many times as long."""
     for name in ("ANSWER_S", "ANSWER_MAX_S", "PAUSE_FIRST_S", "PAUSE_MAX_S"):
-        setattr(patience, name, getattr(patience, name) * slow)
+        setattr(timeouts, name, getattr(timeouts, name) * slow)
     crowd = Crowd(count, place, keys, slow)
     gc.freeze()
 

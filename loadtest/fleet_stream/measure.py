@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from loadtest.processes import CLIENT_CORE, PROXY_CORE, Process, cpu_s, files_allowed, free_port, get, memory, until, waited_s
+from loadtest.harness.processes import CLIENT_CORE, PROXY_CORE, Process, cpu_s, files_allowed, free_port, get, memory, until, waited_s
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PATIENCE_S: Final = 120.0

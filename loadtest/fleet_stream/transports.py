@@ -19,7 +19,7 @@ from agent.runtime.peers.link import Link
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame
 from agent.runtime.transport.tls import MutualTls
-from loadtest.processes import PROXY_CORE, Process, cpu_s, free_port
+from loadtest.harness.processes import PROXY_CORE, Process, cpu_s, free_port
 
 CONNECTIONS: Final = 200
 BEATS: Final = 10_000

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from agent.core.raft import confchange
 from agent.core.raft import messages as m
 from agent.core.raft.config import RaftConfig
+from agent.core.raft.context import LEADER
 from agent.core.raft.core import Raft
-from agent.core.raft.desk import LEADER
 from agent.core.raft.progress import PROBE, REPLICATE
 from agent.core.replica import io
 from agent.core.replica.log import COMMAND, MEMBERS, NOOP, Entry, Members, Peer, Recovered, SnapshotMeta

@@ -21,7 +21,7 @@ from pathlib import Path
 from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import parse_request_head
-from loadtest.proxies import Absent, Place, find
+from loadtest.proxy.proxies import Absent, Place, find
 from tests.conformance.framing_vectors import BODY_BYTES_MAX, VECTORS, Vector
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient

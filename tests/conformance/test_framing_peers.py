@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from loadtest.proxies import Absent
+from loadtest.proxy.proxies import Absent
 from tests.conformance.framing_peers import NAMES, compare, faults_of, tables
 from tests.conformance.framing_vectors import VECTORS
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from agent.cluster.config import ClusterConfig
-from agent.cluster.fabric import Fabric
-from agent.core.gossip.face import LocalFacts, Reported
-from agent.core.gossip.facts import Announced, EndpointState, Judgements, Load
+from agent.cluster.node import ClusterNode
+from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Load
+from agent.core.gossip.interfaces import LocalFacts, Reported
 from agent.runtime.log import Logger
 from tests.harness.fabric_pair import FakeNet
 from tests.harness.mesh import KEY
@@ -27,10 +27,10 @@ class Real:
     def __init__(self) -> None:
         self.hosts = {name: loopback_address() for name in "ab"}
 
-    def make(self, name: str) -> Fabric:
+    def make(self, name: str) -> ClusterNode:
         host, seed = self.hosts[name], self.hosts["a"]
         config = ClusterConfig(bind=f"{host}:{PORT}", preset="local", seeds=(f"{seed}:{PORT}",), keys=(KEY,))
-        return Fabric(config, name, "eu", "a", Logger("error", "json"))
+        return ClusterNode(config, name, "eu", "a", Logger("error", "json"))
 
 
 @asynccontextmanager
@@ -91,8 +91,8 @@ def test_endpoints_are_told_when_they_come_and_when_they_go(net: Any) -> None:
 
 def test_loads_and_judgements_of_live_peers_are_told_again_and_again(net: Any) -> None:
     loads: list[dict[str, Reported]] = []
-    judged: list[dict[str, dict[str, Judgements]]] = []
-    said = LocalFacts(load=Load(cpu=0.9, in_flight=7), judgements={"web": Judgements({"10.0.0.1:80": EndpointState(1)})})
+    judged: list[dict[str, dict[str, EndpointReports]]] = []
+    said = LocalFacts(load=Load(cpu=0.9, in_flight=7), judgements={"web": EndpointReports({"10.0.0.1:80": EndpointState(1)})})
 
     def prepare(fabric: Any, name: str) -> None:
         if name == "b":

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from agent.cluster.fleet import home as homes
-from agent.cluster.fleet.channel import AskError
+from agent.cluster.peer_cache import owner as homes
+from agent.cluster.peer_cache.channel import PeerRequestError
 from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS
 from agent.core.peer_cache.messages import FILL, LOOK, OFFER, Ask
@@ -181,7 +181,7 @@ def test_pages_of_what_is_hot(monkeypatch):
 def test_a_question_to_a_peer_that_nobody_knows():
     async def scene() -> None:
         async with Fleets("a", "b") as fleets:
-            with pytest.raises(AskError, match="unreachable"):
+            with pytest.raises(PeerRequestError, match="unreachable"):
                 await fleets.fleets["a"].channel.ask("zoe", Ask(0, LOOK, SPACE, b"key"), 1.0)
 
     run(scene())

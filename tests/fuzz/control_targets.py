@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from agent.control.control import Control
+from agent.control.client import ControlClient
 from agent.coordinator.fleet import Fleet
 from agent.core.control.messages import Beat, Enter, FromCoordinator, Pulse, Unreadable, encode, from_agent, from_coordinator
 from tests.harness.control import agent
@@ -63,7 +63,7 @@ def control_coordinator(data: bytes) -> None:
     """A coordinator says anything: the agent does not fail, and holds no lease longer than any could be."""
 
     async def work() -> None:
-        control: Control = agent("one")
+        control: ControlClient = agent("one")
         control._line = _Line()  # type: ignore[assignment]
         control.follow("shards", lambda document: document.decode())
         for octets in pieces(data):

@@ -8,13 +8,13 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Breaker, Outlier, Retries, Service
 from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.table import RouteTable
-from agent.proxy.client import ClientConnection
-from agent.proxy.counters import ListenerCounters
 from agent.proxy.datapath import DataPath
-from agent.proxy.gate import EGRESS, Gate
-from agent.proxy.plugins import PluginHost
-from agent.proxy.pool import Pool, PoolLimits
-from agent.proxy.upstream import Try, UpstreamConnection
+from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.listener_context import EGRESS, ListenerContext
+from agent.proxy.plugins.host import PluginHost
+from agent.proxy.telemetry.counters import ListenerCounters
+from agent.proxy.upstream.connection import Try, UpstreamConnection
+from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.wheel import TimerWheel
 
 
@@ -110,7 +110,7 @@ class Rig:
         cluster.update([EndpointSpec("upstream", 80)], 1000.0)
         self.cluster = cluster
         self.path.install(RouteTable({"web": config}), {"web": cluster}, {})
-        self.gate = Gate(self.path, EGRESS, self.path.table, ListenerCounters("egress"))
+        self.gate = ListenerContext(self.path, EGRESS, self.path.table, ListenerCounters("egress"))
         self.new_pool()
 
     def new_pool(self) -> DirectPool:

@@ -8,7 +8,7 @@ import sys
 
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store import etcd, group
-from agent.coordinator.store.face import Store, StoreError, TermOver
+from agent.coordinator.store.interfaces import Store, StoreError, TermOver
 
 CHIEF = "chief"
 KEY = "beat"

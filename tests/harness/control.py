@@ -5,7 +5,7 @@ from typing import Any
 
 import uvloop
 
-from agent.control.control import Control, Identity
+from agent.control.client import ControlClient, Identity
 from agent.coordinator.fleet import AgentRecord, Fleet, Happening
 from agent.coordinator.stream import AgentStream
 from agent.core.control.lease import Timings
@@ -40,10 +40,10 @@ class Coordinator:
         return self.stream.transport.place
 
 
-def agent(name: str, *places: Place, keys: tuple[bytes, ...] = (KEY,), interval_s: float = 0.1, **more: Any) -> Control:
+def agent(name: str, *places: Place, keys: tuple[bytes, ...] = (KEY,), interval_s: float = 0.1, **more: Any) -> ControlClient:
     """An agent's end, not started yet."""
     identity = Identity(name, "eu", "a", "1.0", 1.0)
-    return Control(identity, lambda: places, lambda: interval_s, Logger("error"), lambda: keys, **more)
+    return ControlClient(identity, lambda: places, lambda: interval_s, Logger("error"), lambda: keys, **more)
 
 
 def run(work: Callable[[], Awaitable[None]]) -> None:

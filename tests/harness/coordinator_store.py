@@ -7,8 +7,8 @@ import pytest
 
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store.etcd import EtcdStore
-from agent.coordinator.store.face import Store
 from agent.coordinator.store.group import GroupStore
+from agent.coordinator.store.interfaces import Store
 from agent.coordinator.store.memory import MemoryStore
 from tests.harness.consensus import Group as Agents
 from tests.harness.etcd import BINARY, MISSING, Etcd

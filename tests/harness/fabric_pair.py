@@ -1,4 +1,4 @@
-"""A stand-in for `agent.cluster.fabric.Fabric` as the data path uses it: members in one process that hear each other at once.
+"""A stand-in for `agent.cluster.node.ClusterNode` as the data path uses it: members in one process that hear each other at once.
 
 tests/contract/test_fabric_face.py holds it and the real one to the same.
 """
@@ -11,8 +11,8 @@ from msgspec import Struct
 
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.contexts import decode_context, encode_context
-from agent.core.gossip.face import AnnouncedEndpoint, LocalFacts, PurgeResult, Reported
-from agent.core.gossip.facts import Judgements, Load
+from agent.core.gossip.facts import EndpointReports, Load
+from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, Reported
 from agent.core.gossip.messages import Invalidation, Stream
 
 NAME_BYTES_MAX = 400
@@ -63,7 +63,7 @@ class FakeFabric:
         self.on_invalidation: Callable[[Invalidation], None] = lambda item: None
         self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
         self.on_loads: Callable[[dict[str, Reported]], None] = lambda loads: None
-        self.on_judgements: Callable[[dict[str, dict[str, Judgements]]], None] = lambda judgements: None
+        self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self._endpoints: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
         self._sequence = 0
         self._task: asyncio.Task[None] | None = None

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from agent.cluster.config import ClusterPeers
-from agent.cluster.fleet.service import Fleet
+from agent.cluster.peer_cache.service import PeerCache
 from agent.core.gossip.facts import Shares, decode
 from agent.runtime.log import Logger
 from tests.harness.wait import until
@@ -94,12 +94,12 @@ class Fleets:
         self.keys = keys
         self.regions = regions or {}
         self.config = ClusterPeers(**{"timeout": 1.0, **config})
-        self.fleets: dict[str, Fleet] = {}
+        self.fleets: dict[str, PeerCache] = {}
         self.shelves: dict[str, Shelf] = {}
 
-    async def add(self, name: str) -> Fleet:
+    async def add(self, name: str) -> PeerCache:
         fabric = self.gossip.fabric(name, self.regions.get(name, "eu"), self.keys)
-        fleet = self.fleets[name] = Fleet(self.config, fabric, lambda port: ("127.0.0.1", port), random.Random(name))
+        fleet = self.fleets[name] = PeerCache(self.config, fabric, lambda port: ("127.0.0.1", port), random.Random(name))
         shelf = self.shelves[name] = Shelf()
         fleet.spaces[SPACE] = shelf
         await fleet.start(("127.0.0.1", 0))
@@ -116,7 +116,7 @@ class Fleets:
         await until(lambda: all(self.agree(fleet) for fleet in self.fleets.values()), "all to know all")
         return self
 
-    def agree(self, fleet: Fleet) -> bool:
+    def agree(self, fleet: PeerCache) -> bool:
         ours = self.regions.get(fleet.name, "eu")
         return set(fleet.others(SPACE)) | {fleet.name} == {name for name in self.fleets if self.regions.get(name, "eu") == ours}
 

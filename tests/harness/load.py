@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from agent.sim.history.counted import misapplied, miscounted
+from agent.sim.history.exactly_once import misapplied, miscounted
 from agent.sim.history.linearizable import check
 from agent.sim.history.models import Counter, Register
 from agent.sim.history.operation import Operation, Recorder, dump

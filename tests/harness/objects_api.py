@@ -10,7 +10,7 @@ from agent.objects.api import ObjectsApi
 from agent.objects.openapi import PART
 from agent.objects.service import ObjectService
 from agent.runtime.api.config import ApiConfig
-from agent.runtime.api.document import document
+from agent.runtime.api.openapi import document
 from agent.runtime.api.server import ApiServer
 from agent.runtime.redis.interfaces import Tier
 from tests.harness.client import RawClient, Reply

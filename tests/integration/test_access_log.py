@@ -8,9 +8,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from agent.proxy.accesslog import AccessLogger
 from agent.proxy.config import AccessLog
 from agent.proxy.sink import Failure
+from agent.proxy.telemetry.access_log import AccessLogger
 from tests.harness.agent import AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.upstream import Upstream, response

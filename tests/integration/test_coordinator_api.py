@@ -13,8 +13,8 @@ from aiohttp import web
 from jsonschema import Draft202012Validator
 
 from agent.app.settings import parse
+from agent.coordinator.access_control import FAILURES_MAX, caller
 from agent.coordinator.part import Part, Route
-from agent.coordinator.roles import FAILURES_MAX, caller
 from agent.core.schema import ANYTHING, operation
 from tests.harness.coordinator_api import ROLES, Replicas, token
 from tests.harness.coordinators import ask

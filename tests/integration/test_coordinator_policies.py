@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.coordinator.edition import edition
+from agent.coordinator.etag import edition
 from tests.harness.coordinator_api import Replicas
 from tests.harness.coordinators import ask
 from tests.harness.wait import wait_until

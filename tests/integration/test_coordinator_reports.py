@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from agent.coordinator.shards.keeper import Keeper
-from agent.coordinator.store.face import TooLarge
+from agent.coordinator.shards.planner import ShardPlanner
+from agent.coordinator.store.interfaces import TooLarge
 from agent.core.control.messages import VERSION, Beat, Enter, Follow
-from agent.core.control.picture import Teller
-from agent.proxy.counters import LATENCY_BOUNDS_S
+from agent.core.control.report_delta import DeltaEncoder
+from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 from tests.harness.coordinator_api import Replicas
 from tests.harness.coordinators import ask
 from tests.harness.wait import wait_until
@@ -41,7 +41,7 @@ def test_reports_that_are_none_hold_up_nobody_else() -> None:
         def report() -> None:
             for name, picture in agents.items():
                 fleet.on_message(name, Enter(VERSION, 7, follows=(Follow("shards/carts"),)), 10)
-                told = Teller().report(picture)
+                told = DeltaEncoder().report(picture)
                 assert told is not None
                 fleet.on_message(name, told, 10)
 
@@ -83,17 +83,17 @@ def test_an_agent_that_was_buried_and_comes_back_is_buried_no_more() -> None:
 
 
 def test_a_set_that_cannot_be_placed_holds_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    following = Keeper.next
+    following = ShardPlanner.next
 
-    def faulty(self: Keeper, *given: Any, **more: Any) -> Any:
+    def faulty(self: ShardPlanner, *given: Any, **more: Any) -> Any:
         if self.name == "carts":
             raise TooLarge("its map")
         return following(self, *given, **more)
 
-    monkeypatch.setattr(Keeper, "next", faulty)
+    monkeypatch.setattr(ShardPlanner, "next", faulty)
     with Replicas() as alone:
         fleet = alone.each["a"].fleet
-        report = Teller().report({"shards": {"carts": {}, "users": {}}})
+        report = DeltaEncoder().report({"shards": {"carts": {}, "users": {}}})
         assert report is not None
         alone.do(lambda: (fleet.on_message("web-1", Enter(VERSION, 7), 10), fleet.on_message("web-1", report, 10)))
 
@@ -110,7 +110,7 @@ def test_an_instance_that_can_answer_later_than_others_gets_its_share_then(mode:
     """It has been there all the while: its application had not started yet, or somebody had let it own nothing."""
     with Replicas() as alone:
         fleet = alone.each["a"].fleet
-        tellers = {f"web-{number}": Teller() for number in range(3)}
+        tellers = {f"web-{number}": DeltaEncoder() for number in range(3)}
 
         def tell(name: str, up: bool) -> None:
             version = ask(alone.address(), "GET", "/v1/shards/carts", **ADMIN)[1].get("version", 0)

@@ -14,7 +14,7 @@ import pytest
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store import group
 from agent.coordinator.store.etcd import EtcdStore
-from agent.coordinator.store.face import Change, OutcomeUnknown, Store, StoreError, StoreUnavailable
+from agent.coordinator.store.interfaces import Change, OutcomeUnknown, Store, StoreError, StoreUnavailable
 from tests.harness.candidate import CHIEF, KEY
 from tests.harness.coordinator_store import Backend, Group, RealEtcd
 from tests.harness.etcd import BINARY, MISSING, Etcd

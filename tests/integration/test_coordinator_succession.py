@@ -12,7 +12,7 @@ import pytest
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.coordinator.scaling.part import ScalingPart
 from agent.core.control.messages import VERSION, Beat, Enter, FromCoordinator, Pulse, from_coordinator
-from agent.core.control.picture import Teller
+from agent.core.control.report_delta import DeltaEncoder
 from tests.harness.coordinator_api import Replicas
 from tests.harness.coordinators import ask
 from tests.harness.wait import wait_until
@@ -100,7 +100,7 @@ def test_agents_that_do_not_answer_an_order_keep_nobody_from_taking_a_restart_in
         def report() -> None:
             for name in names:
                 one.fleet.on_message(name, Enter(VERSION, 7), 10)
-                told = Teller().report({"state": {"ready": True}})
+                told = DeltaEncoder().report({"state": {"ready": True}})
                 assert told is not None
                 one.fleet.on_message(name, told, 10)
 

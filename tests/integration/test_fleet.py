@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadtest.fleet import faults, judge
+from loadtest.fleet import checks, faults
 from loadtest.fleet.rig import SERVICES, Fleet
 from loadtest.fleet.traffic import Clients
 from tests.harness.wait import wait_until
@@ -22,17 +22,17 @@ def test_nothing_fails_and_no_shard_is_served_twice() -> None:
         answers = fleet.answers()
         assert not fleet.crashes
     assert [one for one in clients.log if one.status != 200] == []
-    assert judge.twice(answers) == []
-    assert all(row.requests for row in judge.rows(steps, clients.log))
+    assert checks.twice(answers) == []
+    assert all(row.requests for row in checks.rows(steps, clients.log))
 
 
 def test_the_judge_sees_what_was_broken() -> None:
-    answers: list[judge.Answer] = [
+    answers: list[checks.Answer] = [
         ("/carts/1", 1.0, 2.0, "carts;slot=7;generation=3", "a"),
         ("/carts/1", 1.5, 2.5, "carts;slot=7;generation=4", "b"),
         ("/carts/1", 3.0, 3.1, "carts;slot=7;generation=3", "a"),
         ("/sessions/1", 1.0, 2.0, "", "a"),
         ("/sessions/1", 1.0, 2.0, "", "b"),
     ]
-    assert judge.twice(answers) == ["/carts/1: b and a at the same time", "/carts/1: a with generation 3 after b with 4"]
-    assert judge.twice(answers[:1] + answers[3:]) == []
+    assert checks.twice(answers) == ["/carts/1: b and a at the same time", "/carts/1: a with generation 3 after b with 4"]
+    assert checks.twice(answers[:1] + answers[3:]) == []

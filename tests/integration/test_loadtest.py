@@ -9,12 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from loadtest import objects, paced, page, profile, tables
 from loadtest.__main__ import parser
-from loadtest.compare import Results, Sample
-from loadtest.idle import StartSample
-from loadtest.objects import Sample as Gets
-from loadtest.upstream import Upstream
+from loadtest.harness import paced, page
+from loadtest.harness.upstream import Upstream
+from loadtest.objects import reads
+from loadtest.objects.reads import Sample as Gets
+from loadtest.proxy import profile, tables
+from loadtest.proxy.compare import Results, Sample
+from loadtest.proxy.idle import StartSample
 
 ROOT = Path(__file__).resolve().parents[2]
 needs_wrk = pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed")
@@ -158,7 +160,7 @@ def made_up() -> Results:
 @pytest.mark.slow
 def test_gets_of_objects_are_told_beside_redis_py() -> None:
     table = {name: Gets(10_000.0, cpu, 5.0, 0.1, 0.5, 0.02, 0) for name, cpu in (("L1, through the agent", 10.0), ("redis-py", 40.0))}
-    assert "| L1, through the agent | 10,000 | 10.0 | 0.25 | 5.0 | 0.10 | 0.50 | 0.02 |" in objects.markdown(table)
+    assert "| L1, through the agent | 10,000 | 10.0 | 0.25 | 5.0 | 0.10 | 0.50 | 0.02 |" in reads.markdown(table)
 
 
 @pytest.mark.slow
@@ -194,7 +196,7 @@ def test_figures_go_between_their_markers_and_nowhere_else(tmp_path: Path) -> No
 @pytest.mark.slow
 def test_the_picture_is_drawn_and_the_same_for_the_same_figures(tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
-    from loadtest import plot
+    from loadtest.proxy import plot
 
     assert plot.save(made_up(), tmp_path / "a.svg")
     assert plot.save(made_up(), tmp_path / "b.svg")

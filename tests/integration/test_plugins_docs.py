@@ -11,7 +11,7 @@ import yaml
 
 from agent.cli.commands.config import plugins_reference
 from agent.hooks import HOOKS, Context
-from agent.proxy.plugin_load import bundled_names
+from agent.proxy.plugins.loader import bundled_names
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.client import RawClient
 from tests.harness.command import pilotfish

@@ -145,7 +145,7 @@ def test_what_is_not_sampled_has_a_span_where_it_fails(errors: bool, wanted: lis
 
 
 def test_nothing_of_it_is_there_where_it_is_not_configured() -> None:
-    script = "import sys, agent.app.agent; print([name for name in sys.modules if 'otlp.' in name or name.endswith('proxy.spans')])"
+    script = "import sys, agent.app.agent; print([name for name in sys.modules if 'otlp.' in name or name.endswith('telemetry.spans')])"
     found = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert found.stdout.strip() == "['agent.runtime.otlp.config']"
 

@@ -2,7 +2,7 @@
 
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry
-from agent.core.cache.storage import decide_storage, make_entry
+from agent.core.cache.storability import decide_storage, make_entry
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head, parse_response_head
 
 POLICY = CachePolicy(enabled=True)

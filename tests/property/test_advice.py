@@ -4,9 +4,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.routing import breaker
-from agent.core.routing.advice import ADDED_MAX, HALF_LIFE_S, Advice, RemoteLoads
 from agent.core.routing.config import Balance, Breaker, Outlier
 from agent.core.routing.endpoint import OK, SERVER_ERROR, Board, Endpoint, EndpointSpec
+from agent.core.routing.peer_reports import ADDED_MAX, HALF_LIFE_S, Advice, RemoteLoads
 
 
 def endpoints(count: int) -> list[Endpoint]:

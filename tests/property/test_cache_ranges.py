@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.cache.entry import Entry
-from agent.core.cache.parts import become_whole, join, joinable, part_key, piece_of_part, selected
+from agent.core.cache.partial_content import become_whole, join, joinable, part_key, piece_of_part, selected
 from agent.core.cache.ranges import cut
 from tests.property.cache_strategies import request
 

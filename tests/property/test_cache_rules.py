@@ -150,7 +150,7 @@ def test_variants_are_equal_exactly_where_the_values_mean_the_same(one: list[str
 
 
 class CacheMachine(RuleBasedStateMachine):
-    """The rules put together as the data path does it (`agent.proxy.lookup`), with time, an origin that changes, and clients:
+    """The rules put together as the data path does it (`agent.proxy.cache.lookup`), with time, an origin that changes, and clients:
     nobody is ever given something older than the rules allow."""
 
     def __init__(self) -> None:

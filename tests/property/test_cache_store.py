@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from agent.core.cache.entry import Entry
 from agent.core.cache.eviction import NAMES, Lru, Node, make_policy
 from agent.core.cache.eviction.base import NodeList
-from agent.core.cache.parts import part_key
+from agent.core.cache.partial_content import part_key
 from agent.core.cache.store import CacheStore
 from tests.harness.budget import examples
 from tests.property.cache_strategies import request

@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.cluster.consensus import messages
-from agent.cluster.consensus.messages import Ask, Commands, Ordered, Outcomes, Question, Questions, Told
+from agent.cluster.consensus.messages import Ask, CommandResult, Commands, Ordered, Outcomes, Question, Questions
 
 numbers = st.integers(0, 2**63 - 1)
 asks = st.builds(Ask, numbers, numbers, numbers, numbers, st.binary(max_size=50))
-tolds = st.builds(Told, numbers, st.text(max_size=64), st.binary(max_size=50), st.text(max_size=253))
+tolds = st.builds(CommandResult, numbers, st.text(max_size=64), st.binary(max_size=50), st.text(max_size=253))
 every = st.one_of(
     st.builds(Commands, st.lists(asks, max_size=5).map(tuple)),
     st.builds(Outcomes, st.lists(tolds, max_size=5).map(tuple)),

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from agent.core.control import messages
 from agent.core.control.messages import Report
-from agent.core.control.picture import Listener, Teller, plain, same
+from agent.core.control.report_delta import DeltaDecoder, DeltaEncoder, plain, same
 
 SCALARS = st.one_of(st.none(), st.booleans(), st.integers(-3, 3), st.floats(allow_nan=False, width=16), st.text("ab", max_size=2))
 VALUES = st.recursive(
@@ -20,12 +20,12 @@ STEPS = st.lists(st.tuples(PICTURES, st.sampled_from(["arrives", "arrives", "arr
 @given(STEPS)
 @example([({"state": 1, "vitals": 1}, "arrives"), ({"vitals": 1}, "lost"), ({}, "arrives"), ({}, "lost")])
 def test_a_receiver_has_exactly_what_the_sender_had(steps: list[tuple[dict[str, Any], str]]) -> None:
-    teller, listener = Teller(), Listener()
+    teller, listener = DeltaEncoder(), DeltaDecoder()
     had: dict[str, Any] = {}
     for picture, fate in steps:
         if fate == "reconnect":
             teller.begin_again()
-            listener = Listener()
+            listener = DeltaDecoder()
             had = {}
         told = teller.report(plain(picture))
         if fate == "lost":

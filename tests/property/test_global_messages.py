@@ -5,21 +5,21 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.consensus.messages import Ask, Told
+from agent.cluster.consensus.messages import Ask, CommandResult
 from agent.cluster.hierarchy import messages
-from agent.cluster.hierarchy.messages import Across, Commands, Look, Looked, Order, Ordered, Outcomes
+from agent.cluster.hierarchy.messages import Across, Commands, Order, Ordered, Outcomes, StatusRequest, StatusResponse
 
 numbers = st.integers(0, 2**63 - 1)
 hops = st.integers(1, messages.HOPS_MAX)
 seconds = st.floats(allow_nan=False)
 asks = st.builds(Ask, numbers, numbers, numbers, numbers, st.binary(max_size=50))
-tolds = st.builds(Told, numbers, st.text(max_size=64), st.binary(max_size=50), st.text(max_size=253))
+tolds = st.builds(CommandResult, numbers, st.text(max_size=64), st.binary(max_size=50), st.text(max_size=253))
 every = st.one_of(
     st.builds(Commands, hops, st.lists(asks, max_size=5).map(tuple)),
     st.builds(Outcomes, st.lists(tolds, max_size=5).map(tuple)),
     st.builds(Across, numbers, st.binary(max_size=50)),
-    st.builds(Look, numbers, st.booleans()),
-    st.builds(Looked, numbers, st.booleans(), numbers, numbers, seconds, numbers, numbers, seconds, st.text(max_size=64)),
+    st.builds(StatusRequest, numbers, st.booleans()),
+    st.builds(StatusResponse, numbers, st.booleans(), numbers, numbers, seconds, numbers, numbers, seconds, st.text(max_size=64)),
     st.builds(Order, hops, numbers, st.text(max_size=64), st.text(max_size=64)),
     st.builds(Ordered, numbers, st.text(max_size=512)),
 )

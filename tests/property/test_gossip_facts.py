@@ -13,15 +13,15 @@ from agent.core.gossip.damper import Damper, position_of, value_of
 from agent.core.gossip.facts import (
     Announced,
     CacheUse,
-    Door,
-    Doors,
+    EndpointReports,
     EndpointState,
     Fact,
     Health,
     HotKeys,
-    Judgements,
     Latency,
     Load,
+    RegionEndpoint,
+    RegionEndpoints,
     RoundTrips,
 )
 from agent.core.gossip.messages import UnreadableError
@@ -29,13 +29,13 @@ from agent.core.gossip.messages import UnreadableError
 EXAMPLES: list[tuple[str, Fact]] = [
     ("health", Health(1, "event loop lags 210 ms")),
     ("load", Load(0.5, 0.25, 0.002, 12, 3, 40.0, {"web": Latency(0.01, 0.2)})),
-    ("judge:web", Judgements({"10.0.0.1:80": EndpointState(facts.BREAKER_OPEN, True)})),
+    ("judge:web", EndpointReports({"10.0.0.1:80": EndpointState(facts.BREAKER_OPEN, True)})),
     ("endpoint:web:8080", Announced("web", "10.0.0.7", 8080, "eu-1a", "eu-1", {"track": "canary"}, 2, False)),
     ("hot", HotKeys(b"\x01\x02", 7, 2)),
     ("cache", CacheUse(120, 65_536, 90, 100)),
     ("peers", RoundTrips({"web-2": 0.0004, "web-3": 0.012})),
-    ("door:main", Door(2**53 - 1, 7, "10.0.0.7", 7949, True)),
-    ("doors:main:eu", Doors((Door(5, 7, "10.0.0.7", 7949, True, "web-1"),))),
+    ("door:main", RegionEndpoint(2**53 - 1, 7, "10.0.0.7", 7949, True)),
+    ("doors:main:eu", RegionEndpoints((RegionEndpoint(5, 7, "10.0.0.7", 7949, True, "web-1"),))),
 ]
 
 

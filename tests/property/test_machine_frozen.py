@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.core.machine import frozen
+from agent.core.machine import kv_snapshot
 from agent.core.machine.commands import Delete, DeleteRange, Put
 from tests.harness.budget import examples
 from tests.unit.machine.rig import Rig
@@ -22,7 +22,7 @@ CHANGES = st.one_of(
 @pytest.fixture(autouse=True, scope="module")
 def small_batches() -> Any:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(frozen, "BATCH", 3)
+        patch.setattr(kv_snapshot, "BATCH", 3)
         yield
 
 

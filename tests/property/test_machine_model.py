@@ -17,8 +17,8 @@ from agent.core.machine.commands import (
     Put,
     SessionOpen,
 )
-from agent.core.machine.ordered import end_of_prefix
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.sorted_keys import end_of_prefix
 from tests.harness.budget import examples
 from tests.unit.machine.rig import Rig
 

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from agent.core.http.head import parse_request_head
 from agent.core.http.trace import new_ids, trace_of
 from agent.core.routing.table import RouteTable
-from agent.proxy.spans import SpanMaker
-from agent.proxy.story import Story, wire_of_try
-from agent.proxy.tracer import Tracer
+from agent.proxy.telemetry.request_record import RequestRecord, wire_of_try
+from agent.proxy.telemetry.spans import SpanMaker
+from agent.proxy.telemetry.tracer import Tracer
 from agent.runtime.otlp import wire
 from tests.harness.collector import read
 
@@ -30,10 +30,10 @@ NEARLY = st.builds(
 VALUES = st.lists(st.one_of(PRINTABLE, HEX, NEARLY), max_size=2)
 
 
-def story_of(values: list[bytes], sample: float = 0.5) -> tuple[Story, list[Any]]:
+def story_of(values: list[bytes], sample: float = 0.5) -> tuple[RequestRecord, list[Any]]:
     lines = b"".join(b"TraceParent: %b\r\n" % value for value in values)
     head = parse_request_head(b"GET /a?b HTTP/1.1\r\nHost: web\r\n" + lines + b"\r\n")
-    story = Story(head, RouteTable({}), perf_counter())
+    story = RequestRecord(head, RouteTable({}), perf_counter())
     offered: list[Any] = []
     tracer = Tracer(sample, True, offered.append)
     tracer.begin(story)

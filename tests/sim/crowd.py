@@ -17,7 +17,7 @@ import psutil
 import uvloop
 from msgspec import Struct
 
-from agent.cluster.frame import GOSSIP, Stamps
+from agent.cluster.frame import GOSSIP, FrameCodec
 from agent.cluster.identity import encode_profile, own_profile
 from agent.cluster.publisher import PEERS_MAX, PEERS_OF_MANY
 from agent.core.gossip.core import GossipConfig, GossipCore
@@ -88,7 +88,7 @@ class Crowd:
     def __init__(self, members: int) -> None:
         self.host = loopback_address()
         self.members = members
-        self.stamps = Stamps(lambda: int(time.time() * 1000))
+        self.stamps = FrameCodec(lambda: int(time.time() * 1000))
         self._started = threading.Event()
         self._stopping: asyncio.Event | None = None
         self._thread = threading.Thread(target=lambda: uvloop.run(self._live()), daemon=True)

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any
 
+from agent.core.raft.context import RaftContext
 from agent.core.raft.core import Raft
-from agent.core.raft.desk import Desk
 from agent.core.raft.messages import Held
 from agent.core.replica.log import Entry
 
@@ -34,7 +34,7 @@ class BlindLeader(Raft):
         self._desk.witness.conflicts = lambda keys: False  # type: ignore[method-assign]
 
 
-class Committed(Desk):
+class Committed(RaftContext):
     fast_index = property(lambda self: 0, lambda self, value: None)  # type: ignore[assignment]
 
 

@@ -2,7 +2,7 @@
 
 import argparse
 
-from agent.core.gossip.across import BORDER, region_of
+from agent.core.gossip.cross_region import BORDER, region_of
 from agent.core.gossip.io import Invalidate, Publish
 from agent.sim.run import Plan, simulate
 from tests.sim.gossip_net import percentile

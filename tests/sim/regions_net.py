@@ -3,8 +3,8 @@
 from collections import Counter
 from collections.abc import Callable
 
-from agent.core.gossip.across import Bridge, Carried
 from agent.core.gossip.core import GossipConfig
+from agent.core.gossip.cross_region import Bridge, Carried
 from agent.core.gossip.io import Apply, Effect, Invalidate, MemberGone, MemberUp, PushPullIn
 from agent.core.gossip.messages import Invalidation
 from tests.sim.gossip_net import HEADERS_BYTES, Host, Net

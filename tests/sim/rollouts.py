@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.record import AgentRecord
-from agent.coordinator.rollouts.judge import Judge
-from agent.coordinator.rollouts.model import Happened, Rollout
+from agent.coordinator.rollouts.analysis import CanaryAnalysis
+from agent.coordinator.rollouts.model import Rollout, RolloutEvent
 from agent.core.control.lease import Timings
 from agent.core.rollout.steps import Plan, judge
-from agent.proxy.counters import LATENCY_BOUNDS_S
+from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 MEDIAN_S: Final = 0.004
 SIGMA: Final = 0.6
@@ -101,8 +101,8 @@ def play(seed: int, world: World, plan: Plan) -> tuple[str, float, str]:
     old, new = Version(random), Version(random)
     fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
     record = fleet.agents["a"] = AgentRecord("a", instance=1)
-    rollout = Rollout(service="web", plan=plan, history=(Happened(0.0, 0.0, "begun", ""),))
-    watcher = Judge(rollout, LATENCY_BOUNDS_S)
+    rollout = Rollout(service="web", plan=plan, history=(RolloutEvent(0.0, 0.0, "begun", ""),))
+    watcher = CanaryAnalysis(rollout, LATENCY_BOUNDS_S)
     now = began_at = stepped_at = 0.0
     busy = False
     while True:
@@ -132,7 +132,7 @@ def play(seed: int, world: World, plan: Plan) -> tuple[str, float, str]:
             errors, slow = watcher.rates(rollout)
             began_at = began_at if rollout.share else now
             stepped_at = now
-            history = (*rollout.history, Happened(now, shares[following], "step", why))
+            history = (*rollout.history, RolloutEvent(now, shares[following], "step", why))
             rollout = replace(rollout, step=following, slow_from=watcher.slow_from, old_errors=errors, old_slow=slow, history=history)
             watcher.begin(rollout, None)
 

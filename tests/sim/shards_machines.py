@@ -6,14 +6,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from agent.coordinator.fleet import Fleet
-from agent.coordinator.shards.keeper import Change
-from agent.coordinator.shards.policy import Hands, Remembered, ShardPolicy
-from agent.coordinator.shards.steward import GUARD, Steward, topic
+from agent.coordinator.shards.controller import GUARD, ShardController, topic
+from agent.coordinator.shards.planner import Change
+from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.control.lease import Lease, Timings
 from agent.core.control.messages import Beat, Document, Elsewhere, Enter, Follow, Pulse, Took, Welcome, from_coordinator
-from agent.core.control.picture import Teller
+from agent.core.control.report_delta import DeltaEncoder
 from agent.core.placement.document import Row, decode, encode, table_of
-from agent.proxy.shardset import ShardSet
+from agent.proxy.shards.shard_set import ShardSet
 from tests.sim.shards_world import Line, Machine, Store, World
 
 SET = "carts"
@@ -33,7 +33,7 @@ class Replica(Machine):
         self.fleet.topics.defer = lambda work: self.after(0.05 * world.random.random(), work)
         if broken != "no guard":
             self.fleet.guards.add(GUARD)
-        self.steward: Steward | None = None
+        self.steward: ShardController | None = None
         self.term = 0
         self.until = 0.0
         self.busy = False
@@ -72,8 +72,8 @@ class Replica(Machine):
 
     def _begin(self, term: int, stored: Any) -> None:
         if self.term == term:
-            self.steward = Steward(self.fleet)
-            self.steward.know(SET, self.policy, decode(stored) if stored else None, Remembered())
+            self.steward = ShardController(self.fleet)
+            self.steward.know(SET, self.policy, decode(stored) if stored else None, PlacementHistory())
             self.steward.begin()
             self.busy = False
 
@@ -109,7 +109,7 @@ class Replica(Machine):
         if steward is None or self.busy:
             return
         spread = self.clock() >= self.spread_at
-        steward.hands = Hands({f"agent-{int(self.world.now / 7) % 5}": 0.0})  # somebody is always being drained
+        steward.hands = OperatorOverrides({f"agent-{int(self.world.now / 7) % 5}": 0.0})  # somebody is always being drained
         change = steward.decide(SET, self.world.now, spread)
         if spread:
             self.spread_at = self.clock() + 5.0
@@ -126,7 +126,7 @@ class Replica(Machine):
         rows = tuple(Row(row.end, row.to or row.owners, change.map.version if row.to else row.generation) for row in change.map.rows)
         return replace(change, map=replace(change.map, rows=rows))
 
-    def _stored(self, steward: Steward, change: Change, good: bool) -> None:
+    def _stored(self, steward: ShardController, change: Change, good: bool) -> None:
         if self.steward is not steward:
             return
         self.busy = False
@@ -173,7 +173,7 @@ class Agent(Machine):
         self.heard_at = 0.0
         self.entered_at = 0.0
         self.digest = b""
-        self.teller = Teller()
+        self.teller = DeltaEncoder()
         self.told: Any = None
         self.term = 0
         self.revived: Callable[[], None] = lambda: None

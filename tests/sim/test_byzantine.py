@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.pbft.board import Diverged
 from agent.core.pbft.core import Pbft
-from agent.sim.byzantine.liars import LIARS
+from agent.core.pbft.replica_state import Diverged
+from agent.sim.byzantine.adversaries import LIARS
 from agent.sim.byzantine.oracle import Violation
 from agent.sim.byzantine.run import Plan, Swarm, simulate
 from tests.harness.budget import sampled

@@ -24,7 +24,7 @@ def test_the_simulation_finds_what_it_is_to_find(monkeypatch: pytest.MonkeyPatch
     if broken == "lease":
         monkeypatch.setattr(lease.Timings, "lease_s", 4.5)
     else:
-        monkeypatch.setattr(lease.Judge, "extends", lambda judge, now: True)
+        monkeypatch.setattr(lease.LivenessDetector, "extends", lambda judge, now: True)
     wrong: list[str] = []
     for seed in range(200):
         world = World(seed)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.hierarchy.acting import Acting
+from agent.core.hierarchy.representative import Representative
 from agent.core.replica.io import Changed, Persist, Stored
 from agent.core.replica.log import Entry, HardState
 from agent.sim.consensus.clients import Clients
@@ -142,7 +142,7 @@ def test_a_new_leader_of_a_region_goes_on_as_the_same_member(seed: int) -> None:
 # -- broken on purpose
 
 
-class SaysStoredEarly(Acting):
+class SaysStoredEarly(Representative):
     """Takes what the region's leader has for what the region has."""
 
     def _keep(self, batch: Persist, inputs: Any) -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.gossip.across import BORDER, inside, outside, region_of, renamed
 from agent.core.gossip.core import GossipConfig
+from agent.core.gossip.cross_region import BORDER, inside, outside, region_of, renamed
 from agent.core.gossip.invalidation import FENCE, InvalidationConfig
 from agent.core.gossip.io import Invalidate
 from agent.core.gossip.messages import Stream

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from agent.core.modes import cores, opening, paper
+from agent.core.modes import cores, epoch_storage, initial_state
 from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED, Tuning, decode_epoch
 from agent.core.modes.epochs import Epochs
 from agent.core.modes.messages import Ask, Ended, Tagged
@@ -16,8 +16,8 @@ from agent.core.replica import io
 from agent.core.replica.log import EPOCH, Entry
 from agent.sim.byzantine.node import Node
 from agent.sim.byzantine.oracle import Violation
+from agent.sim.mode_switching import RAFT, Group, Plan, simulate
 from agent.sim.network import NetworkConfig
-from agent.sim.switching import RAFT, Group, Plan, simulate
 from tests.harness.budget import sampled
 
 SEEDS = int(os.environ.get("PILOTFISH_SIM_SEEDS", "4"))
@@ -216,7 +216,7 @@ def ends_before_it_is_committed(epochs: Epochs) -> None:
 def test_a_switch_that_breaks_a_rule_is_caught(spoil: Callable[[Epochs], None], seeds: tuple[int, ...], monkeypatch: Any) -> None:
     if spoil is tags_are_ignored:
         # Each epoch has terms of its own as well, so that Raft tells one's messages from another's even without tags.
-        for module in (opening, paper, cores):
+        for module in (initial_state, epoch_storage, cores):
             monkeypatch.setattr(module, "first_term", lambda state: state.term)
     plan = Plan(0, (ORDERED,) * 5, every_s=0.7, commands=200, good_s=5.0, partitions=8)
     caught = 0

@@ -18,24 +18,49 @@ import agent
 
 FORMS = Path(__file__).parents[1] / "vectors" / "forms"
 KEPT = {
-    "agent.cluster.consensus.standing": ("Standing",),
-    "agent.cluster.far": ("FarKeys", "FarPurge", "RegionKeys", "RegionPurged"),
+    "agent.cluster.consensus.member_state": ("MemberState",),
+    "agent.cluster.wan_rpc": ("FarKeys", "FarPurge", "RegionKeys", "RegionPurged"),
     "agent.coordinator.agents": ("Bucket", "Stored"),
     "agent.coordinator.audit": ("Head",),
-    "agent.coordinator.chain": ("Record",),
+    "agent.coordinator.audit_chain": ("Record",),
     "agent.coordinator.replicas": ("Replica",),
     "agent.coordinator.rollouts.model": ("Restart", "Rollout"),
-    "agent.coordinator.scaling.policy": ("ScalingPolicy", "Standing"),
-    "agent.coordinator.shards.policy": ("Hands", "Remembered", "ShardPolicy"),
+    "agent.coordinator.scaling.policy": ("ScalingPolicy", "ScalingStatus"),
+    "agent.coordinator.shards.policy": ("OperatorOverrides", "PlacementHistory", "ShardPolicy"),
     "agent.core.placement.document": ("ShardMap",),
 }
 """Structures with named fields that are kept or sent; those that are arrays are found."""
 
 RENAMED: dict[str, str] = {
-    "agent.core.fleet.messages.Ask": "agent.core.peer_cache.messages.Ask",
+    "agent.cluster.asks.Answer": "agent.cluster.rpc.RpcResponse",
+    "agent.cluster.asks.Ask": "agent.cluster.rpc.RpcRequest",
+    "agent.cluster.consensus.messages.Told": "agent.cluster.consensus.messages.CommandResult",
+    "agent.cluster.consensus.standing.Standing": "agent.cluster.consensus.member_state.MemberState",
+    "agent.cluster.far.FarKeys": "agent.cluster.wan_rpc.FarKeys",
+    "agent.cluster.far.FarPurge": "agent.cluster.wan_rpc.FarPurge",
+    "agent.cluster.far.RegionKeys": "agent.cluster.wan_rpc.RegionKeys",
+    "agent.cluster.far.RegionPurged": "agent.cluster.wan_rpc.RegionPurged",
+    "agent.cluster.hierarchy.messages.Look": "agent.cluster.hierarchy.messages.StatusRequest",
+    "agent.cluster.hierarchy.messages.Looked": "agent.cluster.hierarchy.messages.StatusResponse",
+    "agent.coordinator.chain.Record": "agent.coordinator.audit_chain.Record",
+    "agent.coordinator.scaling.policy.Standing": "agent.coordinator.scaling.policy.ScalingStatus",
+    "agent.coordinator.shards.policy.Hands": "agent.coordinator.shards.policy.OperatorOverrides",
+    "agent.coordinator.shards.policy.Remembered": "agent.coordinator.shards.policy.PlacementHistory",
+    "agent.core.control.picture.Delta": "agent.core.control.report_delta.Delta",
     "agent.core.fleet.messages.Answer": "agent.core.peer_cache.messages.Answer",
+    "agent.core.fleet.messages.Ask": "agent.core.peer_cache.messages.Ask",
     "agent.core.fleet.response.Signpost": "agent.core.peer_cache.response.VaryMarker",
     "agent.core.fleet.response.Written": "agent.core.peer_cache.response.StoredResponse",
+    "agent.core.gossip.facts.Chair": "agent.core.gossip.facts.CoordinatorEndpoint",
+    "agent.core.gossip.facts.Door": "agent.core.gossip.facts.RegionEndpoint",
+    "agent.core.gossip.facts.Doors": "agent.core.gossip.facts.RegionEndpoints",
+    "agent.core.gossip.facts.Far": "agent.core.gossip.facts.RemoteEndpoints",
+    "agent.core.gossip.facts.FarRegions": "agent.core.gossip.facts.RemoteRegions",
+    "agent.core.gossip.facts.Judgements": "agent.core.gossip.facts.EndpointReports",
+    "agent.core.gossip.facts.Seat": "agent.core.gossip.facts.MemberInfo",
+    "agent.core.placement.deaths.Death": "agent.core.placement.poison_keys.Death",
+    "agent.state.questions.Question": "agent.state.remote_reads.ReadRequest",
+    "agent.state.questions.Told": "agent.state.remote_reads.ReadResponse",
 }
 """A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
 
@@ -85,7 +110,7 @@ def complaint(old: dict[str, Any], new: dict[str, Any]) -> str:
 
 
 PASSED = {
-    "agent.cluster.consensus.standing.Standing": "floor is written while a group is founded, and no longer",
+    "agent.cluster.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
 }
 """Where each reads the other all the same, and why."""
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from loadtest.growth import trend
+from loadtest.harness.growth import trend
 
 
 def series(count: int, per_sample: float, noise: float, seed: int) -> tuple[list[float], list[float]]:

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from agent.core.routing.config import ServiceLimits
-from agent.proxy import pool as pools
-from agent.proxy.pool import Pool, PoolLimits
-from agent.proxy.upstream import Try, UpstreamConnection
+from agent.proxy.upstream import pool as pools
+from agent.proxy.upstream.connection import Try, UpstreamConnection
+from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.wheel import TimerWheel
 from tests.harness.wait import until
 

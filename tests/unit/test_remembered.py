@@ -8,8 +8,8 @@ from agent.core.http.head import parse_request_head
 from agent.core.routing.config import Service
 from agent.core.routing.table import RouteTable, ServiceRoutes
 from agent.proxy.datapath import TABLES_MAX, DataPath
-from agent.proxy.plugins import PluginHost
-from agent.proxy.story import Story
+from agent.proxy.plugins.host import PluginHost
+from agent.proxy.telemetry.request_record import RequestRecord
 from agent.runtime.wheel import TimerWheel
 
 
@@ -21,8 +21,8 @@ def test_they_do_not_keep_all_configurations_that_there_were() -> None:
     for number in range(50):
         table = RouteTable({"web": Service(hosts=("remembered.test",), endpoints=(f"10.0.0.{number}:80",))})  # type: ignore[arg-type]
         path.install(table, {}, {})
-        path.remember(Story(head, table, 0.0))
-        path.remember(Story(head, table, 0.0))
+        path.remember(RequestRecord(head, table, 0.0))
+        path.remember(RequestRecord(head, table, 0.0))
     gc.collect()
     held = [one for one in gc.get_objects() if type(one) is ServiceRoutes and one.service.hosts == ("remembered.test",)]
     assert len(held) == TABLES_MAX + 1

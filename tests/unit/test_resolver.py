@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from agent.core.routing.endpoint import EndpointSpec
-from agent.proxy.health import Names
-from agent.proxy.resolver import CachedName
+from agent.proxy.upstream.health import Names
+from agent.proxy.upstream.resolver import CachedName
 
 
 def test_callers_share_one_lookup_and_rotate():

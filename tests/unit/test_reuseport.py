@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from agent.proxy.listener import Listener
+from agent.proxy.downstream.listener import Listener
 from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
 
 

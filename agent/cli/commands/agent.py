@@ -19,8 +19,8 @@ from agent.core.probes import ProbeConfig, probe_config
 from agent.core.units import quantity
 from agent.framework.addresses import listen_addresses
 from agent.framework.config import Settings
-from agent.proxy.listener import ListenError
-from agent.proxy.plugin_load import PluginError
+from agent.proxy.downstream.listener import ListenError
+from agent.proxy.plugins.loader import PluginError
 from agent.runtime.log import Logger
 from agent.runtime.sockets import open_files
 
@@ -127,7 +127,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
 
 async def _alone(alone_s: float, log: Logger, stop: asyncio.Event) -> None:
     """Set `stop` when others have been there and gone."""
-    from agent.runtime.company import others_have_processes
+    from agent.runtime.pod_activity import others_have_processes
 
     loop = asyncio.get_running_loop()
     last = None

@@ -15,7 +15,7 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.coordinator.chain import GENESIS, Fault, Record, missing, verify
+from agent.coordinator.audit_chain import GENESIS, Fault, Record, missing, verify
 
 PAGE: Final = 1000
 SHOWN_MAX: Final = 60

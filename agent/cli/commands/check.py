@@ -21,7 +21,7 @@ def run(args: argparse.Namespace) -> int:
             print(f"{error.source}: {problem}", file=sys.stderr)
         print(f"{len(error.problems)} problem(s)", file=sys.stderr)
         return 2
-    from agent.proxy.plugin_load import PluginError, build_plugin
+    from agent.proxy.plugins.loader import PluginError, build_plugin
 
     for warning in loaded.warnings:
         print(f"{args.config}: warning: {warning}", file=sys.stderr)

@@ -114,7 +114,7 @@ def reference() -> str:
 
 def plugins_reference() -> str:
     """docs/plugins-configuration.md."""
-    from agent.proxy.plugin_load import bundled_names, find_plugin_class
+    from agent.proxy.plugins.loader import bundled_names, find_plugin_class
 
     parts = [
         "# Configuration of the bundled plugins",

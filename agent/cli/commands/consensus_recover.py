@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from agent.cluster.consensus import standing as kept
-from agent.cluster.consensus.founding import ballot_of, floor_now
-from agent.cluster.consensus.standing import Standing, StandingError, draw_id
+from agent.cluster.consensus import member_state as kept
+from agent.cluster.consensus.bootstrap import ballot_of, floor_now
+from agent.cluster.consensus.member_state import MemberState, MemberStateError, draw_id
 from agent.core.hierarchy.part import global_part
 from agent.core.machine.machine import BUILT_IN, Machine, built_in
 from agent.core.machine.registry import Registry, SnapshotError, UnknownCommand
@@ -39,7 +39,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
         if standing is None or standing.state != "member":
             raise ValueError(f"{folder}: found no member's folder (no {kept.FILE} that says so)")
         machine, meta, members = _state(folder, standing)
-    except (StandingError, WalCorrupt, WalInUse, SnapshotError, UnknownCommand) as error:
+    except (MemberStateError, WalCorrupt, WalInUse, SnapshotError, UnknownCommand) as error:
         raise ValueError(str(error)) from None
     print(f"{folder}: member {standing.member} of the group {standing.group} {standing.group_id:x}")
     print(f"state up to index {meta.index}, term {meta.term}; its voters were {', '.join(_names(members)) or 'unknown'}")
@@ -60,7 +60,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
     return 0
 
 
-def _state(folder: Path, standing: Standing) -> tuple[Machine, SnapshotMeta, Members]:
+def _state(folder: Path, standing: MemberState) -> tuple[Machine, SnapshotMeta, Members]:
     """The state machine with everything that the log holds, committed or not: all that was acknowledged to anybody is in there."""
     path = folder / kept.WAL
     wal, recovered = Wal.open(path, f"{standing.group}/{standing.group_id:x}", lambda: standing.member, Logger("error"))
@@ -93,14 +93,14 @@ def _replayed(registry: Registry, wal: Wal, recovered: Recovered) -> tuple[Machi
     return machine, SnapshotMeta(index, max(term, recovered.hard.term) + 1, Members()), members
 
 
-def _fresh(standing: Standing, name: str) -> Standing:
+def _fresh(standing: MemberState, name: str) -> MemberState:
     member = draw_id()
     voters = ((name, member),)
     group_id = ballot_of(standing.cluster, standing.group, voters)
-    return Standing(cluster=standing.cluster, group=standing.group, member=member, state="member", group_id=group_id, voters=voters)
+    return MemberState(cluster=standing.cluster, group=standing.group, member=member, state="member", group_id=group_id, voters=voters)
 
 
-def _alone(standing: Standing, name: str) -> Members:
+def _alone(standing: MemberState, name: str) -> Members:
     return Members(voters=(standing.member,), peers=(Peer(standing.member, name),))
 
 

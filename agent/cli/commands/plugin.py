@@ -11,7 +11,7 @@ from typing import Any
 from agent.app.settings import ConfigError, load
 from agent.cli.plugin_template import filled
 from agent.hooks import HOOKS, Plugin
-from agent.proxy.plugin_load import PluginError, bundled_names, find_plugin_class, installed
+from agent.proxy.plugins.loader import PluginError, bundled_names, find_plugin_class, installed
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -99,7 +99,7 @@ def _await(args: argparse.Namespace) -> int:
 
 
 def _leave(args: argparse.Namespace) -> int:
-    from agent.runtime.company import others_have_sockets
+    from agent.runtime.pod_activity import others_have_sockets
 
     try:
         Admin(args.admin).post("/withdraw", {})

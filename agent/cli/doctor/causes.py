@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from agent.cli.doctor.collect import Found, is_ill
-from agent.cluster.fleet.channel import LINKS_MAX
+from agent.cluster.peer_cache.channel import LINKS_MAX
 from agent.proxy import flags
 
 OF_CLIENTS: Final = frozenset((flags.DOWNSTREAM_PROTOCOL_ERROR, flags.DOWNSTREAM_CLOSED, flags.DOWNSTREAM_TIMEOUT, flags.ONLY_IF_CACHED))

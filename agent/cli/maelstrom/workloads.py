@@ -5,7 +5,7 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from agent.cli.maelstrom.messages import DEFINITE, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED
-from agent.sim.history.counted import misapplied
+from agent.sim.history.exactly_once import misapplied
 from agent.sim.history.linearizable import check
 from agent.sim.history.models import Model, Register, Transactions
 from agent.sim.history.operation import Operation, Recorder

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from agent.cluster.consensus.faces import Job, Ready
-from agent.cluster.consensus.figures import HostFigures
+from agent.cluster.consensus.interfaces import Job, Ready
+from agent.cluster.consensus.stats import HostStats
 from agent.core.machine.machine import Machine
 from agent.core.machine.registry import SnapshotError, UnknownCommand
 from agent.core.replica.log import MEMBERS, Entry, Members, SnapshotMeta
@@ -31,7 +31,7 @@ def account(error: Exception) -> str:
 class Applier:
     """`applied(index)` is called at the end of each slice, `failed(why)` where the state machine raises."""
 
-    def __init__(self, machine: Machine, figures: HostFigures, applied: Callable[[int], None], failed: Callable[[str], None]) -> None:
+    def __init__(self, machine: Machine, figures: HostStats, applied: Callable[[int], None], failed: Callable[[str], None]) -> None:
         self.machine = machine
         self.index = 0
         """Everything up to here is in the state machine,"""

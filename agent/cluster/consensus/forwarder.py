@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from agent.cluster.consensus.faces import Job, Taker
-from agent.cluster.consensus.messages import Ask, Commands, Outcomes, Told
+from agent.cluster.consensus.interfaces import Job, Proposer
+from agent.cluster.consensus.messages import Ask, CommandResult, Commands, Outcomes
 from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.runtime.compiled import mypyc_attr
 
@@ -29,10 +29,10 @@ Done = Callable[[str, Outcome | None], None]
 """Called once: "" and the outcome, or why there is none (REFUSALS of `io`, `timeout`, `unknown`) and None."""
 
 
-class Ways(Protocol):
+class LeaderRouting(Protocol):
     """What the forwarder knows of others."""
 
-    def host(self) -> Taker | None:
+    def host(self) -> Proposer | None:
         """The own replica, where there is one that may lead."""
 
     def leader_name(self) -> str:
@@ -86,30 +86,30 @@ class RemoteJob(Job):
 
     __slots__ = ("_answer", "_name", "_ticket")
 
-    def __init__(self, item: Ask, name: str, answer: Callable[[str, Told], None], now: float) -> None:
+    def __init__(self, item: Ask, name: str, answer: Callable[[str, CommandResult], None], now: float) -> None:
         super().__init__(item.command, item.session, item.request, item.acked, False, now)
         self._ticket = item.ticket
         self._name = name
         self._answer = answer
 
     def finish(self, outcome: Outcome) -> None:
-        self._answer(self._name, Told(self._ticket, "", encode_outcome(outcome)))
+        self._answer(self._name, CommandResult(self._ticket, "", encode_outcome(outcome)))
 
     def fail(self, reason: str, leader: int) -> None:
-        self._answer(self._name, Told(self._ticket, reason))
+        self._answer(self._name, CommandResult(self._ticket, reason))
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Forwarder:
     """One group's, on one agent."""
 
-    def __init__(self, ways: Ways) -> None:
+    def __init__(self, ways: LeaderRouting) -> None:
         self._ways = ways
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[int, LocalJob] = {}
         self._parked: list[LocalJob] = []
         self._out: dict[str, list[Ask]] = {}
-        self._answers: dict[str, list[Told]] = {}
+        self._answers: dict[str, list[CommandResult]] = {}
         self._last_ticket = 0
         self._timer: asyncio.TimerHandle | None = None
         self._deadlines_at = 0.0
@@ -208,7 +208,7 @@ class Forwarder:
             self._timer.cancel()
             self._look_later()
 
-    def take_outcomes(self, items: tuple[Told, ...]) -> None:
+    def take_outcomes(self, items: tuple[CommandResult, ...]) -> None:
         """A peer answers."""
         for told in items:
             job = self._jobs.get(told.ticket)
@@ -280,14 +280,14 @@ class Forwarder:
         if host is None or not host.takes:
             leader = self._ways.leader_name()
             for item in items:
-                self._answer(name, Told(item.ticket, "not_leader", b"", leader))
+                self._answer(name, CommandResult(item.ticket, "not_leader", b"", leader))
             return
         now = time.monotonic()
         self.served += len(items)
         for item in items:
             host.submit(RemoteJob(item, name, self._answer, now))
 
-    def _answer(self, name: str, told: Told) -> None:
+    def _answer(self, name: str, told: CommandResult) -> None:
         self._answers.setdefault(name, []).append(told)
         self._flush_soon()
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 from agent.cluster.consensus import messages
 from agent.cluster.consensus.config import ConsensusConfig
+from agent.cluster.consensus.directory import MemberDirectory, ObservedMember
 from agent.cluster.consensus.host import Host
-from agent.cluster.consensus.life import Life
-from agent.cluster.consensus.post import Post
-from agent.cluster.consensus.seats import Board, Seen
+from agent.cluster.consensus.lifecycle import Lifecycle
+from agent.cluster.consensus.messaging import Messenger
 from agent.core.machine.machine import Machine
 from agent.core.machine.registry import Registry
 from agent.core.modes import messages as wire
@@ -30,7 +30,7 @@ class GroupState:
         config: ConsensusConfig,
         cluster: str,
         name: str,
-        board: Board,
+        board: MemberDirectory,
         log: Logger,
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None",
@@ -41,18 +41,18 @@ class GroupState:
         self.name = name
         self.log = log
         self.board = board
-        self.life = Life(config, cluster, name, log, registry)
+        self.life = Lifecycle(config, cluster, name, log, registry)
         self.off = ""
         """Why this agent takes no part; empty: it does, or is on its way."""
         self.tell = tell
         self.place: Place = ("", 0)
         chance = Random(SystemRandom().getrandbits(64))
         self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, chance, keys, tls)
-        self.post = Post(config.group, self.transport, wire.encode, wire.decode)
+        self.post = Messenger(config.group, self.transport, wire.encode, wire.decode)
         self.client_only = config.role == "client"
         self.leaving = False
         """It is about to stop, and says so."""
-        self.seen: dict[str, Seen] = {}
+        self.seen: dict[str, ObservedMember] = {}
         """The membership that other agents advertised at the last poll."""
         self.leader_seat = ""
         """The agent that advertises itself as leader."""

@@ -11,12 +11,12 @@ from math import inf
 from typing import Any, Final
 
 from agent.cluster.consensus.applier import Applier, account
-from agent.cluster.consensus.conflicts import Conflicts
-from agent.cluster.consensus.faces import Job, LogFace, Ready
-from agent.cluster.consensus.figures import HostFigures
+from agent.cluster.consensus.interfaces import HostLog, Job, Ready
 from agent.cluster.consensus.machine_time import MachineTime
+from agent.cluster.consensus.modes.conflicts import Conflicts
 from agent.cluster.consensus.read_queue import ReadQueue
 from agent.cluster.consensus.renewals import Renewals
+from agent.cluster.consensus.stats import HostStats
 from agent.core.machine.envelope import seal
 from agent.core.machine.footprints import blind_keys_in, keys_in
 from agent.core.machine.machine import Machine
@@ -41,14 +41,14 @@ class Host:
     """One replica. The callables are set by whoever puts it together, before `start`."""
 
     def __init__(
-        self, me: int, core: Replica, log_store: LogFace, machine: Machine, log: Logger, machine_time: MachineTime | None = None
+        self, me: int, core: Replica, log_store: HostLog, machine: Machine, log: Logger, machine_time: MachineTime | None = None
     ) -> None:
         self.me = me
         self.core = core
         self.time = machine_time or MachineTime(machine)
         self.store = log_store
         self.log = log
-        self.figures = HostFigures()
+        self.figures = HostStats()
         self.applier = Applier(machine, self.figures, self._applied, self.fail)
         self.applier.on_fault = self._on_fault
         self.send: Callable[[int, object], None] = lambda to, message: None

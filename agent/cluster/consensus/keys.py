@@ -10,10 +10,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from agent.cluster.consensus.standing import StandingError
+from agent.cluster.consensus.member_state import MemberStateError
 from agent.core.modes.cores import Keys
 from agent.core.modes.epoch import KEY_BYTES, EpochState
-from agent.runtime import durable
+from agent.runtime import atomic_file
 from agent.runtime.log import Logger
 from agent.runtime.signatures import Ed25519Keys, new_key
 
@@ -30,7 +30,7 @@ def kept_key(folder: Path, log: Logger) -> bytes:
     except FileNotFoundError:
         return _made(folder)
     if len(key) != KEY_BYTES:
-        raise StandingError(
+        raise MemberStateError(
             f"{path}: found {len(key)} octets, expected {KEY_BYTES}: put it back, or move the whole folder away; the agent then joins anew"
         )
     if mode & 0o077:
@@ -40,7 +40,7 @@ def kept_key(folder: Path, log: Logger) -> bytes:
 
 def _made(folder: Path) -> bytes:
     key = new_key()
-    durable.write(folder / FILE, key)
+    atomic_file.write(folder / FILE, key)
     return key
 
 

@@ -22,7 +22,7 @@ class Ask(Struct, frozen=True, array_like=True, gc=False):
     command: bytes
 
 
-class Told(Struct, frozen=True, array_like=True, gc=False):
+class CommandResult(Struct, frozen=True, array_like=True, gc=False):
     """`reason` empty: `outcome` came of it. Else a word of `io.REFUSALS`, or `unknown`; `leader`: the name of who leads, if known."""
 
     ticket: Number
@@ -44,7 +44,7 @@ class Commands(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Outcomes(Struct, frozen=True, array_like=True, tag=2):
-    items: tuple[Told, ...]
+    items: tuple[CommandResult, ...]
 
 
 class Questions(Struct, frozen=True, array_like=True, tag=3):
@@ -52,7 +52,7 @@ class Questions(Struct, frozen=True, array_like=True, tag=3):
 
 
 class Answers(Struct, frozen=True, array_like=True, tag=4):
-    items: tuple[Told, ...]
+    items: tuple[CommandResult, ...]
 
 
 class Order(Struct, frozen=True, array_like=True, tag=5):

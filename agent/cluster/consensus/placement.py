@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.cluster.consensus.seats import Seen
+from agent.cluster.consensus.directory import ObservedMember
 from agent.core.gossip.facts import LEARNER, VOTER
 from agent.core.replica.log import Members, Peer
 
@@ -23,7 +23,7 @@ VOTERS_LEAST: Final = 3
 FOR_GOOD_S: Final = float("inf")
 
 
-class Wish(Struct, frozen=True):
+class VoterPolicy(Struct, frozen=True):
     """How a group should be. replace_after_s: how long a voter must have been gone."""
 
     voters: int = 3
@@ -39,7 +39,9 @@ class Plan(Struct, frozen=True):
 class View:
     """Who is who, as the leader sees it. `gone_s(id)`: for how long a member has been gone that membership does not know."""
 
-    def __init__(self, members: Members, me: int, group_id: int, seen: Mapping[str, Seen], gone_s: Callable[[int], float]) -> None:
+    def __init__(
+        self, members: Members, me: int, group_id: int, seen: Mapping[str, ObservedMember], gone_s: Callable[[int], float]
+    ) -> None:
         self.members = members
         self.me = me
         self.group_id = group_id
@@ -68,7 +70,7 @@ class View:
         row = self.seen.get(self.peers[member].name)
         return member != self.me and row is not None and row.seat.member == member and row.seat.leaving
 
-    def able(self, wants: int) -> list[Seen]:
+    def able(self, wants: int) -> list[ObservedMember]:
         """Agents that may be taken in, or are learners already, and want at least this much."""
         voters = {self.peers[member].name for member in self.members.voters if self.gone_s(member) != FOR_GOOD_S}
         return [
@@ -84,7 +86,7 @@ class View:
         ]
 
 
-def plan(view: View, wish: Wish) -> Plan | None:
+def plan(view: View, wish: VoterPolicy) -> Plan | None:
     """The next change; None where all is well, or nothing can be done now."""
     members = view.members
     if members.outgoing:
@@ -100,7 +102,7 @@ def plan(view: View, wish: Wish) -> Plan | None:
     return None
 
 
-def _given_up(view: View, wish: Wish) -> Plan | None:
+def _given_up(view: View, wish: VoterPolicy) -> Plan | None:
     """A change waits for a learner to catch up that is not there any more."""
     for member in view.members.target:
         if member in view.members.learners and (view.gone_s(member) > wish.replace_after_s or view.leaving(member)):
@@ -108,7 +110,7 @@ def _given_up(view: View, wish: Wish) -> Plan | None:
     return None
 
 
-def _gone_learners(view: View, wish: Wish) -> Plan | None:
+def _gone_learners(view: View, wish: VoterPolicy) -> Plan | None:
     for learner in view.members.learners:
         row = view.seen.get(view.peers[learner].name)
         gone_s = view.gone_s(learner)
@@ -118,7 +120,7 @@ def _gone_learners(view: View, wish: Wish) -> Plan | None:
     return None
 
 
-def _gone_voters(view: View, wish: Wish) -> Plan | None:
+def _gone_voters(view: View, wish: VoterPolicy) -> Plan | None:
     gone = [(view.gone_s(voter), voter) for voter in view.members.voters]
     gone = sorted(((s, voter) for s, voter in gone if s > wish.replace_after_s), reverse=True)
     for gone_s, voter in gone:
@@ -133,7 +135,7 @@ def _gone_voters(view: View, wish: Wish) -> Plan | None:
     return None
 
 
-def _leaving(view: View, wish: Wish) -> Plan | None:
+def _leaving(view: View, wish: VoterPolicy) -> Plan | None:
     for voter in view.members.voters:
         if view.leaving(voter):
             why = f"{_name(view, voter)} leaves"
@@ -160,13 +162,13 @@ def _give_up(view: View, voter: int, gone: int, why: str) -> Plan | None:
     return _checked(view, rest, why)
 
 
-def _too_few(view: View, wish: Wish) -> Plan | None:
+def _too_few(view: View, wish: VoterPolicy) -> Plan | None:
     """By two where it is an odd number now: an even number of voters survives no more than one less does."""
     voters = set(view.members.voters)
     missing = wish.voters - len(voters)
     if missing <= 0:
         return None
-    coming: list[Seen] = []
+    coming: list[ObservedMember] = []
     for _ in range(min(missing, 2 if len(voters) % 2 else 1)):
         spare = _best(view, voters | {row.seat.member for row in coming}, coming)
         if spare is None:
@@ -176,7 +178,7 @@ def _too_few(view: View, wish: Wish) -> Plan | None:
     return _checked(view, voters | {row.seat.member for row in coming}, f"{len(voters)} of {wish.voters} voters; {names} joins", *coming)
 
 
-def _too_many(view: View, wish: Wish) -> Plan | None:
+def _too_many(view: View, wish: VoterPolicy) -> Plan | None:
     voters = set(view.members.voters)
     if len(voters) <= wish.voters:
         return None
@@ -185,7 +187,7 @@ def _too_many(view: View, wish: Wish) -> Plan | None:
     return _checked(view, voters - {going}, f"{len(voters)} voters, {wish.voters} wanted: {_name(view, going)} stands back")
 
 
-def _zones(view: View, wish: Wish) -> Plan | None:
+def _zones(view: View, wish: VoterPolicy) -> Plan | None:
     """A zone that has none in place of one that has two; while everybody is well."""
     voters = set(view.members.voters)
     if len(view.alive(voters)) < len(voters):
@@ -200,7 +202,7 @@ def _zones(view: View, wish: Wish) -> Plan | None:
     return _checked(view, voters - {going} | {spare.seat.member}, why, spare)
 
 
-def _learners(view: View, wish: Wish) -> Plan | None:
+def _learners(view: View, wish: VoterPolicy) -> Plan | None:
     members = view.members
     held = {view.peers[learner].name for learner in members.learners}
     if len(held) >= LEARNERS_MAX:
@@ -212,7 +214,7 @@ def _learners(view: View, wish: Wish) -> Plan | None:
     return None
 
 
-def _told_otherwise(view: View, wish: Wish) -> Plan | None:
+def _told_otherwise(view: View, wish: VoterPolicy) -> Plan | None:
     """Zones, regions and priorities as their agents say them now."""
     others = []
     for peer in view.members.peers:
@@ -225,7 +227,7 @@ def _told_otherwise(view: View, wish: Wish) -> Plan | None:
     return _plan(view, set(view.members.voters), add=others, why=f"zone, region, priority or key of {names}", keep_learners=True)
 
 
-def _best(view: View, voters: set[int], besides: Iterable[Seen] = ()) -> Seen | None:
+def _best(view: View, voters: set[int], besides: Iterable[ObservedMember] = ()) -> ObservedMember | None:
     """Of those that may vote and do not: a zone that has fewest, one that has the state already, the higher priority, the first name."""
     taken = {row.name for row in besides}
     zones = Counter(view.peers[voter].zone for voter in voters if voter in view.peers)
@@ -239,14 +241,14 @@ def _best(view: View, voters: set[int], besides: Iterable[Seen] = ()) -> Seen | 
     )
 
 
-def _checked(view: View, voters: set[int], why: str, *coming: Seen) -> Plan | None:
+def _checked(view: View, voters: set[int], why: str, *coming: ObservedMember) -> Plan | None:
     """None where a majority of those voters is not there."""
     there = view.alive(voter for voter in voters if voter in view.peers) | {row.seat.member for row in coming}
     return _plan(view, voters, add=coming, why=why) if len(there) > len(voters) // 2 else None
 
 
 def _plan(
-    view: View, voters: set[int], *, add: Iterable[Seen] = (), drop: Iterable[int] = (), why: str, keep_learners: bool = False
+    view: View, voters: set[int], *, add: Iterable[ObservedMember] = (), drop: Iterable[int] = (), why: str, keep_learners: bool = False
 ) -> Plan:
     members = view.members
     peers = dict(view.peers)
@@ -269,7 +271,7 @@ def _plan(
     )
 
 
-def peer_of(row: Seen, known: Peer | None) -> Peer:
+def peer_of(row: ObservedMember, known: Peer | None) -> Peer:
     """A member as its agent says it now. Its key is taken once, and never replaced: who could replace it could speak for it."""
     key = known.key if known is not None and known.key else row.seat.key
     return Peer(row.seat.member, row.name, row.zone, row.region, row.seat.priority, key)

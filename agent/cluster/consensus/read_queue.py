@@ -3,7 +3,7 @@
 from math import inf
 from typing import Final
 
-from agent.cluster.consensus.faces import Ready
+from agent.cluster.consensus.interfaces import Ready
 
 GATHER_S: Final = 0.001
 """Reads that come while others are asked about wait for those to be answered, at most so long: what a question costs all members is then

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, Literal
 
-from agent.cluster.consensus.faces import Ready
 from agent.cluster.consensus.host import Host
+from agent.cluster.consensus.interfaces import Ready
 
 Consistency = Literal["linearizable", "lease", "stale"]
 READS_MAX: Final = 50_000

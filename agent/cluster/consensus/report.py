@@ -3,7 +3,7 @@
 from typing import Any
 
 from agent.cluster.consensus.group_state import GroupState
-from agent.cluster.consensus.life import Membership
+from agent.cluster.consensus.lifecycle import Membership
 from agent.core.gossip.facts import ABSENT, CLIENT, SEAT_ROLES
 from agent.core.replica.log import Members
 

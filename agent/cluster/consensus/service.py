@@ -11,19 +11,19 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from agent.cluster.consensus import messages, report
+from agent.cluster.consensus.admin_commands import AdminCommands
+from agent.cluster.consensus.advertiser import Advertiser
 from agent.cluster.consensus.applier import account
-from agent.cluster.consensus.asking import Asking
 from agent.cluster.consensus.config import ConsensusConfig
+from agent.cluster.consensus.directory import MemberDirectory
 from agent.cluster.consensus.forwarder import Done, Forwarder
 from agent.cluster.consensus.group_state import GroupState
-from agent.cluster.consensus.life import Membership
-from agent.cluster.consensus.modes import Modes
-from agent.cluster.consensus.orders import Orders
-from agent.cluster.consensus.presence import Presence
+from agent.cluster.consensus.leader_tasks import TICK_S, LeaderTasks
+from agent.cluster.consensus.lifecycle import Membership
+from agent.cluster.consensus.member_state import MemberStateError
+from agent.cluster.consensus.modes.switcher import ModeSwitcher
 from agent.cluster.consensus.reader import Consistency, Reader
-from agent.cluster.consensus.seats import Board
-from agent.cluster.consensus.standing import StandingError
-from agent.cluster.consensus.steward import TICK_S, Steward
+from agent.cluster.consensus.remote_reads import RemoteReader
 from agent.core.gossip.facts import SEAT_ROLES
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
@@ -66,7 +66,7 @@ class Consensus(GroupState):
         config: ConsensusConfig,
         cluster: str,
         name: str,
-        board: Board,
+        board: MemberDirectory,
         log: Logger,
         own_place: Callable[[int], Place],
         keys: Callable[[], tuple[bytes, ...]],
@@ -81,11 +81,11 @@ class Consensus(GroupState):
         self.forwarder = Forwarder(self)
         self.post.on_lost = self._on_lost
         self.reader = Reader(self.host)
-        self.asking = Asking(self)
-        self.modes = Modes(self)
-        self.orders = Orders(self, self.modes)
-        self.steward: Steward | None = None
-        self.presence = Presence(self)
+        self.asking = RemoteReader(self)
+        self.modes = ModeSwitcher(self)
+        self.orders = AdminCommands(self, self.modes)
+        self.steward: LeaderTasks | None = None
+        self.presence = Advertiser(self)
         self._leader = 0
         self.watchers: list[Callable[[int], None]] = []
         """Called with the index at the end of each slice of entries that were applied, and when a snapshot took the state's place. They
@@ -193,7 +193,7 @@ class Consensus(GroupState):
         """What makes this agent take no part: said, counted, and nothing else of the agent's is touched."""
         try:
             await work
-        except (StandingError, WalCorrupt, WalInUse, OSError) as error:
+        except (MemberStateError, WalCorrupt, WalInUse, OSError) as error:
             self._switch_off(str(error))
         except Exception as error:
             self._switch_off(account(error))
@@ -214,7 +214,9 @@ class Consensus(GroupState):
         host.on_changed = self._on_changed
         self.modes.adopt(member)
         host.applier.watchers.append(self._on_applied)
-        self.steward = Steward(self.config, host, member.machine, self.life.group_id, self.log, lambda text: self.tell("consensus", text))
+        self.steward = LeaderTasks(
+            self.config, host, member.machine, self.life.group_id, self.log, lambda text: self.tell("consensus", text)
+        )
         member.store.start(member)
         host.start()
 

@@ -14,7 +14,7 @@ from agent.core.modes.epoch import BYZANTINE
 from agent.core.replica.io import Chunk, ReadChunk, SnapshotStored, SnapshotTaken, StoreChunk
 from agent.core.replica.log import SnapshotMeta
 from agent.runtime.log import Logger
-from agent.runtime.wal.face import LogStore, SnapshotSink
+from agent.runtime.wal.interfaces import LogStore, SnapshotSink
 
 SLICE_S: Final = 0.0005
 """For so long pieces are made before the loop has its turn,"""

@@ -7,21 +7,21 @@ unknown.
 import time
 from typing import Final, Protocol
 
-from agent.cluster.consensus.faces import Taker
 from agent.cluster.consensus.forwarder import Forwarder, RemoteJob
-from agent.cluster.consensus.messages import Ask, Told
+from agent.cluster.consensus.interfaces import Proposer
+from agent.cluster.consensus.messages import Ask, CommandResult
 from agent.cluster.hierarchy import messages
-from agent.cluster.hierarchy.figures import GlobalFigures
+from agent.cluster.hierarchy.stats import GlobalStats
 
 RELAYS_MAX: Final = 10_000
 RELAY_S: Final = 65.0
 """Whoever asked has given up by then."""
 
 
-class Ways(Protocol):
+class GlobalRouting(Protocol):
     """How agents are reached. An address is an agent of this region, `@` and an agent of another, or `>` and a region."""
 
-    def host(self) -> Taker | None:
+    def host(self) -> Proposer | None:
         """Who acts for the region here, if this agent does."""
 
     def leader_name(self) -> str:
@@ -44,7 +44,7 @@ class _Relay:
 class _Bridge:
     """The forwarder's words as the global group's."""
 
-    def __init__(self, ways: Ways) -> None:
+    def __init__(self, ways: GlobalRouting) -> None:
         self.host = ways.host
         self.leader_name = ways.leader_name
         self._send = ways.send
@@ -59,7 +59,7 @@ class _Bridge:
 class GlobalForwarder(Forwarder):
     """One agent's."""
 
-    def __init__(self, ways: Ways, figures: GlobalFigures) -> None:
+    def __init__(self, ways: GlobalRouting, figures: GlobalStats) -> None:
         super().__init__(_Bridge(ways))
         self._to = ways
         self._figures = figures
@@ -79,7 +79,7 @@ class GlobalForwarder(Forwarder):
         reason = "not_leader" if not to or hops >= messages.HOPS_MAX else "busy" if len(self._relays) > RELAYS_MAX else ""
         if reason:
             for item in items:
-                self._answer(source, Told(item.ticket, reason))
+                self._answer(source, CommandResult(item.ticket, reason))
             return
         passed = []
         for item in items:
@@ -91,7 +91,7 @@ class GlobalForwarder(Forwarder):
             for ask in passed:
                 self._relayed(ask.ticket, "not_leader", b"")
 
-    def take_outcomes(self, items: tuple[Told, ...]) -> None:
+    def take_outcomes(self, items: tuple[CommandResult, ...]) -> None:
         for told in items:
             if told.ticket in self._relays:
                 self._relayed(told.ticket, told.reason, told.outcome)
@@ -101,7 +101,7 @@ class GlobalForwarder(Forwarder):
     def _relayed(self, ticket: int, reason: str, outcome: bytes) -> None:
         relay = self._relays.pop(ticket, None)
         if relay is not None:
-            self._answer(relay.source, Told(relay.ticket, reason, outcome))
+            self._answer(relay.source, CommandResult(relay.ticket, reason, outcome))
 
     def lost(self, name: str) -> None:
         for ticket in [ticket for ticket, relay in self._relays.items() if relay.to == name]:

@@ -5,13 +5,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from agent.cluster.consensus.service import Consensus
-from agent.cluster.doors import Known
+from agent.cluster.hierarchy.bootstrap import GlobalBootstrap
 from agent.cluster.hierarchy.config import HierarchyConfig
-from agent.cluster.hierarchy.crossing import Crossing
-from agent.cluster.hierarchy.figures import GlobalFigures
-from agent.cluster.hierarchy.founding import GlobalFounding
-from agent.cluster.hierarchy.seat import Seat
-from agent.cluster.hierarchy.standing import Standing
+from agent.cluster.hierarchy.region_replica import RegionReplica
+from agent.cluster.hierarchy.stats import GlobalStats
+from agent.cluster.hierarchy.status_cache import StatusCache
+from agent.cluster.hierarchy.transport import RegionTransport
+from agent.cluster.region_endpoints import EndpointsByRegion
 from agent.core.hierarchy.part import GlobalPart
 
 if TYPE_CHECKING:
@@ -37,12 +37,12 @@ class GlobalState:
         self.region = region
         self.name = consensus.name
         self.log = consensus.log
-        self.figures = GlobalFigures()
-        self.crossing = Crossing(cluster, consensus.name, region, consensus.log, keys, tls)
-        self.standing = Standing()
-        self.founding = GlobalFounding(cluster, group, region, config.regions, consensus.config.timing.settle)
-        self.seat: Seat | None = None
-        self.doors: Known = {}
+        self.figures = GlobalStats()
+        self.crossing = RegionTransport(cluster, consensus.name, region, consensus.log, keys, tls)
+        self.standing = StatusCache()
+        self.founding = GlobalBootstrap(cluster, group, region, config.regions, consensus.config.timing.settle)
+        self.seat: RegionReplica | None = None
+        self.doors: EndpointsByRegion = {}
         """Other regions', as far as they were ever told: what is cut off is to be found again."""
 
     @property

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from agent.cluster.consensus.messages import Ask, Number, Question, Reason, Told
+from agent.cluster.consensus.messages import Ask, CommandResult, Number, Question, Reason
 
 HOPS_MAX: Final = 4
 """To the region's leader, to the leading region, there to its leader; and one for who has just changed."""
@@ -22,7 +22,7 @@ class Commands(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Outcomes(Struct, frozen=True, array_like=True, tag=2):
-    items: tuple[Told, ...]
+    items: tuple[CommandResult, ...]
 
 
 class Across(Struct, frozen=True, array_like=True, tag=3):
@@ -32,14 +32,14 @@ class Across(Struct, frozen=True, array_like=True, tag=3):
     payload: bytes
 
 
-class Look(Struct, frozen=True, array_like=True, tag=4):
+class StatusRequest(Struct, frozen=True, array_like=True, tag=4):
     """How does the global group stand? Of the region's leader. wanted: reads here say how old the copy may be."""
 
     ticket: Number
     wanted: bool = False
 
 
-class Looked(Struct, frozen=True, array_like=True, tag=5):
+class StatusResponse(Struct, frozen=True, array_like=True, tag=5):
     """acting: this agent acts for the region; else nothing else is said. leader: the leading region's member id, 0 for none; leader_s: for
     how long there has been none. fresh_s: all that was committed so many seconds before this was said stands at or before `index` in the
     global log; negative: that is not known."""
@@ -61,7 +61,7 @@ class Questions(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Answers(Struct, frozen=True, array_like=True, tag=7):
-    items: tuple[Told, ...]
+    items: tuple[CommandResult, ...]
 
 
 class Order(Struct, frozen=True, array_like=True, tag=8):
@@ -80,7 +80,7 @@ class Ordered(Struct, frozen=True, array_like=True, tag=9):
     problem: Annotated[str, Meta(max_length=512)] = ""
 
 
-Message = Commands | Outcomes | Across | Look | Looked | Questions | Answers | Order | Ordered
+Message = Commands | Outcomes | Across | StatusRequest | StatusResponse | Questions | Answers | Order | Ordered
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Message)
 UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)

@@ -11,19 +11,19 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from agent.cluster.consensus.asking import Asking
-from agent.cluster.consensus.faces import Job
 from agent.cluster.consensus.forwarder import Done
+from agent.cluster.consensus.interfaces import Job
 from agent.cluster.consensus.messages import Answers, Questions
+from agent.cluster.consensus.remote_reads import RemoteReader
 from agent.cluster.hierarchy import messages, report
+from agent.cluster.hierarchy.admin_commands import RegionCommands
 from agent.cluster.hierarchy.config import HierarchyConfig
 from agent.cluster.hierarchy.forwarding import GlobalForwarder
 from agent.cluster.hierarchy.group_state import GlobalState
-from agent.cluster.hierarchy.orders import RegionOrders
+from agent.cluster.hierarchy.messaging import GlobalMessenger
 from agent.cluster.hierarchy.reader import WANTED_S, GlobalReader
-from agent.cluster.hierarchy.seat import Seat
-from agent.cluster.hierarchy.words import Words
-from agent.core.gossip.facts import Door
+from agent.cluster.hierarchy.region_replica import RegionReplica
+from agent.core.gossip.facts import RegionEndpoint
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
@@ -34,7 +34,7 @@ from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:
     from agent.cluster.consensus.service import Consensus
-    from agent.cluster.doors import Known
+    from agent.cluster.region_endpoints import EndpointsByRegion
     from agent.runtime.transport.tls import MutualTls
 
 LOOK_S: Final = 0.25
@@ -51,11 +51,11 @@ HAND_OVER_S: Final = 2.0
 """How long an agent that stops waits until another region leads."""
 
 
-class DoorBoard(Protocol):
-    """Where doors are told and read: the cluster fabric (`agent.cluster.board`)."""
+class RegionDirectory(Protocol):
+    """Where doors are told and read: the cluster fabric (`agent.cluster.directory`)."""
 
-    def tell_door(self, group: str, door: Door) -> None: ...
-    def doors(self, group: str) -> "Known": ...
+    def tell_door(self, group: str, door: RegionEndpoint) -> None: ...
+    def doors(self, group: str) -> "EndpointsByRegion": ...
 
 
 class _Founds(Job):
@@ -84,7 +84,7 @@ class Hierarchy(GlobalState):
         group: str,
         cluster: str,
         region: str,
-        board: DoorBoard,
+        board: RegionDirectory,
         own_place: Callable[[int], Place],
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None" = None,
@@ -94,13 +94,13 @@ class Hierarchy(GlobalState):
         self.crossing.on_replica = self._on_replica
         self.crossing.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
         self.crossing.on_lost = self._on_lost
-        self.words = Words(self, self.read)
+        self.words = GlobalMessenger(self, self.read)
         self.forwarder = GlobalForwarder(self.words, self.figures)
         self.reader = GlobalReader(self)
-        self.orders = RegionOrders(self, self.words)
-        self.asking = Asking(self.words)
+        self.orders = RegionCommands(self, self.words)
+        self.asking = RemoteReader(self.words)
         self.founding_now = False
-        self._before: Seat | None = None
+        self._before: RegionReplica | None = None
         """The last one, while what it wanted kept may still come: the next must know of it."""
         self.watchers: list[Callable[[int], None]] = []
         """As `Consensus.watchers`, of the global state."""
@@ -193,7 +193,7 @@ class Hierarchy(GlobalState):
         self.crossing.look(self.doors, dial=self.seat is not None)
         home = self.consensus.life.group_id
         if part is not None and home:
-            door = Door(part.me or home, part.group, self.place[0], self.place[1], self.consensus.leads)
+            door = RegionEndpoint(part.me or home, part.group, self.place[0], self.place[1], self.consensus.leads)
             self.board.tell_door(self.group, door)
 
     def _see_seat(self) -> None:
@@ -207,7 +207,9 @@ class Hierarchy(GlobalState):
             self._before = None
         settled = host is not None and host.applier.term == host.term and self._before is None
         if seat is None and acts and host is not None and part is not None and settled:
-            self.seat = Seat(host, part, self.config.timing, self.figures, self.words.across, self._on_global_changed, self._on_broken)
+            self.seat = RegionReplica(
+                host, part, self.config.timing, self.figures, self.words.across, self._on_global_changed, self._on_broken
+            )
             self.figures.acted += 1
             self.log.info("global_acts", region=self.region, term=host.term)
             self.seat.start()
@@ -298,9 +300,9 @@ class Hierarchy(GlobalState):
             self.crossing.strangers += 1  # the rest is said within a region
         elif isinstance(message, messages.Across):
             self._receive(message.sender, message.payload)
-        elif isinstance(message, messages.Look):
+        elif isinstance(message, messages.StatusRequest):
             self.words.send(source, self.looked(message))
-        elif isinstance(message, messages.Looked):
+        elif isinstance(message, messages.StatusResponse):
             self.hear(message)
         elif isinstance(message, messages.Questions):
             self.asking.take(source, Questions(message.items))
@@ -378,20 +380,20 @@ class Hierarchy(GlobalState):
             "peers": self.crossing.transport.peers(),
         }
 
-    def looked(self, look: messages.Look) -> messages.Looked:
+    def looked(self, look: messages.StatusRequest) -> messages.StatusResponse:
         """How it stands, for who asks."""
         seat, ticket = self.seat, look.ticket
         if look.wanted:
             self._wanted_until = time.monotonic() + WANTED_S
         if seat is None:
-            return messages.Looked(ticket, False)
+            return messages.StatusResponse(ticket, False)
         age_s = self.reader.age_s()
         fresh_s = age_s if age_s < inf else -1.0
         region = self.words.region_of(seat.leader) if seat.leader else ""
         commit = seat.core.commit
-        return messages.Looked(ticket, True, seat.term, seat.leader, seat.without_s(), commit, seat.part.applied, fresh_s, region)
+        return messages.StatusResponse(ticket, True, seat.term, seat.leader, seat.without_s(), commit, seat.part.applied, fresh_s, region)
 
-    def hear(self, message: messages.Looked) -> None:
+    def hear(self, message: messages.StatusResponse) -> None:
         """The region's leader says how it stands."""
         asked = self.standing.hear(message, time.monotonic())
         if asked is not None and message.acting and message.fresh_s >= 0.0 and self.part is not None:

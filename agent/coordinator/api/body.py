@@ -7,7 +7,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Struct
 
-from agent.coordinator.edition import edition
+from agent.coordinator.etag import edition
 from agent.core.units import with_numbers
 from agent.runtime.api.errors import NO, ApiError
 

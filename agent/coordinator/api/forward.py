@@ -15,8 +15,8 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
+from agent.coordinator.access_control import Caller
 from agent.coordinator.replicas import Replica
-from agent.coordinator.roles import Caller
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
 HEADER: Final = "Pilotfish-Caller"
@@ -29,7 +29,7 @@ _KEPT: Final = ("Accept", "Content-Type", "Last-Event-ID", "If-Match", "If-None-
 _NOT_KEPT: Final = frozenset(("connection", "keep-alive", "transfer-encoding", "date", "server"))
 
 
-class Word(msgspec.Struct, frozen=True):
+class CallerAssertion(msgspec.Struct, frozen=True):
     """What a replica says of who asks it, and when (Unix time) and of what."""
 
     name: str
@@ -65,7 +65,7 @@ class Forwarder:
         text, _, mac = given.partition(".")
         if not self._secret() or not hmac.compare_digest(self._mac(text).encode(), _octets(mac)):
             raise ApiError(401, "unauthenticated", f"{HEADER} is not of a replica of this coordinator")
-        word = msgspec.json.decode(base64.urlsafe_b64decode(text), type=Word)
+        word = msgspec.json.decode(base64.urlsafe_b64decode(text), type=CallerAssertion)
         if abs(self._wall() - word.at) > AGE_S_MAX:
             raise ApiError(401, "unauthenticated", f"{HEADER} is {self._wall() - word.at:.0f} s old: do the replicas' clocks agree?")
         if (word.method, word.target, word.body) != (request.method, request.path_qs, _digest(await request.read())):
@@ -83,7 +83,7 @@ class Forwarder:
             raise no_leader("no replica leads now")
         self.count += 1
         body = await request.read()
-        word = Word(who.name, who.role, who.by, self._wall(), request.method, request.path_qs, _digest(body))
+        word = CallerAssertion(who.name, who.role, who.by, self._wall(), request.method, request.path_qs, _digest(body))
         text = base64.urlsafe_b64encode(msgspec.json.encode(word)).decode()
         headers = {name: request.headers[name] for name in _KEPT if name in request.headers}
         headers[HEADER] = f"{text}.{self._mac(text)}"

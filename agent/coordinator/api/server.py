@@ -6,16 +6,16 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from agent.coordinator.access_control import CALLER, ROLES, AccessControl, Caller
 from agent.coordinator.api.forward import Forwarder, no_leader
 from agent.coordinator.audit import RECORDED, Audit
 from agent.coordinator.part import Handler, Route
 from agent.coordinator.replicas import Replica
-from agent.coordinator.roles import CALLER, ROLES, Caller, Doorkeeper
-from agent.coordinator.store.face import Conflict, OutcomeUnknown, StoreError, StoreUnavailable, TermOver, TooLarge
+from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, StoreError, StoreUnavailable, TermOver, TooLarge
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.log import Logger
+from agent.runtime.origin_checks import foreign_site, known_name
 from agent.runtime.runner import make_runner
-from agent.runtime.sites import foreign_site, known_name
 
 BODY_BYTES_MAX: Final = 1024 * 1024
 
@@ -27,7 +27,7 @@ class Api:
         self,
         routes: Iterable[Route],
         hosts: tuple[str, ...],
-        door: Doorkeeper,
+        door: AccessControl,
         forwarder: Forwarder,
         audit: Audit,
         log: Logger,

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from agent.coordinator.console.figures import Latencies, agent, services
+from agent.coordinator.console.stats import Latencies, agent, services
 from agent.coordinator.part import Context, Part, Route
 from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation, or_null
 from agent.runtime.pages import Pages

@@ -7,9 +7,9 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import read_body
 from agent.coordinator.part import Route
-from agent.coordinator.roles import caller
 from agent.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout
 from agent.core.rollout.steps import Plan, bar
 from agent.core.schema import ANYTHING, COUNT, NUMBER, TEXT, Schema, array, fields, mapping, one_of, operation

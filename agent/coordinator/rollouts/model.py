@@ -13,7 +13,7 @@ ROLLOUTS: Final = "rollouts/services/"
 HISTORY_MAX: Final = 200
 
 
-class Happened(Struct, frozen=True):
+class RolloutEvent(Struct, frozen=True):
     """at: Unix time. share: of the requests, from then on. who: a person, or the coordinator."""
 
     at: float
@@ -36,7 +36,7 @@ class Rollout(Struct, frozen=True, kw_only=True):
     old_errors: float = 0.0
     old_slow: float = 0.0
     """The old version's rates while it had requests: what the new one is judged by once it has all."""
-    history: tuple[Happened, ...] = ()
+    history: tuple[RolloutEvent, ...] = ()
     version: int = 1
 
     @property

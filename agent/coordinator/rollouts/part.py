@@ -8,14 +8,14 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.coordinator.audit import Note
-from agent.coordinator.fleet import OrderError
+from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentState
+from agent.coordinator.rollouts.analysis import CanaryAnalysis, hindrance
 from agent.coordinator.rollouts.api import SCHEMAS, RolloutRoutes
-from agent.coordinator.rollouts.judge import Judge, hindrance
-from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Happened, Phase, Restart, RestartPlan, Rollout
+from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
-from agent.coordinator.store.face import Term
+from agent.coordinator.store.interfaces import Term
 from agent.core.rollout.steps import Look, Move, Plan, judge, problems
 from agent.core.routing.shift import Shift
 from agent.core.schema import Schema
@@ -42,7 +42,7 @@ class RolloutsPart(Part):
         self.looks: dict[str, tuple[Look, str]] = {}
         """What was found at the last look, and what follows."""
         self.restart: Restart | None = None
-        self._judges: dict[str, Judge] = {}
+        self._judges: dict[str, CanaryAnalysis] = {}
         self._looked_at: dict[str, float] = {}
         self._versions: dict[str, int] = {}
         self._watch = Watch()
@@ -77,7 +77,7 @@ class RolloutsPart(Part):
         before = self.rollouts.get(rollout.service)
         self.rollouts[rollout.service] = rollout
         if rollout.phase in ("running", "paused") and rollout.service not in self._judges:
-            self._judges[rollout.service] = Judge(rollout, self._bounds_s)
+            self._judges[rollout.service] = CanaryAnalysis(rollout, self._bounds_s)
         if before is None or before.share != rollout.share or before.plan != rollout.plan:
             shift = Shift(rollout.plan.to, rollout.share, rollout.plan.sticky)
             self._versions[rollout.service] = self.context.fleet.publish(f"shifts/{rollout.service}", msgspec.json.encode(shift))
@@ -138,7 +138,7 @@ class RolloutsPart(Part):
 
     async def change(self, rollout: Rollout, phase: Phase, share: float, what: str, why: str, who: str) -> Rollout:
         """Store it with the reason, then let agents know."""
-        happened = Happened(self.context.wall(), share, what, why, who)
+        happened = RolloutEvent(self.context.wall(), share, what, why, who)
         changed = replace(rollout, phase=phase, history=(*rollout.history, happened)[-HISTORY_MAX:])
         before = self.rollouts.get(rollout.service)
         note = Note(who, f"rollout.{what.split()[0]}", rollout.service, _told(before) if before else None, _told(changed), why)
@@ -178,7 +178,7 @@ class RolloutsPart(Part):
         if full:
             await self._forget(min(over, key=lambda one: one.history[-1].at))
         rollout = Rollout(service=service, plan=plan)
-        self._judges[service] = Judge(rollout, self._bounds_s)
+        self._judges[service] = CanaryAnalysis(rollout, self._bounds_s)
         self.looks.pop(service, None)
         return await self.change(rollout, "running", 0.0, "begun", "", who)
 
@@ -206,7 +206,7 @@ class RolloutsPart(Part):
     async def _drain(self, name: str) -> None:
         try:
             await self.context.fleet.order(name, "drain", {})
-        except OrderError as error:  # it is then missing, and found lost if it stays so
+        except AgentCommandError as error:  # it is then missing, and found lost if it stays so
             self.context.log.warning("restart order failed", agent=name, text=str(error))
 
     async def begin_restart(self, plan: RestartPlan, who: str) -> Restart:

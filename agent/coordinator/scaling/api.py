@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from aiohttp import web
 
+from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_edition, read_body
 from agent.coordinator.part import Route
-from agent.coordinator.roles import caller
-from agent.coordinator.scaling.keeper import Keeper
+from agent.coordinator.scaling.autoscaler import Autoscaler
 from agent.coordinator.scaling.policy import ScalingPolicy, contradictions
 from agent.core.schema import ANYTHING, COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation, or_null, ref
 from agent.core.units import PLAIN_NAME
@@ -112,19 +112,19 @@ class ScalingRoutes:
         keeper.woken = True
         return web.json_response(_shown(keeper))
 
-    def _keepers(self) -> dict[str, Keeper]:
+    def _keepers(self) -> dict[str, Autoscaler]:
         term, keepers = self._part.fence(), self._part.keepers
         assert keepers is not None, f"there in term {term.number}"
         return keepers
 
-    def _found(self, request: web.Request) -> Keeper:
+    def _found(self, request: web.Request) -> Autoscaler:
         keepers, name = self._keepers(), request.match_info["service"]
         if name not in keepers:
             raise ApiError(404, "not_found", f"found no policy for {name!r}; there are: {', '.join(sorted(keepers)) or 'none'}")
         return keepers[name]
 
 
-def _shown(keeper: Keeper) -> dict[str, Any]:
+def _shown(keeper: Autoscaler) -> dict[str, Any]:
     policy = msgspec.to_builtins(keeper.policy)
     own = {"service": keeper.name, "apply": keeper.policy.apply, "trouble": keeper.trouble, "policy": policy}
     return {**own, **msgspec.to_builtins(keeper.standing)}

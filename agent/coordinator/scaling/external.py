@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from agent.coordinator.scaling.board import Board
-from agent.coordinator.scaling.policy import Standing
-from agent.coordinator.store.face import StoreError
+from agent.coordinator.scaling.policy import ScalingStatus
+from agent.coordinator.scaling.status_cache import StatusCache
+from agent.coordinator.store.interfaces import StoreError
 
 GROUP: Final = "external.metrics.k8s.io"
 VERSION: Final = f"{GROUP}/v1beta1"
@@ -22,7 +22,7 @@ LABEL: Final = "service"
 _TERM: Final = re.compile(r"\s*([A-Za-z0-9./_-]+)\s*==?\s*([A-Za-z0-9._-]*)\s*")
 
 
-def application(board: Board, names: tuple[str, ...], closed: bool) -> web.Application:
+def application(board: StatusCache, names: tuple[str, ...], closed: bool) -> web.Application:
     """closed: only who shows a certificate that is believed is served; names: with one of these common names, where there are any."""
 
     @web.middleware
@@ -49,7 +49,7 @@ def application(board: Board, names: tuple[str, ...], closed: bool) -> web.Appli
 
 
 class _Metrics:
-    def __init__(self, board: Board) -> None:
+    def __init__(self, board: StatusCache) -> None:
         self._board = board
 
     async def values(self, request: web.Request) -> web.Response:
@@ -77,7 +77,7 @@ class _Metrics:
         return web.json_response({"kind": "ExternalMetricValueList", "apiVersion": VERSION, "metadata": {}, "items": items})
 
 
-def _item(metric: str, service: str, standing: Standing) -> dict[str, Any] | None:
+def _item(metric: str, service: str, standing: ScalingStatus) -> dict[str, Any] | None:
     value = standing.replicas if metric == REPLICAS else standing.load_ahead
     if value is None:
         return None

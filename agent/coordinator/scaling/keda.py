@@ -12,10 +12,10 @@ from typing import Any, Final
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from agent.coordinator.scaling.board import Board
 from agent.coordinator.scaling.config import KedaScaler, ScalingTls
-from agent.coordinator.scaling.policy import Standing
-from agent.coordinator.store.face import StoreError
+from agent.coordinator.scaling.policy import ScalingStatus
+from agent.coordinator.scaling.status_cache import StatusCache
+from agent.coordinator.store.interfaces import StoreError
 
 PACKAGE: Final = "externalscaler"
 METRIC: Final = "pilotfish-replicas"
@@ -66,7 +66,7 @@ _MADE: Final[dict[str, Any]] = {
 class Scaler:
     """The four methods. The service is named by the trigger's `metadata.service`, or is called as the scaled object is."""
 
-    def __init__(self, board: Board, names: tuple[str, ...] = ()) -> None:
+    def __init__(self, board: StatusCache, names: tuple[str, ...] = ()) -> None:
         self._board = board
         self._names = names
         self._streams = 0
@@ -100,7 +100,7 @@ class Scaler:
         value = _MADE["MetricValue"](metricName=METRIC, metricValue=replicas, metricValueFloat=float(replicas))
         return _MADE["GetMetricsResponse"](metricValues=[value])
 
-    async def _standing(self, asked: Any, context: Any) -> Standing:
+    async def _standing(self, asked: Any, context: Any) -> ScalingStatus:
         """An error makes KEDA keep what there is, or go to the trigger's fallback."""
         if self._names:
             shown = {name.decode() for name in context.auth_context().get("x509_common_name", ())}
@@ -117,7 +117,7 @@ class Scaler:
         return found
 
 
-async def serve(config: KedaScaler, board: Board, listening: Callable[[int], None]) -> None:
+async def serve(config: KedaScaler, board: StatusCache, listening: Callable[[int], None]) -> None:
     """Until it is cancelled. listening: told the port. Raises OSError where it cannot listen or read a file."""
     scaler = Scaler(board, config.tls.names if config.tls is not None else ())
     unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler

@@ -9,11 +9,11 @@ from aiohttp import web
 
 from agent.coordinator.config import CoordinatorTls
 from agent.coordinator.part import Context
-from agent.coordinator.scaling.board import Board
+from agent.coordinator.scaling.autoscaler import NOBODY_KNOWS, Autoscaler
 from agent.coordinator.scaling.config import CoordinatorScaling, ExternalMetrics
 from agent.coordinator.scaling.external import application
-from agent.coordinator.scaling.keeper import NOBODY_KNOWS, Keeper
 from agent.coordinator.scaling.kubernetes import Scales, replicas_of
+from agent.coordinator.scaling.status_cache import StatusCache
 from agent.coordinator.scaling.webhook import tell
 from agent.coordinator.tls import ApiTls
 from agent.core.scaling.engine import Decision
@@ -23,7 +23,7 @@ from agent.runtime.runner import make_runner
 AGAIN_S: Final = 5.0
 
 
-class Hands:
+class Actuator:
     """Of the leader. Raises KubernetesError and WebhookError."""
 
     def __init__(self, config: CoordinatorScaling) -> None:
@@ -33,7 +33,7 @@ class Hands:
     async def close(self) -> None:
         await self._scales.close()
 
-    async def current(self, keeper: Keeper) -> tuple[int, float, dict[str, dict[str, Any]]] | None:
+    async def current(self, keeper: Autoscaler) -> tuple[int, float, dict[str, dict[str, Any]]] | None:
         """Replicas that there should be, in those of the first pool; how many of these one counts as, on average; and what Kubernetes said.
         None: not run by Kubernetes."""
         scaled = keeper.policy.kubernetes
@@ -47,7 +47,7 @@ class Hands:
         count = sum(map(replicas_of, found.values()))
         return current, current / count if count else 1.0, found
 
-    async def carry_out(self, keeper: Keeper, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
+    async def carry_out(self, keeper: Autoscaler, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
         """Do what was decided. False: there is nothing to do, as it is done, or as pools of larger replicas already carry no more than they
         must."""
         policy, scaled = keeper.policy, keeper.policy.kubernetes
@@ -78,13 +78,13 @@ class Hands:
         return told or bool(changed)
 
 
-class Doors:
+class ScalerServers:
     """What every replica serves, where it is configured. `addresses`: where, by name."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._config = context.config.scaling
-        self.board = Board(context.store, context.now, context.wall)
+        self.board = StatusCache(context.store, context.now, context.wall)
         self.addresses: dict[str, str] = {}
 
     async def serve(self) -> None:

@@ -11,15 +11,15 @@ from agent.coordinator.audit import Note
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.rollouts.model import ROLLOUTS, Rollout
 from agent.coordinator.scaling.api import SCHEMAS, ScalingRoutes
-from agent.coordinator.scaling.board import STANDINGS
-from agent.coordinator.scaling.keeper import NO_FLOOR, Keeper
-from agent.coordinator.scaling.outputs import Doors, Hands
-from agent.coordinator.scaling.policy import ScalingPolicy, Standing, Told
+from agent.coordinator.scaling.autoscaler import NO_FLOOR, Autoscaler
+from agent.coordinator.scaling.observations import Observations
+from agent.coordinator.scaling.outputs import Actuator, ScalerServers
+from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import Floor, floors
-from agent.coordinator.scaling.sight import Sight
+from agent.coordinator.scaling.status_cache import STANDINGS
 from agent.coordinator.scaling.webhook import WebhookError
 from agent.coordinator.store import lenient
-from agent.coordinator.store.face import StoreError, StoreUnavailable, Term, TermOver
+from agent.coordinator.store.interfaces import StoreError, StoreUnavailable, Term, TermOver
 from agent.core.scaling.engine import Decision
 from agent.core.schema import Schema
 from agent.runtime.kubernetes import KubernetesError
@@ -51,8 +51,8 @@ class ScalingPart(Part):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self.keepers: dict[str, Keeper] | None = None
-        self.doors = Doors(context)
+        self.keepers: dict[str, Autoscaler] | None = None
+        self.doors = ScalerServers(context)
         self.decisions: dict[str, int] = {}
         """By service, as failures."""
         self.failures: dict[str, int] = {}
@@ -74,13 +74,13 @@ class ScalingPart(Part):
         context = self.context
         keepers = await self._read()
         self.keepers, self.term = keepers, term
-        hands = Hands(context.config.scaling)
+        hands = Actuator(context.config.scaling)
         self._learning = asyncio.create_task(self._learn(list(keepers.values())))
         work = self._work = {}
         try:
             await asyncio.sleep(GATHER_S)
             while True:
-                sight = Sight(context.fleet.agents.values() if keepers else ())
+                sight = Observations(context.fleet.agents.values() if keepers else ())
                 under = await self._floors(keepers, sight) if keepers else {}
                 for name, keeper in keepers.items():
                     # A service whose Kubernetes or webhook is slow keeps no other waiting.
@@ -98,7 +98,7 @@ class ScalingPart(Part):
             await self._keep_loads(keepers.values(), term)
             await hands.close()
 
-    async def _keep_loads(self, keepers: Iterable[Keeper], term: Term) -> None:
+    async def _keep_loads(self, keepers: Iterable[Autoscaler], term: Term) -> None:
         """What was seen of the load since it was last stored, for whoever leads next; as far as the store takes it now."""
         with suppress(StoreError, TimeoutError):
             async with asyncio.timeout(LAST_S):
@@ -106,19 +106,23 @@ class ScalingPart(Part):
                     if keeper.learnt and keeper.news:
                         await self.context.store.commit(_loads(keeper), term=term)
 
-    async def _read(self) -> dict[str, Keeper]:
+    async def _read(self) -> dict[str, Autoscaler]:
         store, found = self.context.store, {}
         standings = {entry.key.removeprefix(STANDINGS): entry.value for entry in (await store.list(STANDINGS))[0]}
         for entry in (await store.list(POLICIES))[0]:
             name = entry.key.removeprefix(POLICIES)
-            standing = msgspec.json.decode(standings[name], type=Standing) if name in standings else Standing(at=0, current=0, replicas=0)
+            standing = (
+                msgspec.json.decode(standings[name], type=ScalingStatus)
+                if name in standings
+                else ScalingStatus(at=0, current=0, replicas=0)
+            )
             try:
-                found[name] = Keeper(name, lenient.read(entry.value, ScalingPolicy), standing, self.context.now())
+                found[name] = Autoscaler(name, lenient.read(entry.value, ScalingPolicy), standing, self.context.now())
             except msgspec.MsgspecError as error:  # one service's, and no other's
                 self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it anew: {error}")
         return found
 
-    async def _learn(self, keepers: list[Keeper], after: "asyncio.Task[None] | None" = None) -> None:
+    async def _learn(self, keepers: list[Autoscaler], after: "asyncio.Task[None] | None" = None) -> None:
         """What was seen of the load before this leader or this policy; after others have learnt theirs."""
         if after is not None:
             await asyncio.gather(after, return_exceptions=True)
@@ -138,14 +142,14 @@ class ScalingPart(Part):
 
     # -- deciding
 
-    async def _floors(self, keepers: dict[str, Keeper], sight: Sight) -> dict[str, Floor]:
+    async def _floors(self, keepers: dict[str, Autoscaler], sight: Observations) -> dict[str, Floor]:
         """What rollouts ask for; as they were when the store last said it."""
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
         return floors(self._rollouts, lambda name: keepers[name].standing.current if name in keepers else sight.count(name))
 
-    async def _look(self, keeper: Keeper, sight: Sight, hands: Hands, floor: Floor) -> None:
+    async def _look(self, keeper: Autoscaler, sight: Observations, hands: Actuator, floor: Floor) -> None:
         """Raises TermOver. Whatever else fails is this service's own trouble."""
         try:
             async with self._turns:
@@ -161,7 +165,9 @@ class ScalingPart(Part):
         except Exception as error:
             self._trouble(keeper, f"{type(error).__name__}: {error}")
 
-    async def _act(self, keeper: Keeper, decision: Decision, hands: Hands, scales: dict[str, dict[str, Any]]) -> Told | None:
+    async def _act(
+        self, keeper: Autoscaler, decision: Decision, hands: Actuator, scales: dict[str, dict[str, Any]]
+    ) -> ScalingDecision | None:
         """What is to be remembered: None where nothing new was decided."""
         policy, wanted = keeper.policy, keeper.wanted
         keeper.wanted = decision.replicas
@@ -180,7 +186,7 @@ class ScalingPart(Part):
                 self._trouble(keeper, error)
         if error and keeper.standing.history and keeper.standing.history[-1].error == error:
             return None
-        return Told(
+        return ScalingDecision(
             at=round(self.context.wall(), 3),
             before=decision.before,
             replicas=decision.replicas,
@@ -189,7 +195,7 @@ class ScalingPart(Part):
             error=error,
         )
 
-    async def _remember(self, keeper: Keeper, decision: Decision, told: Told | None) -> None:
+    async def _remember(self, keeper: Autoscaler, decision: Decision, told: ScalingDecision | None) -> None:
         """A decision goes into the audit log with the standing that it leads to; the rest is renewed now and then."""
         wall, now = self.context.wall(), self.context.now()
         before = keeper.standing
@@ -214,7 +220,7 @@ class ScalingPart(Part):
         except StoreUnavailable as error:
             self._trouble(keeper, f"not remembered: {error}")
 
-    def _trouble(self, keeper: Keeper, text: str) -> None:
+    def _trouble(self, keeper: Autoscaler, text: str) -> None:
         self.failures[keeper.name] = self.failures.get(keeper.name, 0) + 1
         keeper.trouble = text
         self.context.log.warning("scaling_failed", service=keeper.name, text=text)
@@ -235,12 +241,12 @@ class ScalingPart(Part):
             return
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=term)
         if keeper is None:
-            keeper = keepers[name] = Keeper(name, policy, Standing(at=0, current=0, replicas=0), self.context.now())
+            keeper = keepers[name] = Autoscaler(name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now())
         elif not keeper.follow(policy):
             return
         self._learning = asyncio.create_task(self._learn([keeper], self._learning))
 
-    async def _forget(self, keepers: dict[str, Keeper], name: str, note: Note, term: Term) -> None:
+    async def _forget(self, keepers: dict[str, Autoscaler], name: str, note: Note, term: Term) -> None:
         """All that is stored of a service. What is being decided on it ends first: it would store it anew."""
         store = self.context.store
         keeper = keepers.pop(name)
@@ -275,7 +281,7 @@ class ScalingPart(Part):
         return SCHEMAS
 
 
-def _loads(keeper: Keeper) -> dict[str, bytes]:
+def _loads(keeper: Autoscaler) -> dict[str, bytes]:
     """What is not stored yet of a service's load, by key."""
     hours = keeper.unstored()
     return {f"{LOADS}{keeper.name}/{hour % KEPT_HOURS:03}": msgspec.json.encode(minutes) for hour, minutes in hours.items()}

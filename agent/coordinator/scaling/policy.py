@@ -34,7 +34,7 @@ class ScalingPolicy(Policy, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """URL that is told of each change that is to be made."""
 
 
-class Told(Struct, frozen=True, kw_only=True):
+class ScalingDecision(Struct, frozen=True, kw_only=True):
     """A decision, as it is remembered. at: Unix time. applied: somebody was told to do it. error: why it was not done."""
 
     at: float
@@ -45,7 +45,7 @@ class Told(Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
-class Standing(Struct, frozen=True, kw_only=True):
+class ScalingStatus(Struct, frozen=True, kw_only=True):
     """How a service stands, for every replica of the coordinator. at: Unix time of the last decision. history: changes, the latest last."""
 
     at: float
@@ -64,7 +64,7 @@ class Standing(Struct, frozen=True, kw_only=True):
     """Replicas that are taken away in an hour, as is to be expected."""
     told: int | None = None
     """As `Keeper.told`."""
-    history: tuple[Told, ...] = ()
+    history: tuple[ScalingDecision, ...] = ()
     version: int = 1
 
 

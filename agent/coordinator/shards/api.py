@@ -7,13 +7,13 @@ import msgspec
 from aiohttp import web
 from msgspec import Struct
 
+from agent.coordinator.access_control import Role, caller
 from agent.coordinator.api.body import check_edition, read_body
 from agent.coordinator.part import Route
-from agent.coordinator.roles import Role, caller
-from agent.coordinator.shards.keeper import Keeper
+from agent.coordinator.shards.controller import ShardController
+from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.shards.policy import ShardPolicy
-from agent.coordinator.shards.shown import SCHEMAS, row, whole
-from agent.coordinator.shards.steward import Steward
+from agent.coordinator.shards.views import SCHEMAS, row, whole
 from agent.core.placement.model import Plan
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import operation
@@ -170,13 +170,13 @@ class ShardRoutes:
 
     # -- helpers
 
-    def _steward(self) -> Steward:
+    def _steward(self) -> ShardController:
         """Of who leads now: to be asked for again after anything was waited for. Raises TermOver."""
         term, steward = self._part.fence(), self._part.steward
         assert steward is not None, f"there in term {term.number}"
         return steward
 
-    def _found(self, request: web.Request) -> tuple[Steward, Keeper]:
+    def _found(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
         steward = self._steward()
         name = request.match_info["set"]
         if name not in steward.keepers:
@@ -184,7 +184,7 @@ class ShardRoutes:
             raise ApiError(404, "not_found", f"found no shard set {name!r}; there are: {known}")
         return steward, steward.keepers[name]
 
-    def _whole(self, steward: Steward, keeper: Keeper, key: str | None) -> web.Response:
+    def _whole(self, steward: ShardController, keeper: ShardPlanner, key: str | None) -> web.Response:
         document = whole(steward, keeper, self._part.context.wall(), self._part.plans.get(keeper.name, []))
         if key is not None:
             slot = slot_of(key.encode())

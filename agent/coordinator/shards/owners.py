@@ -6,8 +6,8 @@ from typing import Any, Final
 import msgspec
 
 from agent.coordinator.record import AgentRecord
-from agent.coordinator.shards.keeper import Owner
-from agent.core.control.sections import ShardFigures
+from agent.coordinator.shards.planner import Owner
+from agent.core.control.sections import ShardReport
 from agent.core.placement.document import ShardMap
 from agent.core.placement.handover import Held
 from agent.core.placement.model import Member
@@ -35,7 +35,7 @@ def owners(agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str,
         report = told(record, name)
         place = places.get(agent)
         if report is not None:
-            said = msgspec.convert(report, ShardFigures)
+            said = msgspec.convert(report, ShardReport)
             member = Member(agent, record.zone, said.address, said.weight, record.draining)
             found[agent] = Owner(member, record.state, said.up, Held(said.version, said.busy), knows.get(agent, 0))
         elif place is not None and place.address and not record.sections:

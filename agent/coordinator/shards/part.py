@@ -11,13 +11,13 @@ from agent.coordinator.audit import Note
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.shards.api import SCHEMAS, ShardRoutes
-from agent.coordinator.shards.keeper import Change, Keeper
+from agent.coordinator.shards.controller import GUARD, ShardController
 from agent.coordinator.shards.owners import SECTION
-from agent.coordinator.shards.policy import Hands, Remembered, ShardPolicy
-from agent.coordinator.shards.shown import Shown
-from agent.coordinator.shards.steward import GUARD, Steward
+from agent.coordinator.shards.planner import Change, ShardPlanner
+from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
+from agent.coordinator.shards.views import AppliedPlan
 from agent.coordinator.store import lenient
-from agent.coordinator.store.face import OutcomeUnknown, StoreUnavailable, Term, TooLarge
+from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, Term, TooLarge
 from agent.core.placement.document import decode, encode
 from agent.core.schema import Schema
 from agent.core.units import PLAIN_NAME
@@ -50,10 +50,10 @@ class ShardsPart(Part):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         context.fleet.guards.add(GUARD)
-        self.steward: Steward | None = None
+        self.steward: ShardController | None = None
         self.turn = asyncio.Lock()
         """Held from a decision until it is published."""
-        self.plans: dict[str, list[Shown]] = {}
+        self.plans: dict[str, list[AppliedPlan]] = {}
         self._wake = asyncio.Event()
         self._said: dict[str, Any] = {}
         self._came: dict[str, tuple[float, float, int]] = {}
@@ -69,7 +69,7 @@ class ShardsPart(Part):
     # -- leading
 
     async def lead(self, term: Term) -> None:
-        steward = Steward(self.context.fleet)
+        steward = ShardController(self.context.fleet)
         for seen in (self._there, self._said, self._came, self._spread_at, self._later, self._mourned):
             seen.clear()  # under the leadership before
         await self._read(steward)
@@ -93,23 +93,23 @@ class ShardsPart(Part):
             unwatch()
             self.steward = self.term = None
 
-    async def _read(self, steward: Steward) -> None:
+    async def _read(self, steward: ShardController) -> None:
         store = self.context.store
         policies = {entry.key.removeprefix(POLICIES): entry.value for entry in (await store.list(POLICIES))[0]}
         maps = {entry.key.removeprefix(MAPS): entry.value for entry in (await store.list(MAPS))[0]}
         pasts = {entry.key.removeprefix(PASTS): entry.value for entry in (await store.list(PASTS))[0]}
         hands = await store.get(HANDS)
         if hands is not None:
-            steward.hands = msgspec.json.decode(hands.value, type=Hands)
+            steward.hands = msgspec.json.decode(hands.value, type=OperatorOverrides)
         for name in sorted({*policies, *maps}):
             policy = lenient.read(policies[name], ShardPolicy) if name in policies else ShardPolicy()
-            past = msgspec.json.decode(pasts[name], type=Remembered) if name in pasts else Remembered()
+            past = msgspec.json.decode(pasts[name], type=PlacementHistory) if name in pasts else PlacementHistory()
             steward.know(name, policy, decode(maps[name]) if name in maps else None, past)
 
-    def _new(self, steward: Steward) -> list[str]:
+    def _new(self, steward: ShardController) -> list[str]:
         found = steward.unknown()[: max(SETS_MAX - len(steward.keepers), 0)]
         for name in found:
-            steward.know(name, ShardPolicy(), None, Remembered())
+            steward.know(name, ShardPolicy(), None, PlacementHistory())
         return found
 
     def _on_agent(self, happening: Happening, record: AgentRecord) -> None:
@@ -126,7 +126,7 @@ class ShardsPart(Part):
 
     # -- deciding
 
-    async def _look(self, steward: Steward, name: str) -> None:
+    async def _look(self, steward: ShardController, name: str) -> None:
         """A set that cannot be placed, or whose map the store does not take, is left alone for a while and holds up no other. Raises
         TermOver."""
         now = self.context.now()
@@ -149,7 +149,7 @@ class ShardsPart(Part):
         self._later[name] = self.context.now() + FAULT_PAUSE_S
         self.context.log.error("shard set is not placed", set=name, text=f"{type(error).__name__}: {error}")
 
-    def _decided(self, steward: Steward, name: str, now: float) -> Change | None:
+    def _decided(self, steward: ShardController, name: str, now: float) -> Change | None:
         keeper = steward.keepers[name]
         owners = steward.owners(name)
         if keeper.map is None and not self._gathered(name, len(owners), now):
@@ -174,7 +174,7 @@ class ShardsPart(Part):
         self._came[name] = (first, latest, count)
         return count > 0 and (now - latest >= GATHER_S or now - first >= GATHER_MAX_S)
 
-    async def carry_out(self, steward: Steward, change: Change, actor: str) -> None:
+    async def carry_out(self, steward: ShardController, change: Change, actor: str) -> None:
         """Store the change, then publish it. To be called with `turn`. Raises TermOver, and TooLarge where the store does not take it."""
         name = change.map.name
         try:
@@ -185,10 +185,10 @@ class ShardsPart(Part):
         steward.publish(change)
         if change.plan is not None:
             shown = self.plans.setdefault(name, [])
-            shown.append(Shown(self.context.wall(), change.map.version, change.plan))
+            shown.append(AppliedPlan(self.context.wall(), change.map.version, change.plan))
             del shown[:-PLANS_MAX]
 
-    async def _store(self, keeper: Keeper, puts: dict[str, bytes], note: Note | None = None) -> None:
+    async def _store(self, keeper: ShardPlanner, puts: dict[str, bytes], note: Note | None = None) -> None:
         """And deaths that are not stored yet. Waits for as long as the store cannot say that it has it: it might have, and nothing else may
         be decided on that ground. Raises TermOver and TooLarge."""
         term, waits = self.fence(), False
@@ -210,14 +210,14 @@ class ShardsPart(Part):
 
     # -- what people say
 
-    async def say(self, steward: Steward, name: str, policy: ShardPolicy, actor: str) -> None:
+    async def say(self, steward: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
         """How a set is placed from now on. To be called with `turn`, as what follows."""
         if name not in steward.keepers:
             if PLAIN_NAME.fullmatch(name) is None or len(steward.keepers) >= SETS_MAX:
                 raise ApiError(
                     400, "bad_request", f"found {name[:80]!r}, expected up to 64 letters, digits, ., _ and -; {SETS_MAX} sets at most"
                 )
-            steward.know(name, ShardPolicy(), None, Remembered())
+            steward.know(name, ShardPolicy(), None, PlacementHistory())
         keeper = steward.keepers[name]
         note = Note(actor, "shards.policy", name, msgspec.to_builtins(keeper.policy), msgspec.to_builtins(policy))
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=self.fence())
@@ -225,15 +225,15 @@ class ShardsPart(Part):
         self._spread_at[name] = 0.0
         self._wake.set()
 
-    async def forgive(self, keeper: Keeper, actor: str) -> None:
+    async def forgive(self, keeper: ShardPlanner, actor: str) -> None:
         """Forget what a set's slots did to their hosts."""
         await self.context.audit.commit(
-            Note(actor, "shards.forgive", keeper.name), {PASTS + keeper.name: msgspec.json.encode(Remembered())}, term=self.fence()
+            Note(actor, "shards.forgive", keeper.name), {PASTS + keeper.name: msgspec.json.encode(PlacementHistory())}, term=self.fence()
         )
-        keeper.remembered = Remembered()
+        keeper.remembered = PlacementHistory()
         self._wake.set()
 
-    async def hand(self, steward: Steward, agent: str, drained: bool | None, buried: bool | None, actor: str) -> Hands:
+    async def hand(self, steward: ShardController, agent: str, drained: bool | None, buried: bool | None, actor: str) -> OperatorOverrides:
         """What somebody says of an agent; None leaves it as it is. Raises ApiError for one that is to be buried alive, and
         for one that nobody knows."""
         if buried and self._is_heard(agent):
@@ -242,7 +242,7 @@ class ShardsPart(Part):
             raise ApiError(404, "no_such_agent", f"no agent {agent[:80]!r} reports here, or has shards", NO)
         now = self.context.wall()
         before = steward.hands
-        hands = Hands(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
+        hands = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
         note = Note(actor, "shards.agent", agent, _said(before, agent), _said(hands, agent))
         await self.context.audit.commit(note, {HANDS: msgspec.json.encode(hands)}, term=self.fence())
         steward.hands = hands
@@ -268,7 +268,7 @@ def _with(names: Mapping[str, float], agent: str, wanted: bool | None, now: floa
     return found
 
 
-def _said(hands: Hands, agent: str) -> dict[str, bool]:
+def _said(hands: OperatorOverrides, agent: str) -> dict[str, bool]:
     return {"drained": agent in hands.drained, "buried": agent in hands.buried}
 
 

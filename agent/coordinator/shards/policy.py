@@ -4,9 +4,9 @@ from typing import Literal
 
 from msgspec import Struct
 
-from agent.core.placement.deaths import Death
 from agent.core.placement.document import Mode
 from agent.core.placement.model import Rules
+from agent.core.placement.poison_keys import Death
 from agent.core.units import Duration, Positive, Share
 
 
@@ -49,14 +49,14 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
         )
 
 
-class Remembered(Struct, frozen=True):
+class PlacementHistory(Struct, frozen=True):
     """Of a set, besides its map."""
 
     deaths: tuple[Death, ...] = ()
     version: int = 1
 
 
-class Hands(Struct, frozen=True):
+class OperatorOverrides(Struct, frozen=True):
     """What people have said of agents, for all sets, with the Unix time. drained: to own no shards. buried: gone for good, whatever their
     silence may mean."""
 

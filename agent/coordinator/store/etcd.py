@@ -8,15 +8,8 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.store.face import (
-    TERM_TTL_S,
-    Change,
-    Compacted,
-    Entry,
-    StoreError,
-    Term,
-)
-from agent.coordinator.store.gateway import Gateway, coded, end_of
+from agent.coordinator.store.etcd_client import EtcdClient, coded, end_of
+from agent.coordinator.store.interfaces import TERM_TTL_S, Change, Compacted, Entry, StoreError, Term
 from agent.coordinator.store.remote import RemoteStore
 
 PAGE: Final = 1000
@@ -37,7 +30,7 @@ class Granted(NamedTuple):
 class EtcdTerm(Term):
     """Keeps its lease until that is lost."""
 
-    def __init__(self, name: str, candidate: str, number: int, gateway: Gateway, lease: Granted) -> None:
+    def __init__(self, name: str, candidate: str, number: int, gateway: EtcdClient, lease: Granted) -> None:
         super().__init__(name, candidate, number)
         self._gateway = gateway
         self._lease = lease.id
@@ -76,7 +69,7 @@ class EtcdStore(RemoteStore[Granted]):
 
     def __init__(self, config: CoordinatorStore) -> None:
         super().__init__(config.prefix)
-        self._gateway = Gateway(config)
+        self._gateway = EtcdClient(config)
 
     async def _read(self, key: str) -> Entry | None:
         answer = await self._gateway.call("/v3/kv/range", {"key": coded(key)})

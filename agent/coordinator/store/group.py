@@ -4,16 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
-from agent.coordinator.store.face import (
-    TERM_TTL_S,
-    Change,
-    Compacted,
-    Entry,
-    OutcomeUnknown,
-    StoreUnavailable,
-    Term,
-    TooLarge,
-)
+from agent.coordinator.store.interfaces import TERM_TTL_S, Change, Compacted, Entry, OutcomeUnknown, StoreUnavailable, Term, TooLarge
 from agent.coordinator.store.remote import RemoteStore
 from pilotfish import AgentUnreachable, AsyncSidecar, SidecarError, Unavailable
 from pilotfish import Compacted as HistoryGone

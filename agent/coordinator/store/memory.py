@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Collection, Mapping
 from typing import Final
 
-from agent.coordinator.store.face import Change, Compacted, Conflict, Entry, Term, TermOver, check_commit
+from agent.coordinator.store.interfaces import Change, Compacted, Conflict, Entry, Term, TermOver, check_commit
 
 HISTORY_MAX: Final = 65_536
 """Changes that a watch can still be given."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection, Mapping
 from typing import Final, Generic, TypeVar
 
-from agent.coordinator.store.face import Conflict, Entry, OutcomeUnknown, StoreUnavailable, Term, TermOver, check_commit
+from agent.coordinator.store.interfaces import Conflict, Entry, OutcomeUnknown, StoreUnavailable, Term, TermOver, check_commit
 
 L = TypeVar("L")
 STAND_S: Final = 0.25

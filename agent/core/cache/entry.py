@@ -59,7 +59,7 @@ class Entry(Node):
         self.length = 0
         """Octets of the body."""
         self.first = -1
-        """Of a part (agent.core.cache.parts): the position of its first octet; -1 for a whole response."""
+        """Of a part (agent.core.cache.partial_content): the position of its first octet; -1 for a whole response."""
         self.last = -1
         self.complete = -1
         self.vary: tuple[bytes, ...] = ()

@@ -8,7 +8,7 @@ from agent.core.cache.directives import ABSENT, INVALID, Directives, parse_cache
 from agent.core.cache.entry import Entry
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.http.repeats import brief
+from agent.core.http.parse_cache import brief
 
 HIT: Final = 0
 HIT_STALE: Final = 1

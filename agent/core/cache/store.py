@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
+from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.cost import cost_bytes
 from agent.core.cache.entry import Entry
 from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Policy
-from agent.core.cache.parts import part_key
-from agent.core.cache.shelf import PartStats, PurgeMarks, Sweep, TagIndex
+from agent.core.cache.partial_content import part_key
 from agent.core.cache.vary import variant_of
 from agent.core.http.head import RequestHead
 

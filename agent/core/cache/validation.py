@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry
-from agent.core.cache.storage import decide_storage, make_entry
+from agent.core.cache.storability import decide_storage, make_entry
 from agent.core.http import fields as f
 from agent.core.http.dates import parse_http_date
 from agent.core.http.fields import Field, make_field

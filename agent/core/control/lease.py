@@ -72,7 +72,7 @@ class Lease:
         return sent_at
 
 
-class Judge:
+class LivenessDetector:
     """The coordinator's end. It counts silence only while it listened itself: since it leads, and since it was last held up."""
 
     def __init__(self, timings: Timings) -> None:

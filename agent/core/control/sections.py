@@ -24,7 +24,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     """Of clients."""
 
 
-class ServiceFigures(Struct, frozen=True, kw_only=True):
+class ServiceReport(Struct, frozen=True, kw_only=True):
     """Section `services`, by service name; those with the most requests where there are too many."""
 
     requests_per_s: float = 0.0
@@ -48,10 +48,10 @@ class ServiceFigures(Struct, frozen=True, kw_only=True):
     """Of them, by the agent itself: redirects, refusals. Its errors are not among these: they tell of the upstream."""
     errors: int = 0
     latency: tuple[int, ...] = ()
-    """Requests by duration: in each bucket between two bounds of `agent.proxy.counters.LATENCY_BOUNDS_S`, and over the last."""
+    """Requests by duration: in each bucket between two bounds of `agent.proxy.telemetry.counters.LATENCY_BOUNDS_S`, and over the last."""
 
 
-class CacheFigures(Struct, frozen=True, kw_only=True):
+class CacheReport(Struct, frozen=True, kw_only=True):
     """Section `cache`: the agent's store of responses."""
 
     entries: int = 0
@@ -76,7 +76,7 @@ class State(Struct, frozen=True, kw_only=True):
     why: str = ""
 
 
-class ReplicaFigures(Struct, frozen=True, kw_only=True):
+class ReplicaReport(Struct, frozen=True, kw_only=True):
     """Section `replica`: the application beside the agent, as one of a service's replicas."""
 
     service: str = ""
@@ -89,7 +89,7 @@ class ReplicaFigures(Struct, frozen=True, kw_only=True):
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS)]
 
 
-class ShardFigures(Struct, frozen=True, kw_only=True):
+class ShardReport(Struct, frozen=True, kw_only=True):
     """Section `shards`, by set: what this agent's application has to do with it, as one that can own some. version: of the map that it goes
     by; busy: slots that it lets go of and still has requests for; address, weight: for other agents; hot, slices: `placement.rates`."""
 
@@ -104,12 +104,12 @@ class ShardFigures(Struct, frozen=True, kw_only=True):
 
 KINDS: Final[dict[str, Any]] = {
     "vitals": Vitals,
-    "services": dict[str, ServiceFigures],
-    "cache": CacheFigures,
+    "services": dict[str, ServiceReport],
+    "cache": CacheReport,
     "config": Configuration,
     "state": State,
-    "replica": ReplicaFigures,
-    "shards": dict[Annotated[str, Meta(pattern=rf"^{PLAIN_NAME.pattern}\Z")], ShardFigures],
+    "replica": ReplicaReport,
+    "shards": dict[Annotated[str, Meta(pattern=rf"^{PLAIN_NAME.pattern}\Z")], ShardReport],
 }
 
 

@@ -6,7 +6,6 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from agent.core.gossip.chance import Chance, pick
 from agent.core.gossip.departed import Member
 from agent.core.gossip.invalidation import InvalidationConfig, Invalidator
 from agent.core.gossip.io import (
@@ -45,6 +44,7 @@ from agent.core.gossip.messages import (
     encode,
 )
 from agent.core.gossip.nodes import Limits, Nodes, delta_bytes, pack, positions_bytes
+from agent.core.gossip.rng import Rng, pick
 from agent.core.gossip.state import NodeState
 
 HOUSEKEEP_S: Final = 5.0
@@ -72,7 +72,7 @@ class GossipConfig(Struct, frozen=True):
 class GossipCore:
     """See the package for the host's duties. name, generation: this life of this agent. chance: seeded in the simulator."""
 
-    def __init__(self, name: str, generation: int, config: GossipConfig, chance: Chance, now: float) -> None:
+    def __init__(self, name: str, generation: int, config: GossipConfig, chance: Rng, now: float) -> None:
         self.name = name
         self.config = config
         self.chance = chance

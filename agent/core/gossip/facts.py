@@ -58,7 +58,7 @@ class EndpointState(Struct, frozen=True, array_like=True):
     ejected: bool = False
 
 
-class Judgements(Struct, frozen=True, array_like=True):
+class EndpointReports(Struct, frozen=True, array_like=True):
     """Key `judge:<service>`. By address; only those that are not closed and in. Urgent."""
 
     endpoints: Annotated[dict[Short, EndpointState], Meta(max_length=64)] = {}
@@ -77,13 +77,13 @@ class Announced(Struct, frozen=True, array_like=True):
     healthy: bool = True
 
 
-class Far(Struct, frozen=True, array_like=True):
+class RemoteEndpoints(Struct, frozen=True, array_like=True):
     """Key `far:<region>:<part>`. Endpoints of a whole region, as its gateways tell other regions and those tell their agents. Urgent."""
 
     endpoints: Annotated[tuple[Announced, ...], Meta(max_length=256)] = ()
 
 
-class FarRegions(Struct, frozen=True, array_like=True):
+class RemoteRegions(Struct, frozen=True, array_like=True):
     """Key `regions`. From gateways: what others call this region, and the other regions with a gateway that is there, with the round trip
     to the nearest of theirs, seconds (0: not measured)."""
 
@@ -131,7 +131,7 @@ CLIENT: Final = 4
 SEAT_ROLES: Final = ("absent", "learner", "voter", "leader", "client")
 
 
-class Seat(Struct, frozen=True, array_like=True):
+class MemberInfo(Struct, frozen=True, array_like=True):
     """Key `seat:<group>`. An agent's place in a consensus group. group_id: 0 where it is of none. member: the id of its log. address,
     port: where it hears members. role: of SEAT_ROLES; wants: the most that it may be, LEARNER, VOTER or CLIENT. expect, ballot, promised:
     of founding. durable: its log outlives the process. leaving: it is about to stop for good. tags: digest of what its build knows.
@@ -156,7 +156,7 @@ class Seat(Struct, frozen=True, array_like=True):
     floor: Annotated[int, Meta(ge=0, le=9_007_199_254_740_991)] = 0
 
 
-class Door(Struct, frozen=True, array_like=True):
+class RegionEndpoint(Struct, frozen=True, array_like=True):
     """Key `door:<group>`. Where an agent hears other regions' global group. member: of the global group that its region is, or would be;
     group_id: the global group's that it has promised to be of, 0 for none. leads: it leads its region. name: the agent's, where another
     tells of it. Urgent."""
@@ -169,10 +169,10 @@ class Door(Struct, frozen=True, array_like=True):
     name: Short = ""
 
 
-class Doors(Struct, frozen=True, array_like=True):
+class RegionEndpoints(Struct, frozen=True, array_like=True):
     """Key `doors:<group>:<region>`. A region's doors, as its gateways tell other regions and those tell their agents. Urgent."""
 
-    doors: Annotated[tuple[Door, ...], Meta(max_length=16)] = ()
+    doors: Annotated[tuple[RegionEndpoint, ...], Meta(max_length=16)] = ()
 
 
 class Shares(Struct, frozen=True, array_like=True):
@@ -184,7 +184,7 @@ class Shares(Struct, frozen=True, array_like=True):
     spaces: Annotated[tuple[Annotated[str, Meta(max_length=160)], ...], Meta(max_length=64)] = ()
 
 
-class Chair(Struct, frozen=True, array_like=True):
+class CoordinatorEndpoint(Struct, frozen=True, array_like=True):
     """Key `chair`. Where a coordinator hears agents. leads: it is the one that decides now. Urgent."""
 
     address: Short
@@ -195,40 +195,55 @@ class Chair(Struct, frozen=True, array_like=True):
 Fact = (
     Health
     | Load
-    | Judgements
+    | EndpointReports
     | Announced
-    | Far
-    | FarRegions
+    | RemoteEndpoints
+    | RemoteRegions
     | HotKeys
     | Asked
     | CacheUse
     | RoundTrips
-    | Seat
-    | Door
-    | Doors
+    | MemberInfo
+    | RegionEndpoint
+    | RegionEndpoints
     | Shares
-    | Chair
+    | CoordinatorEndpoint
 )
 T = TypeVar(
-    "T", Health, Load, Judgements, Announced, Far, FarRegions, HotKeys, Asked, CacheUse, RoundTrips, Seat, Door, Doors, Shares, Chair
+    "T",
+    Health,
+    Load,
+    EndpointReports,
+    Announced,
+    RemoteEndpoints,
+    RemoteRegions,
+    HotKeys,
+    Asked,
+    CacheUse,
+    RoundTrips,
+    MemberInfo,
+    RegionEndpoint,
+    RegionEndpoints,
+    Shares,
+    CoordinatorEndpoint,
 )
 
 _KINDS: Final[dict[str, type[Fact]]] = {
     "health": Health,
     "load": Load,
-    "judge": Judgements,
+    "judge": EndpointReports,
     "endpoint": Announced,
-    "far": Far,
-    "regions": FarRegions,
+    "far": RemoteEndpoints,
+    "regions": RemoteRegions,
     "hot": HotKeys,
     "asked": Asked,
     "cache": CacheUse,
     "peers": RoundTrips,
-    "seat": Seat,
-    "door": Door,
-    "doors": Doors,
+    "seat": MemberInfo,
+    "door": RegionEndpoint,
+    "doors": RegionEndpoints,
     "shares": Shares,
-    "chair": Chair,
+    "chair": CoordinatorEndpoint,
 }
 _encoder = msgspec.msgpack.Encoder()
 

@@ -11,7 +11,6 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from agent.core.gossip.chance import Chance, pick
 from agent.core.gossip.contexts import CONTEXT_BYTES_MAX, CONTEXT_MAX, context_bytes
 from agent.core.gossip.departed import Departed
 from agent.core.gossip.io import Apply, Broadcast, Effect, Invalidate, Issued, MarkStale, SendPacket, Want
@@ -29,6 +28,7 @@ from agent.core.gossip.messages import (
     encode,
 )
 from agent.core.gossip.repair import Repairs
+from agent.core.gossip.rng import Rng, pick
 from agent.core.gossip.streams import Ring, Shed, StreamState, batches, invalidation_bytes
 from agent.core.gossip.tree import children
 from agent.core.gossip.waits import Wait, Waits
@@ -79,7 +79,7 @@ class InvalidationConfig(Struct, frozen=True):
 class Invalidator:
     """The core. Calls append to `effects`; the gossip core hands them on."""
 
-    def __init__(self, name: str, generation: int, config: InvalidationConfig, chance: Chance, live: list[str], now: float) -> None:
+    def __init__(self, name: str, generation: int, config: InvalidationConfig, chance: Rng, live: list[str], now: float) -> None:
         self.name = name
         self.config = config
         self.chance = chance

@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.core.gossip.chance import pick
 from agent.core.gossip.messages import PACKET_BYTES, Ask, Invalidation, Invalidations, Lost, Stream, Streams
+from agent.core.gossip.rng import pick
 from agent.core.gossip.streams import BORDER, StreamState, batches
 
 if TYPE_CHECKING:

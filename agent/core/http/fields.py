@@ -46,7 +46,7 @@ CACHE_STATUS: Final = 1 << 28
 SERVER: Final = 1 << 29
 TRACESTATE: Final = 1 << 30
 SHARD: Final = 1 << 31
-"""X-Pilotfish-Shard: what agents say to each other of the shard that a request is for (agent.proxy.shardset)."""
+"""X-Pilotfish-Shard: what agents say to each other of the shard that a request is for (agent.proxy.shards.shard_set)."""
 
 FLAGS: Final[dict[bytes, int]] = {
     b"host": HOST,

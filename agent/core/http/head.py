@@ -10,7 +10,7 @@ from typing import Final
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, LinePredictor, parse_line
-from agent.core.http.repeats import NO_OPTIONS, options_of, read_request_line, read_status_line
+from agent.core.http.parse_cache import NO_OPTIONS, options_of, read_request_line, read_status_line
 
 NO_BODY: Final = 0
 LENGTH: Final = 1

@@ -6,9 +6,9 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.machine.commands import BarrierEnter, BarrierLeave
+from agent.core.machine.locks import Owner, complaint_of
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
-from agent.core.machine.seats import Owner, complaint_of
 from agent.core.machine.shared import Shared
 
 VERSION: Final = 1

@@ -6,9 +6,9 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.machine.commands import CounterAdd, CounterDelete
+from agent.core.machine.locks import complaint_of
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Footprint, Part, PartType
-from agent.core.machine.seats import complaint_of
 from agent.core.machine.shared import Shared
 
 VERSION: Final = 1

@@ -6,13 +6,13 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.machine import commands as c
-from agent.core.machine.frozen import Frozen, rows_of
 from agent.core.machine.history import History
-from agent.core.machine.ordered import Ordered
+from agent.core.machine.kv_snapshot import KvSnapshot, rows_of
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.records import Event, Item, Record, item_of
 from agent.core.machine.registry import Part
 from agent.core.machine.shared import Shared
+from agent.core.machine.sorted_keys import SortedKeys
 
 VERSION: Final = 1
 NO_BOUND: Final = 1 << 62
@@ -24,12 +24,12 @@ class Store(Part):
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
         self.records: dict[bytes, Record] = {}
-        self.order = Ordered()
+        self.order = SortedKeys()
         self.history = History()
         self.bytes = 0
         """Keys and values together."""
         self.leased: dict[int, set[bytes]] = {}
-        self._frozen: list[Frozen] = []
+        self._frozen: list[KvSnapshot] = []
         """Snapshots that have not told all keys yet."""
 
     # -- reading
@@ -278,14 +278,14 @@ class Store(Part):
         return len(self.records) * 8 <= limits.keys * 7 and self.bytes * 2 <= limits.store_bytes
 
     def freeze(self) -> Iterator[Any]:
-        """Copies the pointers of the history; keys are told as they were while they change (`frozen.py`)."""
-        frozen = Frozen(len(self.records))
+        """Copies the pointers of the history; keys are told as they were while they change (`kv_snapshot.py`)."""
+        frozen = KvSnapshot(len(self.records))
         rows = rows_of(frozen, self.order, self.records, self.history.compacted, self.history.kept(), self._thaw)
         next(rows)
         self._frozen.append(frozen)
         return rows
 
-    def _thaw(self, frozen: Frozen) -> None:
+    def _thaw(self, frozen: KvSnapshot) -> None:
         if frozen in self._frozen:
             self._frozen.remove(frozen)
 

@@ -13,13 +13,13 @@ from agent.core.machine.commands import Once
 from agent.core.machine.config import Limits
 from agent.core.machine.counters import COUNTERS_PART, Counters
 from agent.core.machine.envelope import UNREADABLE, unseal
+from agent.core.machine.idempotency import ONCE, IdempotencyTable
 from agent.core.machine.kv import Store
 from agent.core.machine.kv_part import KV
 from agent.core.machine.leases import LEASES, Leases
-from agent.core.machine.once import ONCE, OnceTable
+from agent.core.machine.locks import ELECTIONS_PART, LOCKS_PART, Elections, Locks
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Part, Registry, UnknownCommand
-from agent.core.machine.seats import ELECTIONS_PART, LOCKS_PART, Elections, Locks
 from agent.core.machine.sessions import SESSIONS, Sessions
 from agent.core.machine.shared import Shared
 from agent.core.machine.snapshot import Restored, Snapshot, digest_of, read_snapshot
@@ -62,7 +62,7 @@ class Machine:
         self.counters: Counters = self._part("counters", Counters)
         self.barriers: Barriers = self._part("barriers", Barriers)
         self.sessions: Sessions = self._part("sessions", Sessions)
-        self.once: OnceTable = self._part("once", OnceTable)
+        self.once: IdempotencyTable = self._part("once", IdempotencyTable)
         self.leases.holders = [part for part in self.parts.values() if part is not self.leases]
         self.once.execute = self._execute
 

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from agent.core.modes.controller import Figures
+from agent.core.modes.controller import GroupStats
 from agent.core.modes.epoch import FAST, ORDERED, Tuning
 from agent.core.modes.forest import Forest, problem_with
 
@@ -53,7 +53,7 @@ def row(rtt_s: float, loss: float, conflicts: float, mode: int, election_ms: int
     return (log(max(rtt_s, RTT_S_MIN)), loss, conflicts, float(mode == FAST), log(election_ms))
 
 
-def choose(forest: Forest, figures: Figures, modes: tuple[int, ...]) -> tuple[int, int, float]:
+def choose(forest: Forest, figures: GroupStats, modes: tuple[int, ...]) -> tuple[int, int, float]:
     """The mode, the election timeout in ms, and the logarithm of the time."""
     return min(
         (
@@ -82,7 +82,7 @@ class Adviser:
         self._since = self._agreed = 0
         self._before = self.advice = None
 
-    def look(self, mode: int, tuning: Tuning, figures: Figures, *, may_switch: bool) -> Advice | None:
+    def look(self, mode: int, tuning: Tuning, figures: GroupStats, *, may_switch: bool) -> Advice | None:
         """What is to be brought about now; None: nothing other than what is. may_switch: the mode is not anybody else's to choose."""
         self._since += 1
         if mode not in (ORDERED, FAST) or not figures.rtt_s:

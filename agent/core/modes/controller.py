@@ -11,7 +11,7 @@ from msgspec import Struct
 from agent.core.modes.epoch import BYZANTINE, BYZANTINE_VOTERS, FAST, NAMES, ORDERED, Tuning
 
 
-class Figures(Struct, frozen=True):
+class GroupStats(Struct, frozen=True):
     """Of the last window. `conflicts`: share of commands that touched what another under way touched. `rtt_s`: median round trip between
     voters. `loss`: share of messages lost. `wrong`: messages that no correct member and no network makes (`Suspicions.wrong`).
     `cross_region`: share of commands that came from another region than the leader's. `commands_s`: rate."""
@@ -51,7 +51,7 @@ class Rules(Struct, frozen=True):
     """and an epoch lasts at least so many, but for suspicion, which does not wait."""
 
 
-class Wish(Struct, frozen=True):
+class ModeRecommendation(Struct, frozen=True):
     mode: int
     hierarchical: bool = False
     why: str = ""
@@ -76,7 +76,7 @@ class Controller:
         self._since = self._calm = self._agreed = 0
         self._wish = None
 
-    def look(self, mode: int, hierarchical: bool, figures: Figures) -> Wish | None:
+    def look(self, mode: int, hierarchical: bool, figures: GroupStats) -> ModeRecommendation | None:
         self._since += 1
         self._calm = 0 if figures.wrong else self._calm + 1
         if self.pinned:
@@ -94,20 +94,20 @@ class Controller:
             return None
         return wish
 
-    def _wanted(self, mode: int, hierarchical: bool, figures: Figures) -> Wish:
+    def _wanted(self, mode: int, hierarchical: bool, figures: GroupStats) -> ModeRecommendation:
         rules = self.rules
         if figures.wrong >= rules.byzantine_wrong and mode != BYZANTINE:
             if figures.voters >= BYZANTINE_VOTERS:
-                return Wish(BYZANTINE, hierarchical, f"{figures.wrong} wrong messages")
+                return ModeRecommendation(BYZANTINE, hierarchical, f"{figures.wrong} wrong messages")
         if mode == BYZANTINE and self._calm < rules.byzantine_calm_windows:
-            return Wish(BYZANTINE, hierarchical)
+            return ModeRecommendation(BYZANTINE, hierarchical)
         layered = self._layered(hierarchical, figures)
         fast = self._fast(mode == FAST, figures)
         chosen = FAST if fast else ORDERED
         why = f"conflicts {figures.conflicts:.1%}, round trip {figures.rtt_s * 1000:.1f} ms, loss {figures.loss:.1%}"
-        return Wish(chosen, layered, f"{NAMES[chosen]}{' by region' if layered else ''}: {why}")
+        return ModeRecommendation(chosen, layered, f"{NAMES[chosen]}{' by region' if layered else ''}: {why}")
 
-    def _fast(self, is_fast: bool, figures: Figures) -> bool:
+    def _fast(self, is_fast: bool, figures: GroupStats) -> bool:
         rules = self.rules
         if is_fast:
             return (
@@ -117,7 +117,7 @@ class Controller:
             )
         return figures.conflicts <= rules.fast_conflicts and figures.rtt_s >= rules.fast_rtt_s and figures.loss <= rules.fast_loss
 
-    def _layered(self, is_layered: bool, figures: Figures) -> bool:
+    def _layered(self, is_layered: bool, figures: GroupStats) -> bool:
         rules = self.rules
         local = 1.0 - figures.cross_region
         if figures.regions < 2:

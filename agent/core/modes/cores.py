@@ -9,14 +9,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.core.modes.epoch import BYZANTINE, EpochState, decode_epoch, first_term, wrong_with
-from agent.core.modes.opening import LED, RESTARTED, Make
+from agent.core.modes.initial_state import LED, RESTARTED, Make
 from agent.core.pbft.config import PbftConfig
+from agent.core.pbft.context import Sign, Verify
 from agent.core.pbft.core import Pbft
-from agent.core.pbft.desk import Sign, Verify
 from agent.core.pbft.normal import Acceptable, anything
 from agent.core.raft.config import RaftConfig
+from agent.core.raft.context import Rng
 from agent.core.raft.core import Raft
-from agent.core.raft.desk import Chance
 from agent.core.replica.io import Replica
 from agent.core.replica.log import Recovered
 
@@ -66,7 +66,7 @@ def maker(
     group: bytes,
     raft: RaftConfig,
     pbft: PbftConfig,
-    random: Chance,
+    random: Rng,
     keys_of: KeysOf | None,
     acceptable: Acceptable = anything,
     spoil: Callable[[Replica], None] | None = None,

@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from agent.core.modes.belief import Belief
+from agent.core.modes.end_notices import EndNotices
 from agent.core.modes.epoch import (
     BYZANTINE,
     FAST,
@@ -34,10 +34,22 @@ from agent.core.modes.epoch import (
     next_state,
     wrong_with,
 )
+from agent.core.modes.epoch_storage import EpochStorage
+from agent.core.modes.initial_state import (
+    LED,
+    RESTARTED,
+    SWITCHED,
+    InitialState,
+    Make,
+    first_view,
+    following,
+    in_terms,
+    opened,
+    unwritten,
+    up_to_end,
+)
 from agent.core.modes.messages import Ask, Ended, Tagged
-from agent.core.modes.opening import LED, RESTARTED, SWITCHED, Make, Opening, first_view, following, in_terms, opened, unwritten, up_to_end
-from agent.core.modes.paper import Paper
-from agent.core.modes.plain import passed, passes
+from agent.core.modes.passthrough import passed, passes
 from agent.core.raft.messages import FastRecord
 from agent.core.replica import io
 from agent.core.replica.io import Began, Changed, Deliver, Effect, FastPropose, Persist, Propose, Proposed, Receive, Refused, Send
@@ -52,7 +64,7 @@ class Epochs:
     def __init__(self, me: int, make: Make, recovered: Recovered, now: float, first: EpochState | None = None) -> None:
         self.me = me
         self._make = make
-        self._paper = paper = Paper(recovered, first)
+        self._paper = paper = EpochStorage(recovered, first)
         state = paper.state
         self.members = recovered.snapshot.members if recovered.snapshot.index > state.index else state.members
         self.switches = 0
@@ -66,7 +78,7 @@ class Epochs:
         self._tagged: Tagged | None = None
         """The last one: the same message often goes to several."""
         self._later: list[io.Input] = []
-        self._belief = Belief()
+        self._belief = EndNotices()
         self._out: list[Effect] = []
         self._waking = True
         self._plain = False
@@ -152,7 +164,7 @@ class Epochs:
         """The first step of a life: what a start of the process finds is said once, before anything else is heard."""
         self._waking = False
         first = self._opening.first
-        self._opening = Opening(Recovered())
+        self._opening = InitialState(Recovered())
         if first:
             self._out.append(Deliver(first))
             self._last = first[-1]

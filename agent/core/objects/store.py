@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from agent.core.cache.bookkeeping import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.cache.eviction import make_policy
 from agent.core.cache.eviction.base import Node, Policy
-from agent.core.cache.shelf import PartStats, PurgeMarks, Sweep, TagIndex
 from agent.core.objects.item import Item, cost_bytes, worth
 from agent.core.objects.policy import NamespacePolicy
 from agent.core.objects.record import Record

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from agent.core.pbft.desk import Desk
+from agent.core.pbft.context import PbftContext
 from agent.core.pbft.messages import NULL, Checkpoint, Decision, NewView, Prepared, Proposal, ViewChange, Vouch
 
 
@@ -19,7 +19,7 @@ class Plan(Struct, frozen=True):
     digests: tuple[bytes, ...]
 
 
-def wrong_with_proof(desk: Desk, proof: tuple[Checkpoint, ...]) -> str:
+def wrong_with_proof(desk: PbftContext, proof: tuple[Checkpoint, ...]) -> str:
     """A stable checkpoint: a quorum signed the same (4.3)."""
     if len({one.sender for one in proof}) < desk.quorum:
         return "fewer checkpoints than a quorum"
@@ -28,7 +28,7 @@ def wrong_with_proof(desk: Desk, proof: tuple[Checkpoint, ...]) -> str:
     return wrong_with_signers(desk, proof)
 
 
-def wrong_with_vouches(desk: Desk, vouches: tuple[Vouch, ...]) -> str:
+def wrong_with_vouches(desk: PbftContext, vouches: tuple[Vouch, ...]) -> str:
     """A snapshot's digest: f + 1 signed it, one of which is correct (OSDI 1999, 4.6; TOCS 2002, 4.6)."""
     if len({one.sender for one in vouches}) < desk.f + 1:
         return "fewer vouches than f + 1"
@@ -37,7 +37,7 @@ def wrong_with_vouches(desk: Desk, vouches: tuple[Vouch, ...]) -> str:
     return wrong_with_signers(desk, vouches)
 
 
-def wrong_with_signers(desk: Desk, signed: tuple[Checkpoint, ...] | tuple[Vouch, ...]) -> str:
+def wrong_with_signers(desk: PbftContext, signed: tuple[Checkpoint, ...] | tuple[Vouch, ...]) -> str:
     for one in signed:
         if one.sender not in desk.voters:
             return "a signer who is no voter"
@@ -46,7 +46,7 @@ def wrong_with_signers(desk: Desk, signed: tuple[Checkpoint, ...] | tuple[Vouch,
     return ""
 
 
-def wrong_with_prepared(desk: Desk, cert: Prepared) -> str:
+def wrong_with_prepared(desk: PbftContext, cert: Prepared) -> str:
     """The primary's proposal and prepares of different backups: with the primary a quorum (4.2)."""
     primary = desk.primary(cert.view)
     backups = {sender for sender, _ in cert.prepares}
@@ -63,7 +63,7 @@ def wrong_with_prepared(desk: Desk, cert: Prepared) -> str:
     return ""
 
 
-def wrong_with_decision(desk: Desk, decision: Decision) -> str:
+def wrong_with_decision(desk: PbftContext, decision: Decision) -> str:
     """committed(m, v, n): a quorum said so, f + 1 correct members among it."""
     senders = {sender for sender, _ in decision.commits}
     if len(senders) < desk.quorum or len(senders) != len(decision.commits) or not senders <= set(desk.voters):
@@ -75,7 +75,7 @@ def wrong_with_decision(desk: Desk, decision: Decision) -> str:
     return ""
 
 
-def wrong_with_view_change(desk: Desk, change: ViewChange) -> str:
+def wrong_with_view_change(desk: PbftContext, change: ViewChange) -> str:
     if change.sender not in desk.voters or not desk.proves(change.sender, change):
         return "a signature that is wrong"
     if change.stable:
@@ -109,7 +109,7 @@ def plan(changes: tuple[ViewChange, ...]) -> Plan:
     return Plan(base.stable, base.proof, digests)
 
 
-def wrong_with_new_view(desk: Desk, new: NewView, checked: Mapping[int, ViewChange]) -> str:
+def wrong_with_new_view(desk: PbftContext, new: NewView, checked: Mapping[int, ViewChange]) -> str:
     """Everyone does the primary's computation again (4.4). `checked`: view-changes by sender that were found right before."""
     primary = desk.primary(new.view)
     if not desk.proves(primary, new):

@@ -10,17 +10,17 @@ from math import inf
 from msgspec.structs import replace
 
 from agent.core.pbft import messages as m
-from agent.core.pbft.board import Board, Diverged
 from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.desk import Desk, Sign, Verify
+from agent.core.pbft.context import PbftContext, Sign, Verify
 from agent.core.pbft.durable import decode_extra, encode_extra, restore
 from agent.core.pbft.ending import EndProof, checked_end, encode_end
 from agent.core.pbft.evidence import Suspicions
 from agent.core.pbft.normal import Acceptable, Normal, anything
 from agent.core.pbft.reads import Reads
+from agent.core.pbft.replica_state import Diverged, ReplicaState
 from agent.core.pbft.requests import Requests
 from agent.core.pbft.state import Ends, Placed, State, genesis, never
-from agent.core.pbft.transfer import Giver, Laggard
+from agent.core.pbft.transfer import StateReceiver, StateSender
 from agent.core.pbft.views import Views
 from agent.core.replica import io
 from agent.core.replica.io import Deliver, Effect, Persist, ReadChunk, Refused
@@ -52,18 +52,18 @@ class Pbft:
         if not members.voters or members.outgoing:
             raise ValueError("a Byzantine group has its voters from the start of its epoch, and changes them with the next")
         self.members = members
-        self.desk = Desk(me, members.voters, members.learners, config, sign, verify)
+        self.desk = PbftContext(me, members.voters, members.learners, config, sign, verify)
         term = max(recovered.snapshot.term, config.first_term)
         beginning = genesis(config.context, recovered.snapshot.index, term)
-        self.board = board = Board(self.desk, beginning, ends)
+        self.board = board = ReplicaState(self.desk, beginning, ends)
         self._begun = bool(recovered.hard.extra)
         if self._begun:
             restore(board, decode_extra(recovered.hard.extra), recovered)
         else:
             board.marks = (board.stable,)
         board.blank = board.blank or blank
-        self.laggard = Laggard(board, members, self._adopt, self._on_stable)
-        self.giver = Giver(board)
+        self.laggard = StateReceiver(board, members, self._adopt, self._on_stable)
+        self.giver = StateSender(board)
         self.views = Views(board, members, self.laggard.behind, self._on_stable, self._on_entered)
         self.normal = Normal(board, self.views.give_up, self._on_executed, acceptable)
         self.normal.try_stable = self._try_stable

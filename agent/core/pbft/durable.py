@@ -9,8 +9,8 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from agent.core.pbft.board import Board
 from agent.core.pbft.messages import NULL, Batch, Checkpoint, Prepared, Proposal, Request, Row
+from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.slots import Slot
 from agent.core.pbft.state import State, render, table_of, with_done
 from agent.core.replica.log import Entry, Recovered
@@ -116,7 +116,7 @@ def record_of(slot: Slot) -> Record:
     )
 
 
-def encode_extra(board: Board) -> bytes:
+def encode_extra(board: ReplicaState) -> bytes:
     records = tuple(record_of(slot) for slot in board.slots.in_order() if slot.proposal or slot.cert or slot.decided)
     return _encoder.encode(
         Extra(
@@ -144,7 +144,7 @@ def decode_extra(data: bytes) -> Extra:
     return extra
 
 
-def restore(board: Board, extra: Extra, recovered: Recovered) -> None:
+def restore(board: ReplicaState, extra: Extra, recovered: Recovered) -> None:
     """Bring a new board to where the old one was. Raises ValueError where log and state do not belong together."""
     board.view, board.active, board.reserved = extra.view, extra.active, extra.reserved
     board.proof = extra.proof
@@ -178,7 +178,7 @@ def restore(board: Board, extra: Extra, recovered: Recovered) -> None:
     _restore_history(board, recovered)
 
 
-def _restore_history(board: Board, recovered: Recovered) -> None:
+def _restore_history(board: ReplicaState, recovered: Recovered) -> None:
     snapshot = recovered.snapshot.index
     entries = tuple(entry for entry in recovered.entries if snapshot < entry.index <= board.executed.index)
     if not board.blank and snapshot + len(entries) < board.executed.index:
@@ -187,7 +187,7 @@ def _restore_history(board: Board, recovered: Recovered) -> None:
     board.history.extend(entries)
 
 
-def _restore_slot(board: Board, slot: Slot, record: Record, state: State, by_index: dict[int, Entry]) -> None:
+def _restore_slot(board: ReplicaState, slot: Slot, record: Record, state: State, by_index: dict[int, Entry]) -> None:
     """Give it its place again: a batch that was executed in part gives other entries than its requests, and stands whole in the record."""
     if record.kept is not None:
         slot.entries, slot.after, slot.placed = render(state, record.seq, record.kept, board.ends)
@@ -207,7 +207,7 @@ def _restore_slot(board: Board, slot: Slot, record: Record, state: State, by_ind
     slot.after = State(record.seq, record.index, record.term, record.chain, table, record.ended)
 
 
-def _take_snapshot(board: Board, extra: Extra, snapshot: int) -> None:
+def _take_snapshot(board: ReplicaState, extra: Extra, snapshot: int) -> None:
     """The newest snapshot is beyond what the records reach: it was fetched, or taken just before the crash."""
     known = [*board.marks, *([state_of(extra.incoming)] if extra.incoming is not None else [])]
     state = next((one for one in known if one.index == snapshot), None)

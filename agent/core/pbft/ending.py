@@ -4,7 +4,7 @@ import msgspec
 from msgspec import Struct
 
 from agent.core.pbft.certificates import wrong_with_proof
-from agent.core.pbft.desk import Desk
+from agent.core.pbft.context import PbftContext
 from agent.core.pbft.messages import Checkpoint
 from agent.core.pbft.state import link
 from agent.core.pbft.wire import WireError, check_proof
@@ -24,7 +24,7 @@ def encode_end(proof: EndProof) -> bytes:
     return msgspec.msgpack.encode(proof)
 
 
-def checked_end(desk: Desk, data: bytes) -> EndProof | None:
+def checked_end(desk: PbftContext, data: bytes) -> EndProof | None:
     """None for what proves nothing."""
     try:
         proof = _decoder.decode(data)

@@ -6,7 +6,6 @@ written. A batch with a commit quorum is executed even if not prepared locally, 
 
 from collections.abc import Callable
 
-from agent.core.pbft.board import Board, Diverged
 from agent.core.pbft.certificates import wrong_with_decision
 from agent.core.pbft.messages import (
     NULL,
@@ -22,6 +21,7 @@ from agent.core.pbft.messages import (
     Proposal,
     Request,
 )
+from agent.core.pbft.replica_state import Diverged, ReplicaState
 from agent.core.pbft.slots import Slot
 from agent.core.pbft.state import Placed, is_done, render
 from agent.core.pbft.wire import KINDS, batch_digest
@@ -38,7 +38,9 @@ def anything(origin: int, kind: int, command: bytes) -> bool:
 class Normal:
     """`give_up(why)`: leave this view. `executed(placed)`: a batch was. `try_stable(seq)`: is there a stable checkpoint now?"""
 
-    def __init__(self, board: Board, give_up: Callable[[str], None], executed: Callable[[Placed], None], acceptable: Acceptable) -> None:
+    def __init__(
+        self, board: ReplicaState, give_up: Callable[[str], None], executed: Callable[[Placed], None], acceptable: Acceptable
+    ) -> None:
         self._board = board
         self._desk = board.desk
         self._give_up = give_up

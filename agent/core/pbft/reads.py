@@ -12,8 +12,8 @@ from math import inf
 
 from msgspec import Struct
 
-from agent.core.pbft.board import Board
 from agent.core.pbft.messages import ReadAnswer, ReadAsk
+from agent.core.pbft.replica_state import ReplicaState
 from agent.core.replica.io import ReadReady, Refused
 
 
@@ -41,7 +41,7 @@ def decide(answers: list[int], quorum: int, faults: int) -> int | None:
 class Reads:
     """Tickets of one step share a question. `order(nonce)` puts a mark into the log, whose execution calls `ordered`."""
 
-    def __init__(self, board: Board, first_nonce: int) -> None:
+    def __init__(self, board: ReplicaState, first_nonce: int) -> None:
         self._board = board
         self._desk = board.desk
         self._nonce = first_nonce

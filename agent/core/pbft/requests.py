@@ -7,11 +7,11 @@ all members, which then monitor the primary too.
 from collections.abc import Callable
 from math import inf
 
-from agent.core.pbft.board import Board
 from agent.core.pbft.messages import PrePrepare, Request, StableProof, Status
 from agent.core.pbft.normal import Normal
+from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import Placed, State, is_done
-from agent.core.pbft.transfer import Giver
+from agent.core.pbft.transfer import StateSender
 from agent.core.pbft.views import Views
 from agent.core.replica.io import Proposed, Refused
 from agent.core.replica.log import NOOP, Entry
@@ -25,7 +25,7 @@ COMMAND_BYTES = 32
 
 
 class Requests:
-    def __init__(self, board: Board, normal: Normal, views: Views) -> None:
+    def __init__(self, board: ReplicaState, normal: Normal, views: Views) -> None:
         self._board = board
         self._desk = board.desk
         self._normal = normal
@@ -162,7 +162,7 @@ class Requests:
 
     # -- what was lost on the way
 
-    def catch_up(self, sender: int, status: Status, views: Views, giver: Giver) -> None:
+    def catch_up(self, sender: int, status: Status, views: Views, giver: StateSender) -> None:
         """What the sender lacks, at most twice in `status_s`."""
         board, desk = self._board, self._desk
         if desk.now - self._answered.get(sender, -inf) < board.config.status_s / 2:

@@ -9,9 +9,9 @@ from math import inf
 
 from msgspec.structs import replace
 
-from agent.core.pbft.board import Board
 from agent.core.pbft.certificates import wrong_with_proof, wrong_with_vouches
 from agent.core.pbft.messages import Checkpoint, EntriesAre, FetchChunk, FetchEntries, Offer, Part, StableProof, Vouch
+from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State, link, table_of
 from agent.core.pbft.wire import table_digest
 from agent.core.replica.io import SnapshotStored, StoreChunk
@@ -21,11 +21,11 @@ Proved = Callable[[State, tuple[Checkpoint, ...]], None]
 Adopted = Callable[[State, tuple[Checkpoint, ...], tuple[Entry, ...]], None]
 
 
-class Laggard:
+class StateReceiver:
     """`target`: a stable checkpoint beyond what is executed here. `adopted(state, proof, entries)`: this state was fetched; the proof is
     empty for a snapshot's that f + 1 vouch for. `proved(state, proof)`: what was executed here before is stable."""
 
-    def __init__(self, board: Board, members: Members, adopted: Adopted, proved: Proved) -> None:
+    def __init__(self, board: ReplicaState, members: Members, adopted: Adopted, proved: Proved) -> None:
         self._board = board
         self._desk = board.desk
         self._members = members
@@ -238,10 +238,10 @@ class Laggard:
         return self._due
 
 
-class Giver:
+class StateSender:
     """The other side: entries as long as they are kept, then the newest snapshot that f + 1 vouch for."""
 
-    def __init__(self, board: Board) -> None:
+    def __init__(self, board: ReplicaState) -> None:
         self._board = board
         self._desk = board.desk
         self._vouches: dict[int, dict[int, Vouch]] = {}

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from math import inf
 
-from agent.core.pbft.board import Board
 from agent.core.pbft.certificates import Plan, plan, wrong_with_new_view, wrong_with_view_change
 from agent.core.pbft.messages import Checkpoint, NewView, Proposal, ViewChange
+from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State
 from agent.core.replica.io import Changed
 from agent.core.replica.log import Members
@@ -16,7 +16,7 @@ class Views:
 
     def __init__(
         self,
-        board: Board,
+        board: ReplicaState,
         members: Members,
         on_proof: Callable[[tuple[Checkpoint, ...]], None],
         on_stable: Callable[[State, tuple[Checkpoint, ...]], None],

@@ -24,7 +24,7 @@ class Outcome(Struct, frozen=True, gc=False):
 
 
 class PeerCacheClient(Protocol):
-    """The agents that share what they have cached, ourselves among them (agent.cluster.fleet.service). Nothing here raises."""
+    """The agents that share what they have cached, ourselves among them (agent.cluster.peer_cache.service). Nothing here raises."""
 
     async def fill(self, space: str, key: bytes, wait_s: float) -> Outcome:
         """Ask the key's home for it, or for leave to load it; wait there while another does."""

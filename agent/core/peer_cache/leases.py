@@ -24,7 +24,8 @@ NOT_MINE: Final = 7
 """The key has another home by now."""
 
 PASS_S: Final = 5.0
-"""How long nobody waits for a key whose response was not to be shared; as agents themselves do (agent.proxy.passes), and shorter."""
+"""How long nobody waits for a key whose response was not to be shared; as agents themselves do (agent.proxy.cache.hit_for_pass),
+and shorter."""
 PASSES_MAX: Final = 10_000
 LEASES_MAX: Final = 65_536
 """Keys that are being loaded at once; of further ones everybody loads for itself."""

@@ -13,7 +13,7 @@ Planning is deterministic. Steps 4 and 5 always reduce the sum of squared loads,
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from agent.core.placement.desk import Desk, Piece
+from agent.core.placement.draft import Draft, Piece
 from agent.core.placement.model import Loads, Member, Plan, Rules, Slice, imbalance, percent
 from agent.core.placement.slots import SLOTS
 
@@ -46,7 +46,7 @@ def plan_slices(
         return Plan("no member is there: every slice stays with who had it last", slices)
     if not slices:
         slices = first_cut(len(members), rules)
-    desk = Desk(slices, members, loads, pinned, version)
+    desk = Draft(slices, members, loads, pinned, version)
     before = imbalance((Slice(piece.start, piece.end, piece.before) for piece in desk.pieces), desk.members, loads)
     reasons = []
     forced = _rehouse(desk, members, rules)
@@ -76,7 +76,7 @@ def first_cut(members: int, rules: Rules) -> tuple[Slice, ...]:
     return tuple(Slice(number * SLOTS // count, (number + 1) * SLOTS // count) for number in range(count))
 
 
-def _rehouse(desk: Desk, members: Collection[Member], rules: Rules) -> float:
+def _rehouse(desk: Draft, members: Collection[Member], rules: Rules) -> float:
     """Owners for what lacks them; the share of keys that this moves. The heaviest are placed first, so that the light ones even it out."""
     leaving = {member.id for member in members if member.draining}
     forced = 0.0
@@ -99,7 +99,7 @@ def _rehouse(desk: Desk, members: Collection[Member], rules: Rules) -> float:
     return forced
 
 
-def _owners_wanted(desk: Desk, piece: Piece, rules: Rules) -> int:
+def _owners_wanted(desk: Draft, piece: Piece, rules: Rules) -> int:
     """More than usual for a single slot that one member cannot well carry; back to fewer only when half of that would do."""
     if rules.replicas_max <= rules.replicas or piece.end - piece.start > 1:
         return rules.replicas
@@ -110,7 +110,7 @@ def _owners_wanted(desk: Desk, piece: Piece, rules: Rules) -> int:
     return min(max(wanted, rules.replicas), rules.replicas_max)
 
 
-def _merge(desk: Desk, rules: Rules) -> int:
+def _merge(desk: Draft, rules: Rules) -> int:
     """Join neighbours of the same owners whose load together is below the mean, while there are more slices than members want."""
     surplus = len(desk.pieces) - min(len(desk.members) * rules.slices_per_member_max // 2, SLICES_MAX // 2)
     if surplus <= 0:
@@ -129,7 +129,7 @@ def _merge(desk: Desk, rules: Rules) -> int:
     return merges
 
 
-def _cut_hot(desk: Desk, rules: Rules) -> int:
+def _cut_hot(desk: Draft, rules: Rules) -> int:
     """Cut what is far above the mean slice, and the heaviest while members have too few to be evened out with."""
     most = min(len(desk.members) * rules.slices_per_member_max, SLICES_MAX)
     least = min(len(desk.members) * rules.slices_per_member_min, SLICES_MAX)
@@ -167,7 +167,7 @@ def _names(names: Collection[str]) -> str:
     return ", ".join(first) + (f" and {len(names) - len(first)} others" if len(names) > len(first) else "")
 
 
-def _welcome(desk: Desk, rules: Rules) -> float:
+def _welcome(desk: Draft, rules: Rules) -> float:
     """Give new members their share, a slice at a time from the most loaded; the share of the keys that this moves."""
     single = {name for name, pieces in desk.held.items() if len(pieces) < 2}  # has nothing that it could spare
     if len(single) == len(desk.members):
@@ -189,7 +189,7 @@ def _welcome(desk: Desk, rules: Rules) -> float:
     return moved / SLOTS
 
 
-def _even_out(desk: Desk, rules: Rules) -> float:
+def _even_out(desk: Draft, rules: Rules) -> float:
     """Weighted moves; the share of keys that they take from the budget."""
     left = int(rules.churn_max * SLOTS)
     moved = 0
@@ -208,11 +208,13 @@ def _even_out(desk: Desk, rules: Rules) -> float:
     return moved / SLOTS
 
 
-def _carry_out(desk: Desk, piece: Piece, giver: str, taker: str, why: str) -> None:
+def _carry_out(desk: Draft, piece: Piece, giver: str, taker: str, why: str) -> None:
     desk.set_owners(piece, [taker if owner == giver else owner for owner in piece.owners], why)
 
 
-def _next_move(desk: Desk, slots_max: int, mean: float, stuck: set[str], to: str = "", least: float = 0.0) -> tuple[Piece, str, str] | None:
+def _next_move(
+    desk: Draft, slots_max: int, mean: float, stuck: set[str], to: str = "", least: float = 0.0
+) -> tuple[Piece, str, str] | None:
     """What to move, from whom, and to whom (`to`, or else the least loaded): of the most loaded member that has something which can go, and
     carries more than `least`. stuck: members that have nothing more to give in this plan, for whoever takes has ever more."""
     for load, giver in reversed(desk.order):
@@ -227,7 +229,7 @@ def _next_move(desk: Desk, slots_max: int, mean: float, stuck: set[str], to: str
     return None
 
 
-def _best_move(desk: Desk, giver: str, slots_max: int, mean: float, to: str) -> tuple[Piece, str] | None:
+def _best_move(desk: Draft, giver: str, slots_max: int, mean: float, to: str) -> tuple[Piece, str] | None:
     """The slice of the giver whose move takes most off the higher of the two for each slot moved."""
     best: tuple[float, int, Piece, str] | None = None
     high = desk.relative(giver)
@@ -248,7 +250,7 @@ def _best_move(desk: Desk, giver: str, slots_max: int, mean: float, to: str) -> 
     return (best[2], best[3]) if best is not None else None
 
 
-def _crowds(desk: Desk, piece: Piece, giver: str, taker: str) -> bool:
+def _crowds(desk: Draft, piece: Piece, giver: str, taker: str) -> bool:
     """Whether the move would put two owners into one zone that are not in one now."""
     rest = desk.zones_of(piece, giver)
     return (desk.members[taker].zone or taker) in rest and (desk.members[giver].zone or giver) not in rest

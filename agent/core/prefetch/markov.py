@@ -16,7 +16,7 @@ HALVE_AT: Final = 512
 """A context's counts are halved when they come to this together, so that what it learnt long ago fades."""
 
 
-class Guess(NamedTuple):
+class Prediction(NamedTuple):
     """probability: that it is the next key. order: of the longest context that says so. seen: how often that came up (fading)."""
 
     key: bytes
@@ -55,7 +55,7 @@ class Learner(Protocol):
 
     def learn(self, trail: tuple[bytes, ...], key: bytes) -> None: ...
 
-    def guess(self, trail: tuple[bytes, ...]) -> list[Guess]: ...
+    def guess(self, trail: tuple[bytes, ...]) -> list[Prediction]: ...
 
 
 class Markov:
@@ -82,9 +82,9 @@ class Markov:
             contexts[name] = context
             context.add(key)
 
-    def guess(self, trail: tuple[bytes, ...], limit: int = SUCCESSORS) -> list[Guess]:
+    def guess(self, trail: tuple[bytes, ...], limit: int = SUCCESSORS) -> list[Prediction]:
         """What comes after these keys, the most likely first. Probabilities of all of them come to at most 1."""
-        found: dict[bytes, Guess] = {}
+        found: dict[bytes, Prediction] = {}
         left = 1.0
         for order in range(min(len(trail), ORDERS), 0, -1):
             context = self._contexts.get(trail[-order:])
@@ -96,7 +96,7 @@ class Markov:
                 known = found.get(key)
                 probability = count * unit
                 if known is None:
-                    found[key] = Guess(key, probability, order, context.total)
+                    found[key] = Prediction(key, probability, order, context.total)
                 else:
                     found[key] = known._replace(probability=known.probability + probability)
             left = len(context.counts) * unit

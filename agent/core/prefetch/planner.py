@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from agent.core.hot.spacesaving import SpaceSaving
 from agent.core.modes.forest import Forest
-from agent.core.prefetch.company import MARK, WINDOW, Company
+from agent.core.prefetch.cooccurrence import MARK, WINDOW, Cooccurrence
+from agent.core.prefetch.cost_model import Budget, Price, gain_ms
 from agent.core.prefetch.markov import Learner, Markov, Trails
 from agent.core.prefetch.samples import Calibration, Contest, Features, Reservoir
-from agent.core.prefetch.worth import Budget, Price, gain_ms
 
 WATCHED_MAX: Final = 4_096
 """Guesses that are watched at a time, and fetched objects that nobody has used yet."""
@@ -32,7 +32,7 @@ FADE_S: Final = 60.0
 """How often a key is asked for fades by e in this time."""
 
 
-class PrefetchFigures:
+class PrefetchStats:
     """Counts. used, wasted: of what was fetched, what somebody asked for while it was there, and what nobody did."""
 
     def __init__(self) -> None:
@@ -101,12 +101,12 @@ class Planner:
         named: bool = False,
         likely_least: float = 0.0,
     ) -> None:
-        self.figures = PrefetchFigures()
+        self.figures = PrefetchStats()
         self.samples = Reservoir(samples_max, random_below)
         self.use(ranker)
         self._believed = Calibration()
         """What the chain says."""
-        self.chain: Learner = Company(contexts_max) if named else Markov(contexts_max)
+        self.chain: Learner = Cooccurrence(contexts_max) if named else Markov(contexts_max)
         self.trails = Trails(visitors_max, gap_s, WINDOW) if named else Trails(visitors_max, gap_s)
         self.budget = budget
         self.price = price

@@ -3,7 +3,7 @@
 from math import inf
 
 from agent.core.raft.config import RaftConfig
-from agent.core.raft.desk import FOLLOWER, LEADER, Chance, Counters, Desk
+from agent.core.raft.context import FOLLOWER, LEADER, Counters, RaftContext, Rng
 from agent.core.raft.fast.submissions import Submissions
 from agent.core.raft.follower import Follower
 from agent.core.raft.leader import Leader
@@ -55,8 +55,8 @@ from agent.core.replica.log import Entry, Members, Recovered
 class Raft:
     """`me`: our id in the group. `recovered`: what the log on disk said; without members, the replica waits to be let in."""
 
-    def __init__(self, me: int, config: RaftConfig, random: Chance, recovered: Recovered, now: float) -> None:
-        desk = Desk(me, config, random, recovered, now)
+    def __init__(self, me: int, config: RaftConfig, random: Rng, recovered: Recovered, now: float) -> None:
+        desk = RaftContext(me, config, random, recovered, now)
         self._desk = desk
         self._replication = Replication(desk)
         self._reads = Reads(desk)

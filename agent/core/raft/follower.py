@@ -1,13 +1,13 @@
 """The follower's side of log replication (3.5) and snapshot installation (5.3)."""
 
-from agent.core.raft.desk import Desk
+from agent.core.raft.context import RaftContext
 from agent.core.raft.messages import Append, AppendReply, Heartbeat, HeartbeatReply, SnapshotChunk, SnapshotReply
 from agent.core.replica.io import Compact, SnapshotStored, StoreChunk
 from agent.core.replica.log import Entry, SnapshotMeta
 
 
 class Follower:
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: RaftContext) -> None:
         self._desk = desk
         self._verified = 0
         """Our log is the leader's of this term up to here."""

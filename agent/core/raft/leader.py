@@ -5,7 +5,7 @@ from math import inf
 from typing import Final
 
 from agent.core.raft import quorum
-from agent.core.raft.desk import LEADER, Desk
+from agent.core.raft.context import LEADER, RaftContext
 from agent.core.raft.fast.ordering import Ordering
 from agent.core.raft.membership import Membership
 from agent.core.raft.messages import AppendReply, FastRecord, Gone, Heartbeat, HeartbeatReply, Held, SnapshotReply
@@ -23,7 +23,7 @@ PATIENCE: Final = 0.1
 
 
 class Leader:
-    def __init__(self, desk: Desk, replication: Replication, reads: Reads, handover: Handover) -> None:
+    def __init__(self, desk: RaftContext, replication: Replication, reads: Reads, handover: Handover) -> None:
         self._desk = desk
         self._replication = replication
         self._reads = reads

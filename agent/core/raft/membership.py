@@ -10,7 +10,7 @@ import msgspec
 
 from agent.core.raft import confchange
 from agent.core.raft.config import MEMBERS_MAX, PRIORITY_MAX, VOTERS_MAX
-from agent.core.raft.desk import Desk
+from agent.core.raft.context import RaftContext
 from agent.core.raft.replication import Replication
 from agent.core.replica.io import Change, Proposed
 from agent.core.replica.log import MEMBERS, Members, Peer
@@ -21,7 +21,7 @@ replace = msgspec.structs.replace
 class Membership:
     """`append(kind, data)`: put an entry into the log, send it; its index."""
 
-    def __init__(self, desk: Desk, replication: Replication, append: Callable[[int, bytes], int]) -> None:
+    def __init__(self, desk: RaftContext, replication: Replication, append: Callable[[int, bytes], int]) -> None:
         self._desk = desk
         self._replication = replication
         self._append = append

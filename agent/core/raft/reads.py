@@ -7,7 +7,7 @@ leader; if the two form a majority, the query replaces the round. Reads pending 
 from collections import deque
 from math import inf
 
-from agent.core.raft.desk import LEADER, Desk
+from agent.core.raft.context import LEADER, RaftContext
 from agent.core.raft.messages import ReadReply, ReadRequest
 from agent.core.replica.io import Read, ReadReady
 
@@ -16,7 +16,7 @@ Asker = tuple[int, int, bool]
 
 
 class Reads:
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: RaftContext) -> None:
         self._desk = desk
         self._early: list[Asker] = []
         self._gathering: list[Asker] = []

@@ -1,6 +1,6 @@
 """The leader's side of log replication: probing, pipelining, flow control (10.2.1) and chunked snapshots."""
 
-from agent.core.raft.desk import Desk
+from agent.core.raft.context import RaftContext
 from agent.core.raft.messages import Append, AppendReply, SnapshotChunk, SnapshotReply
 from agent.core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from agent.core.replica.io import Chunk, ReadChunk
@@ -9,7 +9,7 @@ from agent.core.replica.io import Chunk, ReadChunk
 class Replication:
     """`progress`: of every other member. `match`: what each, ourselves among them, is known to have durably."""
 
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: RaftContext) -> None:
         self._desk = desk
         self.progress: dict[int, Progress] = {}
         self.match: dict[int, int] = {}

@@ -1,6 +1,6 @@
 """Leadership transfer (3.10): on request, to a higher-priority voter, or away from a departing leader or a slow or full disk."""
 
-from agent.core.raft.desk import Desk
+from agent.core.raft.context import RaftContext
 from agent.core.raft.messages import TimeoutNow
 from agent.core.raft.progress import REPLICATE, Progress
 from agent.core.raft.replication import Replication
@@ -10,7 +10,7 @@ BACKOFF_MAX = 64
 
 
 class Handover:
-    def __init__(self, desk: Desk, replication: Replication) -> None:
+    def __init__(self, desk: RaftContext, replication: Replication) -> None:
         self._desk = desk
         self._replication = replication
         self.target = 0

@@ -8,14 +8,14 @@ from collections.abc import Callable
 from math import inf
 
 from agent.core.raft import quorum
-from agent.core.raft.desk import CANDIDATE, FOLLOWER, LEADER, PRECANDIDATE, Desk
+from agent.core.raft.context import CANDIDATE, FOLLOWER, LEADER, PRECANDIDATE, RaftContext
 from agent.core.raft.messages import Held, VoteReply, VoteRequest
 
 
 class Elections:
     """`won`: called when this replica has become the leader; `lead_ends`: when it gives up being one."""
 
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: RaftContext) -> None:
         self._desk = desk
         self._votes: dict[int, bool] = {}
         self._held: dict[int, tuple[Held, ...]] = {}

@@ -22,7 +22,7 @@ class Window(Struct, frozen=True):
 
 
 def totals(figures: Mapping[str, Any], slow_from: int) -> Window:
-    """Of one agent's `ServiceFigures` as they came."""
+    """Of one agent's `ServiceReport` as they came."""
     latency: Sequence[int] = figures.get("latency") or ()
     return Window(int(figures.get("requests", 0)) - not_sent(figures), int(figures.get("errors", 0)), sum(latency[slow_from:]))
 

@@ -1,6 +1,6 @@
 """What one service is given: which requests are let in, which endpoint each of them gets, when one is tried again.
 
-A choice looks at two endpoints, never at all; who may be chosen is the roster's business (agent.core.routing.roster).
+A choice looks at two endpoints, never at all; who may be chosen is the roster's business (agent.core.routing.endpoint_set).
 """
 
 from collections import OrderedDict
@@ -13,8 +13,8 @@ from agent.core.routing.budget import RetryBudget, full_jitter_s
 from agent.core.routing.concurrency import AdaptiveLimit
 from agent.core.routing.config import Breaker, Retries, Service
 from agent.core.routing.endpoint import CANCELLED, GUILTLESS, OK, TIMEOUT, Endpoint, record_outcome
+from agent.core.routing.endpoint_set import EndpointSet
 from agent.core.routing.latency import LatencyWindow
-from agent.core.routing.roster import Roster
 
 ADMITTED: Final = 0
 REQUESTS_MAX: Final = 1
@@ -36,7 +36,7 @@ def reason_text(reason: int) -> tuple[str, str]:
     return "UO", "as many requests are under way as limits.requests_max allows"
 
 
-class Cluster(Roster):
+class Cluster(EndpointSet):
     """One service's endpoints and protection. `now` is monotonic seconds everywhere."""
 
     def __init__(self, name: str, service: Service, zone: str, seed: int, region: str = "") -> None:

@@ -3,7 +3,7 @@
 from collections import OrderedDict
 
 from agent.core.http.head import RequestHead
-from agent.core.http.repeats import brief
+from agent.core.http.parse_cache import brief
 from agent.core.routing.config import RateLimit
 
 

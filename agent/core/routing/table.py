@@ -20,7 +20,7 @@ from agent.core.routing.match import Matcher, host_of, plain_path
 from agent.core.routing.ratelimit import Limiter
 from agent.core.routing.rewrite import Rewriter, redirect_location
 from agent.core.routing.shift import takes_requests
-from agent.core.routing.texts import text_conflicts
+from agent.core.routing.text_validation import text_conflicts
 
 Answer = tuple[int, list[tuple[bytes, bytes]], bytes]
 """Status, fields and body of a response that needs no upstream."""

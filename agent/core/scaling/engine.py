@@ -10,9 +10,9 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.scaling.forecast import Forecaster, Seasonal
-from agent.core.scaling.pace import Pace
 from agent.core.scaling.policy import Policy
 from agent.core.scaling.pools import Mix, mix
+from agent.core.scaling.stabilization import Stabilizer
 from agent.core.scaling.targets import Reading, Want, tolerated, want, whole
 
 REPORTED_S: Final = 30.0
@@ -69,7 +69,7 @@ class Engine:
         self.forecaster = forecaster or Seasonal(horizon(policy), (policy.forecast.quantile,))
         self.carried = 0.0
         """The load that a replica has at its targets, as learnt; 0: not known yet."""
-        self.pace = Pace()
+        self.pace = Stabilizer()
         self._minute = -1
         self._loads: list[float] = []
 

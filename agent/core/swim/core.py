@@ -9,7 +9,7 @@ from math import inf
 from typing import Final
 
 from agent.core.swim.config import SwimConfig
-from agent.core.swim.desk import NACK, QUIET, REAP, RELAY, SUSPICION, Counters, Desk
+from agent.core.swim.context import NACK, QUIET, REAP, RELAY, SUSPICION, Counters, SwimContext
 from agent.core.swim.gossip import Gossip
 from agent.core.swim.io import (
     Broadcast,
@@ -78,7 +78,7 @@ class Swim:
         self._lost_s = 0.0
         self._left_at = inf
         self._left = False
-        desk = Desk(config, own, uniform, now, sizer)
+        desk = SwimContext(config, own, uniform, now, sizer)
         self._desk = desk
         self._rules = Rules(desk)
         self._prober = Prober(desk, self._rules)

@@ -2,14 +2,14 @@
 
 from math import inf
 
-from agent.core.swim.desk import Desk
+from agent.core.swim.context import SwimContext
 from agent.core.swim.io import SendPacket
 from agent.core.swim.messages import Dead, Ping, Place
 from agent.core.swim.pushpull import Exchange
 
 
 class Gossip:
-    def __init__(self, desk: Desk, exchange: Exchange) -> None:
+    def __init__(self, desk: SwimContext, exchange: Exchange) -> None:
         self._desk = desk
         self._exchange = exchange
         self.reconnect_at = inf

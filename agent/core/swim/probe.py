@@ -6,7 +6,7 @@ SWIM sections 3.1 and 4.3, with Lifeguard's local health awareness, nacks and bu
 from math import inf
 from typing import Final
 
-from agent.core.swim.desk import NACK, RELAY, Desk
+from agent.core.swim.context import NACK, RELAY, SwimContext
 from agent.core.swim.io import SendPacket
 from agent.core.swim.members import Member, place_of
 from agent.core.swim.messages import SUSPECT, Ack, IndirectPing, Nack, Ping, Place, Suspect
@@ -50,7 +50,7 @@ class Relay:
 
 
 class Prober:
-    def __init__(self, desk: Desk, rules: Rules) -> None:
+    def __init__(self, desk: SwimContext, rules: Rules) -> None:
         self._desk = desk
         self._rules = rules
         self._probe: Probe | None = None

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf, log2
 from typing import Final
 
-from agent.core.swim.desk import Desk
+from agent.core.swim.context import SwimContext
 from agent.core.swim.io import JoinEnded, MergeState, StreamReply
 from agent.core.swim.messages import Error, Message, Place, PushPull
 from agent.core.swim.rules import Rules
@@ -15,7 +15,7 @@ JOINS_MAX: Final = 256
 
 
 class Exchange:
-    def __init__(self, desk: Desk, rules: Rules, app_state: Callable[[bool], bytes]) -> None:
+    def __init__(self, desk: SwimContext, rules: Rules, app_state: Callable[[bool], bytes]) -> None:
         self._desk = desk
         self._rules = rules
         self._app_state = app_state

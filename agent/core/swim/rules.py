@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import structs
 
-from agent.core.swim.desk import QUIET, REAP, SUSPICION, Desk
+from agent.core.swim.context import QUIET, REAP, SUSPICION, SwimContext
 from agent.core.swim.members import Member, place_of
 from agent.core.swim.messages import ALIVE, DEAD, LEFT, SUSPECT, Alive, Dead, NodeState, Place, Suspect
 from agent.core.swim.suspicion import Suspicion
@@ -26,7 +26,7 @@ def overlaps(ours: tuple[int, ...], theirs: tuple[int, ...]) -> bool:
 
 
 class Rules:
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: SwimContext) -> None:
         self._desk = desk
 
     def announce(self) -> None:

@@ -11,12 +11,12 @@ from agent.admin.api import AdminApi, RequestError, json_response
 from agent.features.cluster import views
 from agent.features.cluster.spec import CLUSTER, MESH, NO_CLUSTER
 from agent.framework.context import AgentContext
-from agent.proxy.purging import subject
+from agent.proxy.cache.purging import subject
 from agent.runtime.bodies import read_json
 from agent.runtime.events import EventRing
 
 if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
+    from agent.cluster.node import ClusterNode
 
 KEY_BYTES: Final = (16, 24, 32)
 EVENT_KINDS: Final = frozenset(("join", "update", "suspect", "refute", "fail", "leave", "reap", "conflict", "key"))
@@ -38,7 +38,7 @@ class ClusterApi(AdminApi):
         if self.ring is not None:
             self.ring.close()
 
-    def _fabric(self) -> "Fabric":
+    def _fabric(self) -> "ClusterNode":
         fabric = self.agent.get(CLUSTER)
         if fabric is None:
             raise RequestError(404, NO_CLUSTER)

@@ -1,6 +1,6 @@
 """Runs the cluster node and connects it to the proxy."""
 
-from agent.cluster.fabric import Fabric
+from agent.cluster.node import ClusterNode
 from agent.core.gossip.facts import CacheUse
 from agent.core.routing.endpoint import EndpointSpec
 from agent.features.cluster.mesh import Mesh
@@ -12,7 +12,7 @@ from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.proxy.config import Announcement
-from agent.proxy.counters import CLASSES, HIT, REVALIDATED, SHARED, STALE
+from agent.proxy.telemetry.counters import CLASSES, HIT, REVALIDATED, SHARED, STALE
 
 ANSWERED = (HIT, STALE, REVALIDATED, SHARED)
 
@@ -64,10 +64,10 @@ class ClusterFeature(Feature):
         self.mesh.stop()
 
 
-def make_node(agent: AgentContext, settings: Settings) -> Fabric:
+def make_node(agent: AgentContext, settings: Settings) -> ClusterNode:
     """The agent's part in its cluster, not started yet."""
     assert settings.cluster is not None
-    fabric = Fabric(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)
+    fabric = ClusterNode(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)
     if settings.cluster.wan is not None:
         from agent.cluster.gateway import Gateway  # only gateways load it
 

@@ -7,24 +7,24 @@ from typing import TYPE_CHECKING, Final, Protocol
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.outbox import Outbox
 from agent.core.cache.rules import key_of
-from agent.core.gossip.face import AnnouncedEndpoint, LocalFacts, PurgeResult, Reported
-from agent.core.gossip.facts import Announced, EndpointState, Health, Judgements, Load
+from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Health, Load
+from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, Reported
 from agent.core.gossip.invalidation import OBJECT_KINDS
 from agent.core.gossip.messages import Invalidation
-from agent.core.routing.advice import Advice, RemoteLoads
 from agent.core.routing.breaker import CLOSED, OPEN
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.directory import FAILED, PRESENT, Directory
 from agent.core.routing.endpoint import EndpointSpec
+from agent.core.routing.peer_reports import Advice, RemoteLoads
 from agent.core.routing.zones import latency_class
 from agent.features.cluster.hot_keys import HotDigest
 from agent.features.cluster.load_probes import LoadProbes
 from agent.framework.context import AgentContext
 from agent.framework.load import AppReport, LoadMeter
 from agent.proxy.announcer import Announcer
+from agent.proxy.cache.purging import KINDS, purge
 from agent.proxy.config import Announcement
-from agent.proxy.purging import KINDS, purge
-from agent.proxy.resolver import is_name
+from agent.proxy.upstream.resolver import is_name
 
 if TYPE_CHECKING:
     from agent.cluster.snapshot import Row
@@ -40,13 +40,13 @@ WITHDRAW_S: Final = 0.5
 
 
 class MeshNode(Protocol):
-    """What is used of `agent.cluster.fabric.Fabric`; tests bring one of their own."""
+    """What is used of `agent.cluster.node.ClusterNode`; tests bring one of their own."""
 
     on_endpoints: Callable[[dict[str, tuple[AnnouncedEndpoint, ...]]], None]
     on_invalidation: Callable[[Invalidation], None]
     on_mark_stale: Callable[[float, tuple[bytes, ...]], None]
     on_loads: Callable[[dict[str, Reported]], None]
-    on_judgements: Callable[[dict[str, dict[str, Judgements]]], None]
+    on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None]
     facts: Callable[[], LocalFacts]
     running: bool
 
@@ -212,13 +212,13 @@ class Mesh:
             return Health(1, f"the event loop is {agent.loop_lag_s * 1000:.0f} ms late")
         return Health()
 
-    def _judgements(self) -> dict[str, Judgements]:
+    def _judgements(self) -> dict[str, EndpointReports]:
         now = self.agent.loop.time()
-        found: dict[str, Judgements] = {}
+        found: dict[str, EndpointReports] = {}
         for name, cluster in self.agent.path.clusters.items():
             judged = _judged(cluster, now)
             if judged and name != "application" and len(name) <= 128:
-                found[name] = Judgements(judged)
+                found[name] = EndpointReports(judged)
         return found
 
     def holders(self, service: str, host: bytes, target: bytes) -> tuple[list[str], int]:
@@ -249,7 +249,7 @@ class Mesh:
             raise LookupError(member)
         return await self.fabric.ask_load(member, wait_s)
 
-    def on_judgements(self, judgements: dict[str, dict[str, Judgements]]) -> None:
+    def on_judgements(self, judgements: dict[str, dict[str, EndpointReports]]) -> None:
         """Live members' judgements, by service."""
         now = self.agent.loop.time()
         for peer in self._opened.keys() - judgements.keys():

@@ -3,11 +3,11 @@
 from typing import TYPE_CHECKING, Final
 
 from agent.framework.metrics import COUNTER, GAUGE, Families, MetricDefinitions
-from agent.proxy.purging import KINDS
+from agent.proxy.cache.purging import KINDS
 
 if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
     from agent.cluster.gateway import Gateway
+    from agent.cluster.node import ClusterNode
     from agent.features.cluster.mesh import Mesh
 
 
@@ -82,7 +82,7 @@ METRICS: Final[MetricDefinitions] = {
 }
 
 
-def cluster_metrics(families: Families, fabric: "Fabric") -> None:
+def cluster_metrics(families: Families, fabric: "ClusterNode") -> None:
     figures = fabric.figures
     gossip = figures.gossip()
     counters = fabric.swim.counters

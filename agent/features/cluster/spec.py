@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
+    from agent.cluster.node import ClusterNode
     from agent.features.cluster.mesh import Mesh
 
-CLUSTER: "ServiceKey[Fabric]" = ServiceKey("cluster")
+CLUSTER: "ServiceKey[ClusterNode]" = ServiceKey("cluster")
 MESH: "ServiceKey[Mesh]" = ServiceKey("mesh")
 """Both are published in `setup`."""
 NO_CLUSTER = (

@@ -6,7 +6,7 @@ from typing import Final
 from agent.cluster.config import ClusterConfig
 from agent.cluster.validate import REGION_BYTES_MAX, WILDCARDS
 from agent.cluster.validate import problems as cluster_problems
-from agent.core.routing.texts import health_conflicts
+from agent.core.routing.text_validation import health_conflicts
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 

@@ -50,7 +50,7 @@ def withheld(own: "Mesh | None") -> list[str]:
 
 def cache_use(path: "DataPath") -> dict[str, int]:
     """What this agent's store holds, and how much it was asked and answered."""
-    from agent.proxy.counters import CLASSES, OUTCOMES
+    from agent.proxy.telemetry.counters import CLASSES, OUTCOMES
 
     found: dict[str, int] = {}
     for counters in path.counters.values():

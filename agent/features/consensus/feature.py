@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from agent.cluster.board import FabricBoard
 from agent.cluster.consensus.service import Consensus
+from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.core.machine.machine import BUILT_IN
 from agent.core.machine.registry import Registry
@@ -29,7 +29,7 @@ from agent.state.api import StateApi
 
 if TYPE_CHECKING:
     from agent.cluster.consensus.config import ConsensusConfig
-    from agent.cluster.fabric import Fabric
+    from agent.cluster.node import ClusterNode
     from agent.runtime.api.server import ApiServer
 
 SWITCH_S: Final = 0.0005
@@ -67,7 +67,7 @@ class ConsensusFeature(Feature):
 
 
 async def start_consensus(
-    agent: AgentContext, config: "ConsensusConfig", fabric: "Fabric", server: "ApiServer"
+    agent: AgentContext, config: "ConsensusConfig", fabric: "ClusterNode", server: "ApiServer"
 ) -> tuple[Consensus, StateApi]:
     """This agent's part in its group, on its way, and what applications see of it. Raises OSError where it cannot listen."""
     cluster = fabric.config
@@ -76,7 +76,7 @@ async def start_consensus(
         files = TlsFiles(cluster.tls.certificate, cluster.tls.key, cluster.tls.authorities)
         tls = fabric.tls or MutualTls(files, cluster.tls.trust_domain, cluster.tls.paths)
     place, own_place = places(fabric, config.bind, config.advertise)
-    board = FabricBoard(fabric)
+    board = GossipDirectory(fabric)
     wide = config.hierarchy
     own = config
     registry: Registry | None = None
@@ -127,7 +127,7 @@ async def start_consensus(
     return consensus, state_api
 
 
-def places(fabric: "Fabric", bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
+def places(fabric: "ClusterNode", bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
     """Where to listen, and what others are told of it once the port is known."""
     host, _, port = bind.rpartition(":")
     bound = host.strip("[]")

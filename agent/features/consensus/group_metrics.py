@@ -4,10 +4,10 @@ from typing import TYPE_CHECKING, Final
 
 from agent.core.histogram import Histogram
 from agent.framework.metrics import Families
-from agent.runtime.wal.face import SYNC_BUCKETS_S
+from agent.runtime.wal.interfaces import SYNC_BUCKETS_S
 
 if TYPE_CHECKING:
-    from agent.cluster.consensus.life import Membership
+    from agent.cluster.consensus.lifecycle import Membership
     from agent.cluster.consensus.service import Consensus
     from agent.runtime.peers.transport import PeerTransport
 

@@ -6,9 +6,9 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from agent import __version__
-from agent.cluster.board import FabricBoard
-from agent.control.control import Control, Identity
-from agent.control.shelf import Shelf
+from agent.cluster.directory import GossipDirectory
+from agent.control.client import ControlClient, Identity
+from agent.control.document_cache import DocumentCache
 from agent.core.control.sections import Said
 from agent.core.swim.messages import Place
 from agent.features.cluster.spec import CLUSTER, MESH
@@ -22,7 +22,7 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
 from agent.runtime.discovery import parse_place
-from agent.runtime.vitals import Vitals
+from agent.runtime.resource_usage import Vitals
 
 if TYPE_CHECKING:
     from agent.control.config import ControlConfig
@@ -59,11 +59,11 @@ class ControlFeature(Feature):
         await self.control.stop("drained")
 
 
-def make_control(agent: AgentContext, config: "ControlConfig") -> Control:
+def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
     """The agent's end of the stream, to be started once the agent's addresses are known. Raises OSError where a file cannot be read."""
     node = agent.get(CLUSTER)
     keys, tls = secured(config.security, node)
-    board = FabricBoard(node) if node is not None else None
+    board = GossipDirectory(node) if node is not None else None
     named = [parse_place(text, 1) for text in config.coordinators]
     shuffle(named)  # not everybody at the first one
 
@@ -74,8 +74,8 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> Control:
         return agent.settings.control.interval if agent.settings.control is not None else config.interval
 
     identity = Identity(agent.agent_id, agent.settings.agent.region, agent.settings.agent.zone, __version__, round(agent.started_at, 3))
-    shelf = Shelf(Path(config.directory), agent.log) if config.directory else None
-    control = Control(identity, places, interval_s, agent.log, keys, tls, shelf=shelf)
+    shelf = DocumentCache(Path(config.directory), agent.log) if config.directory else None
+    control = ControlClient(identity, places, interval_s, agent.log, keys, tls, shelf=shelf)
     mesh = agent.get(MESH)
     reports = Reports(agent, Vitals().read if mesh is None else lambda: mesh.meter.vitals.last)
     for section in ("vitals", "services", "replica", "cache", "config", "state"):

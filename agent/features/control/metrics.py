@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import Families, MetricDefinitions
 
 if TYPE_CHECKING:
-    from agent.control.control import Control
+    from agent.control.client import ControlClient
 
 CONTROL_PREFIX: Final = "pilotfish_control_"
 _WAY: Final = ("direction",)
@@ -30,7 +30,7 @@ METRICS: Final[MetricDefinitions] = {
 }
 
 
-def control_metrics(families: Families, control: "Control") -> None:
+def control_metrics(families: Families, control: "ControlClient") -> None:
     row = control.shown()
     families.add(CONTROL_PREFIX + "connected", (), float(row["connected"]))
     families.add(CONTROL_PREFIX + "lease_seconds", (), row["lease_s"])

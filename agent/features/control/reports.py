@@ -4,13 +4,13 @@ from collections.abc import Callable
 from time import monotonic, perf_counter
 from typing import Final
 
-from agent.core.control.sections import CacheFigures, Configuration, ReplicaFigures, ServiceFigures, State, Vitals
+from agent.core.control.sections import CacheReport, Configuration, ReplicaReport, ServiceReport, State, Vitals
 from agent.core.routing.cluster import Cluster
 from agent.features.control.spec import CONTROL
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.load import waiting
-from agent.proxy.counters import CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL, MISS, REVALIDATED, SHARED, STALE, ServiceCounters
+from agent.proxy.telemetry.counters import CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL, MISS, REVALIDATED, SHARED, STALE, ServiceCounters
 
 SERVICES_MAX: Final = 128
 """What fits a section, whatever their names and figures are."""
@@ -48,7 +48,7 @@ class Reports:
         self._agent = agent
         self._load = load
         self._before: dict[str, _Totals] = {}
-        self._application: ServiceFigures | None = None
+        self._application: ServiceReport | None = None
         """At the last report, where its requests come through the ingress."""
         self._read_at = perf_counter()
         self._settings: Settings | None = None
@@ -60,7 +60,7 @@ class Reports:
         lag_ms = round(agent.loop_lag_s * 1000.0, 1)
         return Vitals(cpu=round(cpu, 2), memory=round(memory, 2), loop_lag_ms=lag_ms, connections=len(agent.path.connections))
 
-    def services(self) -> dict[str, ServiceFigures]:
+    def services(self) -> dict[str, ServiceReport]:
         path = self._agent.path
         now = perf_counter()
         passed_s, self._read_at = max(now - self._read_at, 0.001), now
@@ -74,7 +74,7 @@ class Reports:
         self._application = figures.get(APPLICATION)
         return figures
 
-    def replica(self) -> ReplicaFigures:
+    def replica(self) -> ReplicaReport:
         """To be read after `services`."""
         agent, settings = self._agent, self._agent.settings
         service = settings.control.service if settings.control is not None else ""
@@ -88,11 +88,11 @@ class Reports:
             metrics.update({f"{name}_s": ms / 1000 for name, ms in (("p50", found.p50_ms), ("p99", found.p99_ms)) if ms is not None})
         if (control := agent.get(CONTROL)) is not None and control.said.until > monotonic():
             metrics.update(control.said.metrics)
-        return ReplicaFigures(service=service or next((one.service for one in settings.announce), ""), metrics=metrics)
+        return ReplicaReport(service=service or next((one.service for one in settings.announce), ""), metrics=metrics)
 
-    def cache(self) -> CacheFigures:
+    def cache(self) -> CacheReport:
         store = self._agent.path.store
-        return CacheFigures(entries=store.count, used_bytes=store.used_bytes, size_bytes=store.size_bytes)
+        return CacheReport(entries=store.count, used_bytes=store.used_bytes, size_bytes=store.size_bytes)
 
     def config(self) -> Configuration:
         agent = self._agent
@@ -106,10 +106,10 @@ class Reports:
         return State(ready=ready, draining=self._agent.draining, why="" if ready else why)
 
 
-def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceFigures:
+def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceReport:
     window = [new - old for new, old in zip(now.latency, before.latency, strict=True)]
     asked = now.asked - before.asked
-    return ServiceFigures(
+    return ServiceReport(
         requests_per_s=_rounded((now.requests - before.requests) / passed_s),
         errors_per_s=_rounded((now.errors - before.errors) / passed_s),
         p50_ms=_quantile_ms(window, 0.5),

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.control.control import Control
+    from agent.control.client import ControlClient
 
-CONTROL: "ServiceKey[Control]" = ServiceKey("control")
+CONTROL: "ServiceKey[ControlClient]" = ServiceKey("control")
 """Published in `setup`. Its `report` adds a section to the agent's reports, and `follow` subscribes to a coordinator document."""
 
 SPEC = FeatureSpec(

@@ -8,14 +8,14 @@ import msgspec
 from agent.core.routing.shift import Shift, obstacle, shifted
 from agent.core.routing.table import RouteTable
 from agent.framework.context import AgentContext
-from agent.proxy.gate import INGRESS
+from agent.proxy.listener_context import INGRESS
 
 if TYPE_CHECKING:
     from agent.core.routing.config import Service
 
 
 class TrafficShifts:
-    """Of one agent that has a coordinator. follow: `Control.follow`."""
+    """Of one agent that has a coordinator. follow: `ControlClient.follow`."""
 
     def __init__(self, agent: AgentContext, follow: Callable[[str, Callable[[bytes], None]], None]) -> None:
         self._agent = agent

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from time import monotonic, time
 from typing import TYPE_CHECKING, Any
 
-from agent.cluster.board import FabricBoard
+from agent.cluster.directory import GossipDirectory
 from agent.cluster.identity import advertised
 from agent.coordinator.agents import AgentsPart
 from agent.coordinator.audit import Audit
@@ -28,13 +28,13 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.spec import FeatureSpec, resolve
 from agent.framework.stream_security import secured
-from agent.proxy.counters import LATENCY_BOUNDS_S
+from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 from agent.runtime.build import describe
 from agent.runtime.log import Logger
 
 if TYPE_CHECKING:
     from agent.coordinator.config import CoordinatorAgents, CoordinatorStore
-    from agent.coordinator.store.face import Store
+    from agent.coordinator.store.interfaces import Store
 
 
 class CoordinatorFeature(Feature):
@@ -102,7 +102,7 @@ async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: 
         raise OSError(f"coordinator.agents: {error}") from None
     stream.address = f"[{told[0]}]:{told[1]}" if ":" in told[0] else f"{told[0]}:{told[1]}"
     if node is not None:
-        board = FabricBoard(node)
+        board = GossipDirectory(node)
         stream.announce = lambda leads: board.tell_chair(told, leads)
     agent.addresses["agents"] = [stream.address]
     return stream

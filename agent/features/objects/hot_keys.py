@@ -2,14 +2,14 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.cluster.questions import objects_asked
+from agent.cluster.member_queries import objects_asked
 from agent.features.cluster.spec import CLUSTER
 from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
 from agent.objects.hot import HotObjects
 
 if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
+    from agent.cluster.node import ClusterNode
     from agent.core.objects.config import HotConfig
     from agent.objects.service import ObjectService
 
@@ -34,7 +34,7 @@ def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService"
     return hot
 
 
-def _listen(agent: AgentContext, fabric: "Fabric", hot: HotObjects) -> None:
+def _listen(agent: AgentContext, fabric: "ClusterNode", hot: HotObjects) -> None:
     def look() -> None:
         if hot.stopped:
             return

@@ -13,7 +13,7 @@ from agent.core.objects.version import Version, VersionError
 from agent.objects.interfaces import Refused
 from agent.runtime.api.errors import ApiError
 from agent.state.api import StateApi
-from agent.state.questions import Told
+from agent.state.remote_reads import ReadResponse
 
 PREFIX: Final = b"pilotfish/objects/"
 TIMEOUT_S: Final = 5.0
@@ -143,7 +143,7 @@ def _of_item(item: Any) -> Floor:
     return Floor(None, 0) if item is None else _of_entry(bytes(item[1]), int(item[3]))
 
 
-def _heard(asked: "asyncio.Future[Floor]", reason: str, told: Told | None) -> None:
+def _heard(asked: "asyncio.Future[Floor]", reason: str, told: ReadResponse | None) -> None:
     if asked.done():
         return
     if told is None or told.status not in (200, 404):

@@ -8,7 +8,7 @@ from agent.features.prefetch.spec import PREFETCHER, policies
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.proxy.prefetch import Prefetcher
+from agent.proxy.cache.prefetch import Prefetcher
 
 
 class PrefetchFeature(Feature):

@@ -7,7 +7,7 @@ from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 if TYPE_CHECKING:
     from agent.core.cache.config import PrefetchPolicy
     from agent.framework.config import Settings
-    from agent.proxy.prefetch import Prefetcher
+    from agent.proxy.cache.prefetch import Prefetcher
 
 PREFETCHER: "ServiceKey[Prefetcher]" = ServiceKey("prefetcher")
 """Published once a service enables prefetching."""

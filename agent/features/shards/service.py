@@ -13,7 +13,7 @@ from agent.features.control.spec import CONTROL
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
-from agent.proxy.shardset import ShardSet, ShardUse
+from agent.proxy.shards.shard_set import ShardSet, ShardUse
 
 APPLICATION: Final = "application"
 LEARNED_MAX: Final = 256

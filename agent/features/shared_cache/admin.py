@@ -7,7 +7,7 @@ from aiohttp import web
 from agent.admin.api import AdminApi, RequestError
 from agent.features.cluster.spec import CLUSTER, NO_CLUSTER
 from agent.features.shared_cache.spec import SHARED_CACHE
-from agent.proxy.purging import subject
+from agent.proxy.cache.purging import subject
 
 if TYPE_CHECKING:
     from agent.features.shared_cache.service import SharedCache

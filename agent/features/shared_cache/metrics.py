@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import Families, MetricDefinitions
 
 if TYPE_CHECKING:
-    from agent.cluster.fleet.service import Fleet
+    from agent.cluster.peer_cache.service import PeerCache
     from agent.features.shared_cache.service import SharedCache
 
 _PEER: Final = "pilotfish_peer_cache_"
@@ -78,7 +78,7 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
             families.add(f"pilotfish_warm_{name}", (), warm[name])
 
 
-def _fleet(families: Families, fleet: "Fleet") -> None:
+def _fleet(families: Families, fleet: "PeerCache") -> None:
     from agent.core.peer_cache.messages import KINDS, OUTCOMES
 
     figures, home = fleet.figures, fleet.home

@@ -5,9 +5,9 @@ import random
 from typing import TYPE_CHECKING, Any, Final
 
 from agent.cluster.config import ClusterWarm
-from agent.cluster.fleet.home import Space
-from agent.cluster.fleet.service import Fleet
 from agent.cluster.identity import WILDCARDS, advertised
+from agent.cluster.peer_cache.owner import Space
+from agent.cluster.peer_cache.service import PeerCache
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.rules import key_of
 from agent.core.gossip.bloom import may_hold
@@ -24,7 +24,7 @@ from agent.proxy.remote_cache.service import RemoteCache
 from agent.runtime.discovery import parse_place
 
 if TYPE_CHECKING:
-    from agent.cluster.fabric import Fabric
+    from agent.cluster.node import ClusterNode
     from agent.runtime.redis.interfaces import Tier
 
 DIGEST_MEMBERS_MAX: Final = 64
@@ -36,14 +36,14 @@ FLUSH_S: Final = 2.0
 class SharedCache:
     """The parts, and when they begin and end."""
 
-    def __init__(self, agent: AgentContext, settings: Settings, fabric: "Fabric | None") -> None:
+    def __init__(self, agent: AgentContext, settings: Settings, fabric: "ClusterNode | None") -> None:
         self._agent = agent
         self._fabric = fabric
         self.peers = settings.cluster.peers if settings.cluster is not None else None
         self.tiers: list[Tier] = list(agent.get(TIERS) or ())
         self._objects = agent.get(OBJECTS)
         self.fleet = (
-            Fleet(self.peers, fabric, self._own_place, random.SystemRandom()) if self.peers is not None and fabric is not None else None
+            PeerCache(self.peers, fabric, self._own_place, random.SystemRandom()) if self.peers is not None and fabric is not None else None
         )
         origin = f"{agent.agent_id[:48]}~{random.SystemRandom().getrandbits(40):x}"
         self.beyond = RemoteCache(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)

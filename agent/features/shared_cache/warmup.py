@@ -7,13 +7,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from agent.cluster.fleet.channel import AskError
+from agent.cluster.peer_cache.channel import PeerRequestError
 from agent.runtime.log import Logger
 from agent.runtime.redis.interfaces import TierError
 
 if TYPE_CHECKING:
     from agent.cluster.config import ClusterWarm
-    from agent.cluster.fleet.service import Fleet
+    from agent.cluster.peer_cache.service import PeerCache
     from agent.proxy.remote_cache.hotlist import HotList
 
 LOOK_S: Final = 0.05
@@ -25,7 +25,7 @@ class CacheWarmer:
     """`reason` says why the agent waits, and is empty once it does not any more."""
 
     def __init__(
-        self, fleet: "Fleet | None", config: "ClusterWarm", log: Logger, hopes: Callable[[], bool], hot_list: "HotList | None" = None
+        self, fleet: "PeerCache | None", config: "ClusterWarm", log: Logger, hopes: Callable[[], bool], hot_list: "HotList | None" = None
     ) -> None:
         """fleet: None where agents do not ask each other; hopes: whether there may be peers at all; hot_list: where to look if none is
         there."""
@@ -78,7 +78,7 @@ class CacheWarmer:
                 space, peer, start = wanted.popleft()
                 try:
                     page, start, shift_s = await fleet.hottest(peer, space, start)
-                except AskError:
+                except PeerRequestError:
                     continue
                 if not self._keep(fleet, peer, space, page, shift_s):
                     return "full"
@@ -86,7 +86,7 @@ class CacheWarmer:
                     wanted.append((space, peer, start))
         return "done"
 
-    async def _peers_come(self, fleet: "Fleet") -> bool:
+    async def _peers_come(self, fleet: "PeerCache") -> bool:
         until = time.monotonic() + self._config.peers_timeout
         while not any(fleet.others(space) for space in fleet.spaces):
             if time.monotonic() >= until:
@@ -124,7 +124,7 @@ class CacheWarmer:
         self.things += 1
         self.bytes += octets
 
-    def _keep(self, fleet: "Fleet", peer: str, space: str, page: list[tuple[bytes, bytes]], shift_s: float) -> bool:
+    def _keep(self, fleet: "PeerCache", peer: str, space: str, page: list[tuple[bytes, bytes]], shift_s: float) -> bool:
         """False: no more fits."""
         shelf = fleet.spaces.get(space)
         if peer not in self.peers and page:

@@ -12,7 +12,8 @@ HOTTEST_MAX: Final = 4_096
 
 
 class PeerResponseStore:
-    """A space of the fleet's (agent.cluster.fleet.home). A key is a primary key, and for one of several variants a NUL and the variant."""
+    """A space of the fleet's (agent.cluster.peer_cache.owner). A key is a primary key, and for one of several variants a NUL and
+    the variant."""
 
     def __init__(self, copies: Copies, service: str) -> None:
         self._copies = copies

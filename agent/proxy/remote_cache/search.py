@@ -8,7 +8,7 @@ from agent.core.cache.vary import variant_of
 from agent.core.peer_cache.interfaces import UNHEARD, Outcome
 from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, OVER, PASS
 from agent.core.peer_cache.response import Copy
-from agent.proxy.fill import Fill
+from agent.proxy.cache.fill import Fill
 from agent.proxy.remote_cache.tiers import TierLease
 from agent.runtime.redis.interfaces import TOKEN_MAX
 

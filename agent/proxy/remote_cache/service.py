@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 
 from agent.core.cache.entry import Entry
 from agent.core.peer_cache.interfaces import PeerCacheClient
+from agent.proxy.cache.fill import Fill
+from agent.proxy.cache.lookup import Lookup
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
-from agent.proxy.fill import Fill
-from agent.proxy.lookup import Lookup
 from agent.proxy.remote_cache.copies import Copies
 from agent.proxy.remote_cache.peer_store import PeerResponseStore
 from agent.proxy.remote_cache.search import Search, Ticket

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from agent.runtime.api.errors import bad
-from agent.runtime.api.texts import from_base64
+from agent.runtime.api.json_bytes import from_base64
 
 Duration = str | float | None
 Text = str | None

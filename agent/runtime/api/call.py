@@ -7,8 +7,8 @@ import msgspec
 
 from agent.runtime.api import wire
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.figures import ServerFigures
 from agent.runtime.api.plan import Plan
+from agent.runtime.api.stats import ServerStats
 
 if TYPE_CHECKING:
     from agent.runtime.api.stream import Stream
@@ -19,7 +19,7 @@ Body = TypeVar("Body")
 class ResponseWriter:
     """The side of a connection that a call uses. A base class rather than a protocol, so compiled calls stay direct."""
 
-    def __init__(self, figures: ServerFigures) -> None:
+    def __init__(self, figures: ServerStats) -> None:
         self.figures = figures
         self.gone = False
         """The client has disconnected."""
@@ -91,7 +91,7 @@ class Call:
             raise ApiError(400, "bad_request", f"body: {error}", "no") from None
 
 
-class KeptCall(Call):
+class BufferedCall(Call):
     """A request that came another way than over a connection: what would be its answer is kept."""
 
     __slots__ = ("fields", "kind", "said", "status")

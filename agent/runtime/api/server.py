@@ -10,14 +10,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.http.head import RequestHead, parse_request_head
-from agent.core.http.repeats import read_request_line
+from agent.core.http.parse_cache import read_request_line
 from agent.runtime.api.call import Call
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import HEADERS_MAX, ApiConnection
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.figures import ServerFigures
 from agent.runtime.api.plan import Plan, Route, Sender, foreign, split_target
 from agent.runtime.api.router import ALL, Router
+from agent.runtime.api.stats import ServerStats
 from agent.runtime.wheel import TimerWheel
 
 PLANS_MAX: Final = 2_048
@@ -41,7 +41,7 @@ class ApiServer:
         self.config = config
         self.loop = asyncio.get_running_loop()
         self.wheel = TimerWheel(self.loop)
-        self.figures = ServerFigures()
+        self.figures = ServerStats()
         self.router = Router()
         self.router.add("GET", "openapi.json", ALL, _document, self)
         self.documents: list[Callable[[], dict[str, Any]]] = []
@@ -164,6 +164,6 @@ class ApiServer:
 
 
 def _document(server: ApiServer, call: Call) -> None:
-    from agent.runtime.api.document import document
+    from agent.runtime.api.openapi import document
 
     call.answer(document(part() for part in server.documents))

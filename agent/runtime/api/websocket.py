@@ -8,7 +8,7 @@ from typing import Any, Final
 from agent.core.http.head import RequestHead
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
-from agent.runtime.api.texts import from_base64
+from agent.runtime.api.json_bytes import from_base64
 
 _GUID: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """RFC 6455 section 1.3."""

@@ -54,7 +54,7 @@ def ordered(places: "Sequence[Place] | set[Place]") -> tuple[Place, ...]:
     return tuple(sorted(set(places)))
 
 
-class Looked:
+class SourceStatus:
     """How one source fares: plain numbers for metrics."""
 
     def __init__(self) -> None:
@@ -76,7 +76,7 @@ class Discovery:
         self._found = found
         self._log = log
         self._uniform = uniform
-        self.looked: dict[str, Looked] = {source.name: Looked() for source in sources}
+        self.looked: dict[str, SourceStatus] = {source.name: SourceStatus() for source in sources}
 
     async def run(self) -> None:
         """For ever, until cancelled; then every source is closed."""
@@ -109,7 +109,7 @@ class Discovery:
             self._found(source.name, places)
             await asyncio.sleep(source.interval_s * (0.9 + 0.2 * self._uniform()))
 
-    def _on_failure(self, name: str, looked: Looked, text: str) -> None:
+    def _on_failure(self, name: str, looked: SourceStatus, text: str) -> None:
         looked.failures += 1
         looked.failures_in_a_row += 1
         if looked.failures_in_a_row == 1 or text != looked.last_error:

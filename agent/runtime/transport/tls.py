@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from agent.runtime.transport.renewed import RenewedFiles
+from agent.runtime.transport.cert_reload import ReloadingFiles
 
 ID: Final = re.compile(r"spiffe://([a-z0-9._-]{1,255})((?:/[A-Za-z0-9._-]+)*)")
 ID_BYTES_MAX: Final = 2048
@@ -36,7 +36,7 @@ def spiffe_id(certificate: Any) -> tuple[str, str]:
     return match[1], match[2]
 
 
-class MutualTls(RenewedFiles):
+class MutualTls(ReloadingFiles):
     """Both sides' contexts. `paths`: whom we talk to in the trust domain, as paths or what they begin with; none is everybody.
 
     Raises OSError or ssl.SSLError where the files cannot be read.

@@ -12,7 +12,7 @@ from agent.core.replica.io import Persist
 from agent.core.replica.log import HardState, Recovered, SnapshotMeta
 from agent.core.wal.log import WalConfig
 from agent.core.wal.opening import Beginning, finished
-from agent.runtime.wal.face import Figures, WalHost
+from agent.runtime.wal.interfaces import WalHost, WalStats
 
 SNAPSHOTS_KEPT = WalConfig().snapshots_kept
 
@@ -22,7 +22,7 @@ class MemoryWal:
 
     def __init__(self, me: int) -> None:
         self.me = me
-        self.figures = Figures()
+        self.figures = WalStats()
         self._host: WalHost | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stored = 0

@@ -15,8 +15,8 @@ from agent.core.wal.disk import ASIDE, Remove, Sync, Write, snapshot_name
 from agent.core.wal.log import WalConfig, plan_purge, plan_snapshot
 from agent.core.wal.opening import finished
 from agent.runtime.log import Logger
-from agent.runtime.wal.face import Figures
 from agent.runtime.wal.folder import RealFolder
+from agent.runtime.wal.interfaces import WalStats
 
 SYNC_BYTES: Final = 1 << 18
 """After so many octets what was written is made durable: the log's writes wait behind it in the disk's queue, 4 MiB for some 15 ms."""
@@ -32,7 +32,7 @@ class Snapshots:
         group: str,
         kept: tuple[SnapshotMeta, ...],
         config: WalConfig,
-        figures: Figures,
+        figures: WalStats,
         log: Logger,
         tell: Callable[[Callable[[], None]], None],
     ) -> None:

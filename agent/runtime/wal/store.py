@@ -24,8 +24,8 @@ from agent.core.wal.errors import WalFailed
 from agent.core.wal.log import WalConfig
 from agent.core.wal.opening import Beginning, Opened, open_log
 from agent.runtime.log import Logger
-from agent.runtime.wal.face import Figures, WalHost
 from agent.runtime.wal.folder import RealFolder, lock, make_folder
+from agent.runtime.wal.interfaces import WalHost, WalStats
 from agent.runtime.wal.snapshots import FileSink, Snapshots
 from agent.runtime.wal.writer import Stop, Writer
 
@@ -40,7 +40,7 @@ class Wal:
 
     def __init__(self, path: Path, opened: Opened, folder: RealFolder, held: int, config: WalConfig, log: Logger) -> None:
         self.me = opened.me
-        self.figures = Figures()
+        self.figures = WalStats()
         self._log = log
         self._path = path
         self._folder = folder

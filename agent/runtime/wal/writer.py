@@ -14,8 +14,8 @@ from agent.core.replica.log import SnapshotMeta
 from agent.core.wal.disk import Op, SyncFolder, Write
 from agent.core.wal.errors import WalFailed
 from agent.core.wal.log import Log
-from agent.runtime.wal.face import Figures
 from agent.runtime.wal.folder import RealFolder
+from agent.runtime.wal.interfaces import WalStats
 
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 RETRY_S: Final = 0.25
@@ -40,7 +40,7 @@ class Writer:
         self,
         log: Log,
         folder: RealFolder,
-        figures: Figures,
+        figures: WalStats,
         tell_stored: Callable[[int], None],
         tell_storage: Callable[[bool, str], None],
         tell_failed: Callable[[WalFailed], None],

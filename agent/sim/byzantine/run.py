@@ -11,8 +11,8 @@ from agent.core.pbft.core import Pbft
 from agent.core.pbft.wire import WireError, decode, encode
 from agent.core.replica import io
 from agent.core.replica.log import Members, Peer, Recovered, SnapshotMeta
+from agent.sim.byzantine.adversaries import LIARS, Adversary
 from agent.sim.byzantine.keys import Keys
-from agent.sim.byzantine.liars import LIARS, Liar
 from agent.sim.byzantine.node import BEGINNING, Node
 from agent.sim.byzantine.oracle import Oracle
 from agent.sim.engine import Engine
@@ -67,7 +67,7 @@ class Swarm:
         for me in self.liars:
             engine.after(BURST_S, self._burst, me)
 
-    def _liar(self, me: int, kind: str, lying: tuple[int, ...]) -> Liar:
+    def _liar(self, me: int, kind: str, lying: tuple[int, ...]) -> Adversary:
         signers = {one: self.keys.signer(one) for one in lying}
         return LIARS[kind](me, self.members.voters, CONTEXT, signers, Random(self.engine.random.random()))
 

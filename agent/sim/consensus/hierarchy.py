@@ -12,8 +12,8 @@ from math import inf
 from random import Random
 from typing import Any
 
-from agent.core.hierarchy.acting import Acting, ActingEffect, Answered, ToRegion
 from agent.core.hierarchy.commands import Found
+from agent.core.hierarchy.representative import ActingEffect, Answered, Representative, ToRegion
 from agent.core.machine.envelope import TICK, encode_command, seal
 from agent.core.machine.outcome import Outcome
 from agent.core.replica.io import Changed, Input, Propose, Receive, Refused, Wake
@@ -22,7 +22,7 @@ from agent.sim.consensus.driver import Factory
 from agent.sim.consensus.host import Answer, Host, Reply
 from agent.sim.consensus.machine import Command, Query, fetch, fetched, read
 from agent.sim.consensus.oracle import Oracle
-from agent.sim.consensus.regions import GlobalOracle, Region, Seat, part_of
+from agent.sim.consensus.regions import GlobalOracle, Region, RegionReplica, part_of
 from agent.sim.consensus.service import STALE
 from agent.sim.consensus.settings import Settings
 from agent.sim.consensus.watch import Watcher
@@ -39,7 +39,7 @@ WAKE = Wake()
 
 
 class World(Watcher):
-    acting = Acting
+    acting = Representative
     hops = HOPS_MAX
     """What is kept is asked of the own replica alone; a mutant's comes in anywhere."""
 
@@ -61,7 +61,7 @@ class World(Watcher):
         self.oracles = [Oracle(region) for region in self.regions]
         self.hosts = [host for region in self.regions for host in region.hosts]
         self.home = {id(host): region for region in self.regions for host in region.hosts}
-        self.seats: dict[int, Seat] = {}
+        self.seats: dict[int, RegionReplica] = {}
         self.acting_changes = 0
         self.global_snapshots = 0
         self.service = GlobalService(self)
@@ -98,7 +98,7 @@ class World(Watcher):
 
     # -- who acts for a region
 
-    def seat_of(self, host: Host) -> Seat | None:
+    def seat_of(self, host: Host) -> RegionReplica | None:
         seat = self.seats.get(id(host))
         return seat if seat is not None and seat.life == host.life and host.up else None
 
@@ -124,7 +124,7 @@ class World(Watcher):
         """From here on this host acts for its region."""
         part = part_of(host)
         core = self.global_factory(part.me, Random(self.engine.random.random()), self.recovered(host), self.now(host))
-        seat = self.seats[id(host)] = Seat(self.acting(part, host.term, core), host.life, host.term)
+        seat = self.seats[id(host)] = RegionReplica(self.acting(part, host.term, core), host.life, host.term)
         self.acting_changes += 1
         self.later(host, 0.0, self._sync, host, seat)
 
@@ -141,7 +141,7 @@ class World(Watcher):
         if seat is not None:
             self._carry_out(host, seat, seat.acting.step(self.now(host), event))
 
-    def _carry_out(self, host: Host, seat: Seat, effects: tuple[ActingEffect, ...]) -> None:
+    def _carry_out(self, host: Host, seat: RegionReplica, effects: tuple[ActingEffect, ...]) -> None:
         for effect in effects:
             if isinstance(effect, ToRegion):
                 self._send(host, effect)
@@ -158,19 +158,19 @@ class World(Watcher):
         self._offer(host, seat)
         self._schedule(host, seat)
 
-    def _on_changed(self, host: Host, seat: Seat, effect: Changed) -> None:
+    def _on_changed(self, host: Host, seat: RegionReplica, effect: Changed) -> None:
         region = self.home[id(host)]
         region.note(f"{host.name}, for region {region.number + 1}: {effect.role} in global term {effect.term} {effect.why}")
         if effect.role == "leader":
             self.oracle.leads(region.number, effect.term)
             seat.lead_since, seat.lead_time_ms = self.now(host), part_of(host).machine.time_ms
 
-    def _offer(self, host: Host, seat: Seat) -> None:
+    def _offer(self, host: Host, seat: RegionReplica) -> None:
         wanted = seat.acting.wanted()
         if wanted is not None:
             self.later(host, 0.0, self._propose(host, seat, wanted))
 
-    def _propose(self, host: Host, seat: Seat, wanted: bytes) -> Callable[[], None]:
+    def _propose(self, host: Host, seat: RegionReplica, wanted: bytes) -> Callable[[], None]:
         """To the own group, by this node alone: what an older leader wanted must not come in through another."""
         region = self.home[id(host)]
 
@@ -184,13 +184,13 @@ class World(Watcher):
 
         return go
 
-    def _schedule(self, host: Host, seat: Seat) -> None:
+    def _schedule(self, host: Host, seat: RegionReplica) -> None:
         due = (seat.acting.core.next_wake() - host.clock_offset) / host.clock_rate
         if due < seat.wake_at:
             seat.wake_at = due
             self.engine.at(due, self._on_wake, host, seat, due)
 
-    def _on_wake(self, host: Host, seat: Seat, due: float) -> None:
+    def _on_wake(self, host: Host, seat: RegionReplica, due: float) -> None:
         if self.seat_of(host) is not seat or due != seat.wake_at:
             return
         seat.wake_at = inf
@@ -227,7 +227,7 @@ class World(Watcher):
 
     # -- freshness
 
-    def _sync(self, host: Host, seat: Seat) -> None:
+    def _sync(self, host: Host, seat: RegionReplica) -> None:
         """A command that changes nothing, for the region's copy to be known to be fresh."""
         if self.seat_of(host) is not seat:
             return
@@ -261,7 +261,7 @@ class GlobalService:
         else:
             reply(Answer("no_leader"))
 
-    def _forward(self, host: Host, seat: Seat | None, command: Command, reply: Reply, hops: int) -> None:
+    def _forward(self, host: Host, seat: RegionReplica | None, command: Command, reply: Reply, hops: int) -> None:
         """To whoever leads the own region; from there, to the region that leads."""
         world = self._world
         region = world.home[id(host)]

@@ -6,9 +6,9 @@ from math import inf
 from typing import Any, Protocol
 from zlib import crc32
 
-from agent.core.hierarchy.acting import Acting
 from agent.core.hierarchy.commands import Piece
 from agent.core.hierarchy.part import GlobalPart, global_part
+from agent.core.hierarchy.representative import Representative
 from agent.core.machine.machine import BUILT_IN, Machine
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
@@ -20,10 +20,10 @@ from agent.sim.consensus.swarm import ConsensusSwarm
 from agent.sim.engine import Engine
 
 
-class Seat:
+class RegionReplica:
     """What a host holds while it leads its region. `life`: of the host's process; `term`: of its region."""
 
-    def __init__(self, acting: Acting, life: int, term: int) -> None:
+    def __init__(self, acting: Representative, life: int, term: int) -> None:
         self.acting = acting
         self.life = life
         self.term = term
@@ -35,7 +35,7 @@ class Seat:
         self.lead_time_ms = 0
 
 
-class Ears(Protocol):
+class RegionObserver(Protocol):
     """Who hears what the replicas make of the global group's commands."""
 
     def kept(self, part: GlobalPart) -> None: ...
@@ -46,7 +46,7 @@ class Ears(Protocol):
 class Region(ConsensusSwarm):
     """One region's group."""
 
-    def __init__(self, number: int, ears: Ears, *args: Any, **options: Any) -> None:
+    def __init__(self, number: int, ears: RegionObserver, *args: Any, **options: Any) -> None:
         self.number = number
         self.registry = Registry((*BUILT_IN, global_part(partial(Heard, ears=ears))))
         super().__init__(*args, **options)
@@ -60,7 +60,7 @@ class Heard(GlobalPart):
 
     snapshot_every = 12
 
-    def __init__(self, shared: Shared, ears: Ears) -> None:
+    def __init__(self, shared: Shared, ears: RegionObserver) -> None:
         super().__init__(shared)
         self._ears = ears
 

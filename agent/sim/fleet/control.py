@@ -7,14 +7,14 @@ from bisect import bisect_right
 from random import Random
 from typing import Final
 
-from agent.core.control.lease import DEAD, Judge, Timings
+from agent.core.control.lease import DEAD, LivenessDetector, Timings
 from agent.core.placement.handover import settle
 from agent.core.placement.model import Loads, Member, Rules, Slice
 from agent.core.placement.slicer import plan_slices
 from agent.core.scaling.engine import Engine, Seen
 from agent.core.scaling.policy import Policy, Target
 from agent.core.scaling.targets import Reading
-from agent.sim.fleet.assumed import Asked, Assumed
+from agent.sim.fleet.assumptions import Assumptions, Workload
 
 LOOK_S: Final = 0.25
 """The coordinator looks for silent agents so often."""
@@ -69,7 +69,7 @@ class Shards:
 
 def deaths(failed: dict[int, float], random: Random) -> list[tuple[float, set[int]]]:
     """When the coordinator takes which of these for dead. failed: agents, and when each ended."""
-    judge = Judge(Timings())
+    judge = LivenessDetector(Timings())
     heard = {number: at - random.random() * judge.timings.beat_s for number, at in failed.items()}
     now = min(failed.values(), default=0.0)
     judge.begin(now - 60.0)
@@ -85,7 +85,7 @@ def deaths(failed: dict[int, float], random: Random) -> list[tuple[float, set[in
     return found
 
 
-def leaseless(asked: Asked, assumed: Assumed, at: float, random: Random) -> list[tuple[float, float]]:
+def leaseless(asked: Workload, assumed: Assumptions, at: float, random: Random) -> list[tuple[float, float]]:
     """For each agent, from when until when it may not answer for exclusive shards as it hears no coordinator."""
     if asked.scenario not in ("leader", "coordinators"):
         return [(float("inf"), 0.0)] * asked.agents

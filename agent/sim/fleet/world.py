@@ -8,7 +8,7 @@ from random import Random
 from typing import Final
 
 from agent.core.placement.slots import SLOTS
-from agent.sim.fleet.assumed import Asked, Assumed, Found
+from agent.sim.fleet.assumptions import Assumptions, Found, Workload
 from agent.sim.fleet.control import Scaling, Shards, deaths, leaseless
 
 ZONES: Final = "abc"
@@ -17,9 +17,9 @@ NEVER: Final = float("inf")
 
 
 class World:
-    """One run. The same `Asked` and `Assumed` give the same one."""
+    """One run. The same `Workload` and `Assumptions` give the same one."""
 
-    def __init__(self, asked: Asked, assumed: Assumed) -> None:
+    def __init__(self, asked: Workload, assumed: Assumptions) -> None:
         self.asked, self.assumed = asked, assumed
         self.random = Random(asked.seed)
         self.at = asked.seconds / 3
@@ -164,6 +164,6 @@ class World:
         )
 
 
-def simulate(asked: Asked, assumed: Assumed) -> Found:
+def simulate(asked: Workload, assumed: Assumptions) -> Found:
     """What becomes of the fleet."""
     return World(asked, assumed).run()

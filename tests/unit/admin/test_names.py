@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.runtime.sites import known_name
+from agent.runtime.origin_checks import known_name
 
 
 @pytest.mark.parametrize("arrived_at", ["127.0.0.1", "127.8.0.1", "::1"])

@@ -10,12 +10,12 @@ from time import perf_counter, time
 import psutil
 
 from agent.core.cache.config import CachePolicy
-from agent.core.cache.storage import decide_storage, make_entry
+from agent.core.cache.storability import decide_storage, make_entry
 from agent.core.cache.store import CacheStore
 from agent.core.http.head import parse_request_head, parse_response_head
+from agent.proxy.cache.serve import hit_wire
 from agent.proxy.datapath import DataPath
-from agent.proxy.plugins import PluginHost
-from agent.proxy.serve import hit_wire
+from agent.proxy.plugins.host import PluginHost
 from agent.runtime.wheel import TimerWheel
 
 POLICY = CachePolicy(enabled=True)

@@ -3,7 +3,7 @@
 from agent.cluster.gateway import PART_BYTES_MAX, PARTS, parts
 from agent.cluster.identity import own_profile
 from agent.cluster.peers import Endpoints, Peers
-from agent.core.gossip.facts import Announced, Far, decode, encode
+from agent.core.gossip.facts import Announced, RemoteEndpoints, decode, encode
 
 
 def endpoints(count: int) -> list[Announced]:
@@ -12,7 +12,7 @@ def endpoints(count: int) -> list[Announced]:
 
 def told(values: dict[str, bytes]) -> list[Announced]:
     found = [decode(key, value) for key, value in values.items()]
-    return [one for each in found if isinstance(each, Far) for one in each.endpoints]
+    return [one for each in found if isinstance(each, RemoteEndpoints) for one in each.endpoints]
 
 
 def test_gateways_that_know_the_same_say_the_same_whatever_the_order() -> None:
@@ -42,11 +42,11 @@ def test_what_two_gateways_say_counts_while_one_of_them_is_there() -> None:
     web, api = Announced("web", "10.0.0.1", 9000, region="us"), Announced("api", "10.0.0.2", 9000, region="us")
     for name in ("b1", "b2"):
         peers.up(name, own_profile("eu", "", "", {}))
-        peers.changed(name, "far:us:0", encode(Far((web, api))))
+        peers.changed(name, "far:us:0", encode(RemoteEndpoints((web, api))))
     assert [(one.member, one.far) for one in said[-1]["web"]] == [("b1", True), ("b2", True)]
     peers.gone("b1")
     assert {service: [one.member for one in each] for service, each in said[-1].items()} == {"web": ["b2"], "api": ["b2"]}
-    peers.changed("b2", "far:us:0", encode(Far((api,))))
+    peers.changed("b2", "far:us:0", encode(RemoteEndpoints((api,))))
     assert set(said[-1]) == {"api"}
     peers.forgot("b2")
     assert said[-1] == {}

@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from agent.cluster.asks import AGE_MAX_MS, Asks
 from agent.cluster.config import ClusterConfig
 from agent.cluster.events import Events
-from agent.cluster.frame import GOSSIP, Stamps
+from agent.cluster.frame import GOSSIP, FrameCodec
 from agent.cluster.identity import advertised, decode_profile, encode_profile, own_profile
-from agent.cluster.inlet import WAITING_MAX, Inlet
 from agent.cluster.keys import Keys, fingerprint
+from agent.cluster.local_health import LocalHealth, MemoryTrimmer
+from agent.cluster.packet_throttle import WAITING_MAX, PacketThrottle
 from agent.cluster.peers import Endpoints, Peers
 from agent.cluster.publisher import HOT_S, Publisher
-from agent.cluster.wellbeing import Crowd, Wellbeing
+from agent.cluster.rpc import AGE_MAX_MS, MemberRpc
 from agent.core.clocks.hybrid import make
-from agent.core.gossip.face import LocalFacts, Reported
-from agent.core.gossip.facts import Announced, HotKeys, Judgements, Load, encode
+from agent.core.gossip.facts import Announced, EndpointReports, HotKeys, Load, encode
+from agent.core.gossip.interfaces import LocalFacts, Reported
 from agent.core.gossip.io import Publish
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import Place
@@ -66,7 +66,7 @@ def test_the_address_that_others_are_told() -> None:
 
 def test_a_clock_too_far_ahead_is_refused_and_what_it_stamped_is_heard() -> None:
     wall = [1_000_000]
-    ours, theirs = Stamps(lambda: wall[0]), Stamps(lambda: wall[0] + 60_000)
+    ours, theirs = FrameCodec(lambda: wall[0]), FrameCodec(lambda: wall[0] + 60_000)
     assert ours.open(theirs.close(GOSSIP, b"word"), "web-7") == (GOSSIP, b"word")
     assert (ours.clock.rejected, ours.skew_s) == (1, 60.0)
     assert "web-7" in ours.last_error and ours.now() < make(1_000_001)
@@ -99,7 +99,7 @@ class Slow:
 
 def test_a_storm_takes_a_share_of_the_loop_and_no_peer_takes_all_of_the_queue() -> None:
     async def work() -> None:
-        inlet = Inlet(MemoryTransport(MemoryNetwork(), ("10.0.0.1", 1)))
+        inlet = PacketThrottle(MemoryTransport(MemoryNetwork(), ("10.0.0.1", 1)))
         await inlet.listen()
         receiver = Slow(0.0005)
         await inlet.start(receiver)  # type: ignore[arg-type]
@@ -216,8 +216,8 @@ def test_what_peers_say_that_does_not_fit_is_counted_and_not_used() -> None:
     peers.changed("a", "something else", b"\xc1")
     assert (peers.unreadable, peers.loads(0.0)) == (2, {})
     peers.changed("a", "load", encode(Load(cpu=0.5)), 3.0)
-    peers.changed("a", "judge:web", encode(Judgements()))
-    assert peers.loads(5.0)["a"] == Reported(Load(cpu=0.5), 2.0) and peers.judgements() == {"a": {"web": Judgements()}}
+    peers.changed("a", "judge:web", encode(EndpointReports()))
+    assert peers.loads(5.0)["a"] == Reported(Load(cpu=0.5), 2.0) and peers.judgements() == {"a": {"web": EndpointReports()}}
     peers.gone("a")
     assert (peers.loads(9.0), peers.judgements()) == ({}, {})
 
@@ -229,7 +229,7 @@ def test_only_what_changed_is_said_and_what_is_gone_is_withdrawn() -> None:
     said: list[Publish] = []
     publisher = Publisher(said.append, pytest.fail)
     web = Announced("web", "10.0.0.1", 9000)
-    facts = LocalFacts(judgements={"api": Judgements()}, endpoints=(web,))
+    facts = LocalFacts(judgements={"api": EndpointReports()}, endpoints=(web,))
     publisher.tell(facts, 0.0, 3)
     assert [(order.urgent, [key for key, _ in order.items]) for order in said] == [(True, ["health", "judge:api", "endpoint:web:9000"])]
     said.clear()
@@ -253,7 +253,7 @@ def test_what_cannot_be_said_does_not_silence_the_rest() -> None:
             raise ValueError("too large")
         said.extend(key for key, _ in order.items)
 
-    Publisher(publish, refused.append).tell(LocalFacts(judgements={"x": Judgements()}, endpoints=(Announced("web", "h", 1),)), 0.0, 1)
+    Publisher(publish, refused.append).tell(LocalFacts(judgements={"x": EndpointReports()}, endpoints=(Announced("web", "h", 1),)), 0.0, 1)
     assert (said, refused) == (["health", "endpoint:web:1"], ["too large"])
 
 
@@ -263,7 +263,7 @@ def test_what_cannot_be_said_does_not_silence_the_rest() -> None:
 def test_lost_time_and_throttling_make_us_doubt_ourselves(tmp_path: Path) -> None:
     path = tmp_path / "cpu.stat"
     path.write_text("usage_usec 5\nnr_throttled 1\nthrottled_usec 1000000\n")
-    wellbeing = Wellbeing(Throttle(str(path)))
+    wellbeing = LocalHealth(Throttle(str(path)))
     assert wellbeing.look(10.0, 0.0) == 0, "what was before we began does not count"
     path.write_text("usage_usec 5\nnr_throttled 9\nthrottled_usec 1500000\n")
     assert wellbeing.look(11.0, 0.0) == 4
@@ -293,7 +293,7 @@ def test_the_cgroup_s_file_is_found_in_both_versions(tmp_path: Path) -> None:
 def test_questions_are_answered_by_those_asked_and_old_ones_by_nobody() -> None:
     async def work() -> None:
         wall = 10_000_000
-        asks: dict[str, Asks] = {}
+        asks: dict[str, MemberRpc] = {}
         sent: list[bytes] = []
 
         def send(to: str, is_answer: bool, octets: bytes) -> None:
@@ -310,7 +310,7 @@ def test_questions_are_answered_by_those_asked_and_old_ones_by_nobody() -> None:
                 raise ValueError("cannot be done")
             return arguments
 
-        asks.update((name, Asks(name, send, act)) for name in "abc")
+        asks.update((name, MemberRpc(name, send, act)) for name in "abc")
         answers = await asks["a"].ask(["b", "c", "silent"], make(wall), "echo", ("x",), 0.05)
         assert {name: answer.values for name, answer in answers.items()} == {"b": ("x",), "c": ("x",)}
         assert (await asks["a"].ask(["b"], make(wall), "no", (), 0.05))["b"].error == "cannot be done"
@@ -339,7 +339,7 @@ def test_a_watcher_that_fails_is_counted_and_the_others_hear() -> None:
 
 def test_memory_is_given_back_once_after_a_crowd_has_come_and_been_told_of() -> None:
     given: list[int] = []
-    crowd = Crowd(lambda: bool(given.append(1)))
+    crowd = MemoryTrimmer(lambda: bool(given.append(1)))
     for members, queued in ((1, 0), (300, 250), (300, 10), (300, 0), (300, 0), (350, 0), (250, 0), (349, 0)):
         crowd.look(members, queued)
     assert len(given) == 1

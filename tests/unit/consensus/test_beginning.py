@@ -5,14 +5,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from agent.cluster.consensus.life import beginning_of
-from agent.cluster.consensus.standing import FILE, Standing, read, write
+from agent.cluster.consensus.lifecycle import beginning_of
+from agent.cluster.consensus.member_state import FILE, MemberState, read, write
 from agent.core.machine.commands import LockAcquire, SessionOpen
 from agent.core.machine.history import Compacted
 from agent.core.machine.machine import Machine
 from tests.unit.machine.rig import Rig
 
-FOUNDED = Standing(cluster="blue", group="main", member=7, state="founding", group_id=9, voters=(("a", 7), ("b", 8)), floor=1_000)
+FOUNDED = MemberState(cluster="blue", group="main", member=7, state="founding", group_id=9, voters=(("a", 7), ("b", 8)), floor=1_000)
 
 
 def test_a_group_begins_beyond_its_floor_in_its_state_and_not_by_a_command() -> None:

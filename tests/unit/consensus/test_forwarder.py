@@ -8,9 +8,9 @@ import pytest
 import uvloop
 
 from agent.cluster.consensus import forwarder as module
-from agent.cluster.consensus.faces import Job
 from agent.cluster.consensus.forwarder import Forwarder
-from agent.cluster.consensus.messages import Ask, Commands, Outcomes, Told
+from agent.cluster.consensus.interfaces import Job
+from agent.cluster.consensus.messages import Ask, CommandResult, Commands, Outcomes
 from agent.core.machine.outcome import Outcome, encode_outcome
 
 DONE = Outcome("", 7, 1)
@@ -86,9 +86,9 @@ def test_commands_of_one_turn_go_to_the_leader_in_one_message_and_its_answers_co
             world.submit()
         await world.until(lambda: world.said)
         assert len(world.said) == 1 and len(world.asks()) == 3
-        world.forwarder.take_outcomes(tuple(Told(ask.ticket, "", encode_outcome(DONE)) for ask in world.asks()))
+        world.forwarder.take_outcomes(tuple(CommandResult(ask.ticket, "", encode_outcome(DONE)) for ask in world.asks()))
         assert world.heard == [("", DONE)] * 3
-        world.forwarder.take_outcomes((Told(world.asks()[0].ticket, "", encode_outcome(DONE)),))
+        world.forwarder.take_outcomes((CommandResult(world.asks()[0].ticket, "", encode_outcome(DONE)),))
         assert len(world.heard) == 3, "an answer that comes twice is heard once"
 
     run(work)
@@ -101,7 +101,7 @@ def test_what_came_to_nothing_is_said_again_to_the_next_leader(reason: str) -> N
         world.submit()
         await world.until(world.asks)
         world.leader = "c"
-        world.forwarder.take_outcomes((Told(world.asks()[0].ticket, reason),))
+        world.forwarder.take_outcomes((CommandResult(world.asks()[0].ticket, reason),))
         await world.until(lambda: len(world.asks()) == 2)
         assert [name for name, _ in world.said] == ["b", "c"]
         assert world.heard == []
@@ -139,7 +139,7 @@ def test_a_new_leader_is_told_what_the_old_one_has_where_that_is_safe() -> None:
         await world.until(lambda: len(world.asks()) == 3)
         assert world.asks()[2].session == 4
         first = world.asks()[0].ticket
-        world.forwarder.take_outcomes((Told(first, "", encode_outcome(DONE)),))
+        world.forwarder.take_outcomes((CommandResult(first, "", encode_outcome(DONE)),))
         assert world.heard == [("", DONE)], "the old leader may still answer for the other"
 
     run(work)
@@ -198,13 +198,13 @@ def test_others_commands_are_served_where_the_own_replica_leads_and_handed_back_
         world.leader = "c"
         world.forwarder.take_commands("b", (ask,))
         await world.until(lambda: world.said)
-        assert world.said == [("b", Outcomes((Told(5, "not_leader", b"", "c"),)))]
+        assert world.said == [("b", Outcomes((CommandResult(5, "not_leader", b"", "c"),)))]
         world.own = FakeHost()
         world.forwarder.take_commands("b", (ask, Ask(6, 0, 0, 0, b"more")))
         world.own.jobs[0].finish(DONE)
         world.own.jobs[1].fail("lost", 0)
         await world.until(lambda: len(world.said) == 2)
-        assert world.said[1] == ("b", Outcomes((Told(5, "", encode_outcome(DONE)), Told(6, "lost"))))
+        assert world.said[1] == ("b", Outcomes((CommandResult(5, "", encode_outcome(DONE)), CommandResult(6, "lost"))))
 
     run(work)
 
@@ -230,7 +230,7 @@ def test_one_that_is_refused_is_said_again_soon_though_nothing_else_was_due(monk
         world.leader = "b"
         world.submit()
         await world.until(world.asks)
-        world.forwarder.take_outcomes((Told(world.asks()[0].ticket, "transferring"),))
+        world.forwarder.take_outcomes((CommandResult(world.asks()[0].ticket, "transferring"),))
         await world.until(lambda: len(world.asks()) == 2)
 
     run(work)
@@ -262,7 +262,7 @@ def test_the_own_replica_hears_which_sessions_the_leader_has_renewed() -> None:
         await world.until(lambda: len(world.asks()) == 3)
         gone = Outcome("session_not_found", 7)
         world.forwarder.take_outcomes(
-            tuple(Told(ask.ticket, "", encode_outcome(gone if ask.session == 5 else DONE)) for ask in world.asks())
+            tuple(CommandResult(ask.ticket, "", encode_outcome(gone if ask.session == 5 else DONE)) for ask in world.asks())
         )
         assert own.heard == [(4, 7)] and len(world.heard) == 3
 

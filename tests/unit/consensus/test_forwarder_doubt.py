@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agent.cluster.consensus.forwarder import Forwarder
-from agent.cluster.consensus.messages import Commands, Told
+from agent.cluster.consensus.messages import CommandResult, Commands
 from agent.core.machine.outcome import Outcome, encode_outcome
 from tests.harness.wait import BOUND_S
 
@@ -38,7 +38,7 @@ def lost(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
 
 
 def refused(reason: str) -> Act:
-    return lambda forwarder, peers, ticket: forwarder.take_outcomes((Told(ticket, reason),))
+    return lambda forwarder, peers, ticket: forwarder.take_outcomes((CommandResult(ticket, reason),))
 
 
 def nobody(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
@@ -87,6 +87,6 @@ def test_an_outcome_ends_every_doubt() -> None:
     outcome = Outcome("", 5, 1, True)
 
     def told(forwarder: Forwarder, peers: Peers, ticket: int) -> None:
-        forwarder.take_outcomes((Told(ticket, "", encode_outcome(outcome)),))
+        forwarder.take_outcomes((CommandResult(ticket, "", encode_outcome(outcome)),))
 
     assert asyncio.run(ended([lost, refused("not_leader"), told], BOUND_S)) == ("", outcome)

@@ -12,8 +12,8 @@ import uvloop
 
 from agent.cluster.consensus import applier as applier_module
 from agent.cluster.consensus import host as host_module
-from agent.cluster.consensus.faces import Job
 from agent.cluster.consensus.host import Host
+from agent.cluster.consensus.interfaces import Job
 from agent.cluster.consensus.reader import Reader
 from agent.core.machine.commands import Put, SessionOpen
 from agent.core.machine.envelope import encode_command, seal, unseal

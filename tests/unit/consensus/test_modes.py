@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 
 from agent.cli.commands.consensus_recover import recover
-from agent.cluster.consensus.conflicts import Conflicts
-from agent.cluster.consensus.consents import LASTS_S, Consents, Judge, Wanted
+from agent.cluster.consensus.directory import ObservedMember
 from agent.cluster.consensus.keys import FILE, kept_key, keys_of, public_of
-from agent.cluster.consensus.life import beginning_of
+from agent.cluster.consensus.lifecycle import beginning_of
 from agent.cluster.consensus.machine_time import DRIFT, SETTLE_S, SLACK_MS, MachineTime
+from agent.cluster.consensus.member_state import MemberState, MemberStateError
+from agent.cluster.consensus.member_state import read as read_standing
+from agent.cluster.consensus.member_state import write as write_standing
+from agent.cluster.consensus.modes.conflicts import Conflicts
+from agent.cluster.consensus.modes.consents import LASTS_S, Consents, ProposalValidator, Wanted
 from agent.cluster.consensus.placement import peer_of
-from agent.cluster.consensus.seats import Seen
-from agent.cluster.consensus.standing import Standing, StandingError
-from agent.cluster.consensus.standing import read as read_standing
-from agent.cluster.consensus.standing import write as write_standing
-from agent.core.gossip.facts import Seat
+from agent.core.gossip.facts import MemberInfo
 from agent.core.machine.commands import CounterAdd, Put
 from agent.core.machine.envelope import TICK, encode_command, seal
 from agent.core.machine.machine import Machine, built_in
@@ -73,7 +73,7 @@ def test_a_key_that_others_can_read_is_told_and_used(tmp_path: Path, capfd: pyte
 @pytest.mark.parametrize("octets", [b"", b"x" * 31, b"x" * 33])
 def test_what_is_no_key_is_refused_with_the_way_out(octets: bytes, tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(octets)
-    with pytest.raises(StandingError, match=r"expected 32.*put it back"):
+    with pytest.raises(MemberStateError, match=r"expected 32.*put it back"):
         kept_key(tmp_path, LOG)
 
 
@@ -93,7 +93,7 @@ def test_an_epoch_s_keys_are_those_that_its_members_have_in_the_log() -> None:
 
 
 def test_a_member_s_key_is_taken_into_the_log_once_and_never_replaced() -> None:
-    row = Seen("a", Seat(member=1, key=b"k" * 32), True)
+    row = ObservedMember("a", MemberInfo(member=1, key=b"k" * 32), True)
     assert peer_of(row, None).key == b"k" * 32
     assert peer_of(row, Peer(1, "a")).key == b"k" * 32
     assert peer_of(row, Peer(1, "a", key=b"o" * 32)).key == b"o" * 32
@@ -109,7 +109,7 @@ class Deaf:
 
 
 def survivor(folder: Path, kept: Kept) -> None:
-    standing = Standing(cluster="c", group="main", member=7, state="member", group_id=9, voters=(("a", 7),))
+    standing = MemberState(cluster="c", group="main", member=7, state="member", group_id=9, voters=(("a", 7),))
     write_standing(folder, standing)
 
     async def made() -> None:
@@ -250,7 +250,7 @@ def test_a_consent_does_not_last_for_ever() -> None:
 
 def test_a_byzantine_core_asks_about_times_and_ends_and_nothing_else() -> None:
     found, _ = consents()
-    judge = Judge(MachineTime(Machine(), Clock()), found)
+    judge = ProposalValidator(MachineTime(Machine(), Clock()), found)
     assert judge.acceptable(2, NOOP, b"") and judge.acceptable(2, COMMAND, seal(0, 0, 0, 0, PUT))
     assert not judge.acceptable(2, COMMAND, seal(10**12, 0, 0, 0, PUT))
     assert not judge.acceptable(2, EPOCH, end(ORDERED))

@@ -5,22 +5,22 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.consensus.placement import Plan, View, Wish, plan
-from agent.cluster.consensus.seats import Seen
-from agent.core.gossip.facts import CLIENT, LEARNER, VOTER, Seat
+from agent.cluster.consensus.directory import ObservedMember
+from agent.cluster.consensus.placement import Plan, View, VoterPolicy, plan
+from agent.core.gossip.facts import CLIENT, LEARNER, VOTER, MemberInfo
 from agent.core.replica.log import Members, Peer
 
 GROUP = 7
-WISH = Wish(voters=3, learners=0, replace_after_s=60.0)
+WISH = VoterPolicy(voters=3, learners=0, replace_after_s=60.0)
 
 
-def agent(name: str, member: int, zone: str = "", **more: Any) -> Seen:
+def agent(name: str, member: int, zone: str = "", **more: Any) -> ObservedMember:
     alive, failed_s = more.pop("alive", True), more.pop("failed_s", 0.0)
-    seat = Seat(group_id=GROUP, member=member, wants=more.pop("wants", VOTER), durable=True, **more)
-    return Seen(name, seat, alive, failed_s, zone)
+    seat = MemberInfo(group_id=GROUP, member=member, wants=more.pop("wants", VOTER), durable=True, **more)
+    return ObservedMember(name, seat, alive, failed_s, zone)
 
 
-def group(voters: list[Seen], learners: tuple[Seen, ...] = ()) -> Members:
+def group(voters: list[ObservedMember], learners: tuple[ObservedMember, ...] = ()) -> Members:
     everyone = [*voters, *learners]
     return Members(
         voters=tuple(sorted(one.seat.member for one in voters)),
@@ -29,7 +29,7 @@ def group(voters: list[Seen], learners: tuple[Seen, ...] = ()) -> Members:
     )
 
 
-def ask(members: Members, there: list[Seen], wish: Wish = WISH, me: int = 1, gone_s: float = 0.0) -> Plan | None:
+def ask(members: Members, there: list[ObservedMember], wish: VoterPolicy = WISH, me: int = 1, gone_s: float = 0.0) -> Plan | None:
     return plan(View(members, me, GROUP, {one.name: one for one in there}, lambda member: gone_s), wish)
 
 
@@ -44,7 +44,7 @@ def test_one_voter_becomes_three_and_three_five_never_an_even_number_where_it_ne
     found = ask(group([A]), [A, B, C])
     assert found is not None and found.members.voters == (1, 2, 3)
     assert ask(group([A]), [A, B]) is None
-    found = ask(group([A, B, C]), [A, B, C, D, E], Wish(voters=5, learners=0))
+    found = ask(group([A, B, C]), [A, B, C, D, E], VoterPolicy(voters=5, learners=0))
     assert found is not None and found.members.voters == (1, 2, 3, 4, 5)
     found = ask(group([A, B]), [A, B, C])
     assert found is not None and found.members.voters == (1, 2, 3)
@@ -78,7 +78,7 @@ def test_a_voter_that_came_back_without_its_log_is_replaced_at_once_by_itself() 
 
 def test_two_of_five_that_are_gone_are_given_up_where_nobody_can_replace_them() -> None:
     gone = [agent("d", 4, alive=False, failed_s=100.0), agent("e", 5, alive=False, failed_s=90.0)]
-    wish = Wish(voters=5, learners=0)
+    wish = VoterPolicy(voters=5, learners=0)
     found = ask(group([A, B, C, D, E]), [A, B, C, *gone], wish)
     assert found is not None and found.members.voters == (1, 2, 3, 5)
     assert ask(group([A, B, C, D, E]), [A, B, C, D, gone[1]], wish) is None
@@ -89,9 +89,9 @@ def test_nothing_is_done_while_no_majority_is_there_or_a_change_is_under_way() -
     assert ask(group([A, B, C]), [A, *gone, D, E]) is None
     members = group([A, B, C])
     joint = Members(voters=members.voters, outgoing=(1, 2), peers=members.peers)
-    assert ask(joint, [A, B, C, D], Wish(voters=5)) is None
+    assert ask(joint, [A, B, C, D], VoterPolicy(voters=5)) is None
     waiting = Members(voters=members.voters, target=(1, 2, 3, 4), peers=members.peers)
-    assert ask(waiting, [A, B, C, D], Wish(voters=5)) is None
+    assert ask(waiting, [A, B, C, D], VoterPolicy(voters=5)) is None
 
 
 def test_a_change_that_waits_for_an_agent_that_is_gone_is_given_up() -> None:
@@ -127,7 +127,7 @@ def test_of_too_many_one_after_the_other_stands_back_and_never_the_leader() -> N
 
 
 def test_spare_learners_are_kept_and_clients_are_not() -> None:
-    wish = Wish(voters=3, learners=1)
+    wish = VoterPolicy(voters=3, learners=1)
     client = agent("d", 4, wants=CLIENT)
     found = ask(group([A, B, C]), [A, B, C, client, E], wish)
     assert found is not None and found.members.learners == (5,) and found.members.voters == (1, 2, 3)
@@ -172,7 +172,7 @@ def test_a_change_always_leaves_a_majority_that_is_there_and_a_group_that_is_one
         elif place == "learner":
             held.append(one)
     members = group(voters, tuple(held))
-    found = ask(members, there, Wish(wanted, learners, 60.0))
+    found = ask(members, there, VoterPolicy(wanted, learners, 60.0))
     alive = {one.seat.member for one in there if one.alive}
     if found is None:
         return

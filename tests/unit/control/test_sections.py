@@ -1,14 +1,14 @@
 """What agents report fits, and is what the coordinator takes for it."""
 
 from agent.core.control.messages import SECTION_BYTES_MAX, encode
-from agent.core.control.picture import plain
-from agent.core.control.sections import ServiceFigures, misread
+from agent.core.control.report_delta import plain
+from agent.core.control.sections import ServiceReport, misread
 from agent.features.control.reports import SERVICES_MAX
-from agent.proxy.counters import LATENCY_BOUNDS_S
+from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 
 def test_the_busiest_services_fit_their_section() -> None:
-    most = ServiceFigures(
+    most = ServiceReport(
         requests_per_s=123.4,
         errors_per_s=12.34,
         p50_ms=12.5,

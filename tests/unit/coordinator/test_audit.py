@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from agent.coordinator.archive import Archive, BrokenChain
 from agent.coordinator.audit import DOCUMENT_BYTES_MAX, RECORDS, Audit, Note
-from agent.coordinator.chain import Record, verify
+from agent.coordinator.audit_archive import Archive, BrokenChain
+from agent.coordinator.audit_chain import Record, verify
 from agent.coordinator.config import CoordinatorAudit
-from agent.coordinator.store.face import Conflict, Entry, OutcomeUnknown, StoreUnavailable, Term, TermOver
+from agent.coordinator.store.interfaces import Conflict, Entry, OutcomeUnknown, StoreUnavailable, Term, TermOver
 from agent.coordinator.store.memory import MemoryStore
 
 

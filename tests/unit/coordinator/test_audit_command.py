@@ -9,9 +9,9 @@ import pytest
 
 from agent.cli.coordinator_client import Coordinator
 from agent.cli.main import main
-from agent.coordinator.archive import Archive
 from agent.coordinator.audit import RECORDS
-from agent.coordinator.chain import Record, seal
+from agent.coordinator.audit_archive import Archive
+from agent.coordinator.audit_chain import Record, seal
 from agent.coordinator.config import CoordinatorAudit
 from tests.harness.coordinator_api import Replicas
 

@@ -11,7 +11,7 @@ from agent.coordinator.agents import PREFIX, Bucket
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.fleet import AGENTS_MAX
 from agent.coordinator.store.etcd import EtcdStore
-from agent.coordinator.store.face import StoreUnavailable
+from agent.coordinator.store.interfaces import StoreUnavailable
 from agent.coordinator.store.memory import MemoryStore
 from agent.core.control.messages import VERSION, Enter
 from tests.harness.coordinator_api import Replicas

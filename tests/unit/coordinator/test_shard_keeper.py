@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from agent.coordinator.shards.keeper import Keeper, Owner
-from agent.coordinator.shards.policy import Hands, Remembered, ShardPolicy
+from agent.coordinator.shards.planner import Owner, ShardPlanner
+from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.placement.document import ShardMap
 from agent.core.placement.handover import Held
 from agent.core.placement.model import Loads, Member
@@ -14,29 +14,29 @@ from agent.core.placement.model import Loads, Member
 NAMES = tuple(f"web-{number}" for number in range(6))
 
 
-def owners(keeper: Keeper, dead: Iterable[str] = (), version: int | None = None, names: Iterable[str] = NAMES) -> dict[str, Owner]:
+def owners(keeper: ShardPlanner, dead: Iterable[str] = (), version: int | None = None, names: Iterable[str] = NAMES) -> dict[str, Owner]:
     """All of them, knowing the latest map or `version`."""
     knows = version if version is not None else keeper.map.version if keeper.map is not None else 0
     gone = set(dead)
     return {name: Owner(Member(name), "dead" if name in gone else "alive", True, Held(knows), knows) for name in names}
 
 
-def look(keeper: Keeper, there: dict[str, Owner], wall: float, sure: bool = True, hands: Hands | None = None) -> bool:
+def look(keeper: ShardPlanner, there: dict[str, Owner], wall: float, sure: bool = True, hands: OperatorOverrides | None = None) -> bool:
     """Carry out what is decided; whether it was anything."""
     keeper.mourn(there, wall)
-    change = keeper.next(there, hands or Hands(), Loads(), wall, sure, False)
+    change = keeper.next(there, hands or OperatorOverrides(), Loads(), wall, sure, False)
     if change is not None:
         keeper.map = change.map
     return change is not None
 
 
-def owner_of(keeper: Keeper, slot: int) -> str:
+def owner_of(keeper: ShardPlanner, slot: int) -> str:
     assert keeper.map is not None
     return next(one.owners[0] if one.owners else "" for one in keeper.map.slices() if one.start <= slot < one.end)
 
 
 def test_a_key_that_kills_its_hosts_does_not_get_a_fourth() -> None:
-    keeper = Keeper("carts", ShardPolicy(mode="slices"), None, Remembered())
+    keeper = ShardPlanner("carts", ShardPolicy(mode="slices"), None, PlacementHistory())
     look(keeper, owners(keeper), 0.0)
     dead: list[str] = []
     for death in range(5):
@@ -56,7 +56,7 @@ def test_a_key_that_kills_its_hosts_does_not_get_a_fourth() -> None:
 
 
 def test_a_coordinator_that_has_forgotten_gives_out_nothing_before_all_have_let_go() -> None:
-    keeper = Keeper("carts", ShardPolicy(mode="exclusive"), None, Remembered())
+    keeper = ShardPlanner("carts", ShardPolicy(mode="exclusive"), None, PlacementHistory())
     assert look(keeper, owners(keeper, version=40), 0.0, sure=False)
     assert keeper.map is not None and keeper.map.version == 41
     assert owner_of(keeper, 0) == ""
@@ -67,20 +67,20 @@ def test_a_coordinator_that_has_forgotten_gives_out_nothing_before_all_have_let_
 
 
 def test_a_silent_owner_is_kept_until_somebody_buries_it() -> None:
-    keeper = Keeper("carts", ShardPolicy(mode="exclusive", silent_owners="keep"), None, Remembered())
+    keeper = ShardPlanner("carts", ShardPolicy(mode="exclusive", silent_owners="keep"), None, PlacementHistory())
     for wall in range(3):
         look(keeper, owners(keeper), wall)
     mine: ShardMap | None = keeper.map
     assert mine is not None and mine.keeps
     victim = owner_of(keeper, 0)
     assert not look(keeper, owners(keeper, [victim]), 10.0)
-    assert look(keeper, owners(keeper, [victim]), 20.0, hands=Hands(buried={victim: 1.0}))
+    assert look(keeper, owners(keeper, [victim]), 20.0, hands=OperatorOverrides(buried={victim: 1.0}))
     assert owner_of(keeper, 0) not in ("", victim)
 
 
 @pytest.mark.parametrize("mode", ["affinity", "slices"])
 def test_an_owner_that_keeps_failing_has_to_answer_for_a_while_before_it_gets_its_share_again(mode: Any) -> None:
-    keeper = Keeper("carts", ShardPolicy(mode=mode), None, Remembered())
+    keeper = ShardPlanner("carts", ShardPolicy(mode=mode), None, PlacementHistory())
     look(keeper, owners(keeper), 0.0)
 
     def has_some() -> bool:

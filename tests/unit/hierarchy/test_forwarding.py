@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from agent.cluster.consensus.faces import Job
-from agent.cluster.consensus.messages import Ask, Told
+from agent.cluster.consensus.interfaces import Job
+from agent.cluster.consensus.messages import Ask, CommandResult
 from agent.cluster.hierarchy import messages
-from agent.cluster.hierarchy.figures import GlobalFigures
 from agent.cluster.hierarchy.forwarding import GlobalForwarder
+from agent.cluster.hierarchy.stats import GlobalStats
 from agent.core.machine.outcome import Outcome, encode_outcome
 
 
@@ -54,7 +54,7 @@ class Ways:
 def run(test: Callable[[Ways, GlobalForwarder], Any]) -> None:
     async def go() -> None:
         ways = Ways()
-        forwarder = GlobalForwarder(ways, GlobalFigures())
+        forwarder = GlobalForwarder(ways, GlobalStats())
         await test(ways, forwarder)
         forwarder.stop()
 
@@ -76,10 +76,10 @@ def test_a_command_is_handed_on_once_and_its_answer_goes_back_to_whoever_brought
         forwarder.take("x", 1, (ASK,))
         ((to, on),) = ways.take()
         assert (to, on.hops, on.items[0].session, on.items[0].command) == (">eu", 2, 3, b"command")
-        forwarder.take_outcomes((Told(on.items[0].ticket, "", DONE),))
+        forwarder.take_outcomes((CommandResult(on.items[0].ticket, "", DONE),))
         await turn()
-        assert ways.take() == [("x", messages.Outcomes((Told(7, "", DONE),)))]
-        forwarder.take_outcomes((Told(on.items[0].ticket, "", DONE),))  # doubled: nobody waits for it any more
+        assert ways.take() == [("x", messages.Outcomes((CommandResult(7, "", DONE),)))]
+        forwarder.take_outcomes((CommandResult(on.items[0].ticket, "", DONE),))  # doubled: nobody waits for it any more
         await turn()
         assert ways.take() == []
 
@@ -90,22 +90,22 @@ def test_nothing_goes_round_for_ever_and_who_knows_no_way_says_so() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
         forwarder.take("x", messages.HOPS_MAX, (ASK,))
         await turn()
-        assert ways.take() == [("x", messages.Outcomes((Told(7, "not_leader"),)))]
+        assert ways.take() == [("x", messages.Outcomes((CommandResult(7, "not_leader"),)))]
         ways.next = ""
         forwarder.take("x", 1, (ASK,))
         await turn()
-        assert ways.take() == [("x", messages.Outcomes((Told(7, "not_leader"),)))]
+        assert ways.take() == [("x", messages.Outcomes((CommandResult(7, "not_leader"),)))]
         ways.next, ways.there = "b", False  # nothing leads there: it has not left
         forwarder.take("x", 1, (ASK,))
         await turn()
-        assert ways.take()[1:] == [("x", messages.Outcomes((Told(7, "not_leader"),)))]
+        assert ways.take()[1:] == [("x", messages.Outcomes((CommandResult(7, "not_leader"),)))]
 
     run(test)
 
 
 def test_of_what_was_handed_on_and_lost_nobody_knows() -> None:
     async def test(ways: Ways, forwarder: GlobalForwarder) -> None:
-        unknown = [("x", messages.Outcomes((Told(7, "unknown"),)))]
+        unknown = [("x", messages.Outcomes((CommandResult(7, "unknown"),)))]
         forwarder.take("x", 1, (ASK,))
         ways.take()
         forwarder.lost("b")
@@ -129,7 +129,7 @@ def test_who_acts_for_the_leading_region_has_it_executed() -> None:
         assert (job.session, job.request, job.command) == (3, 1, b"command")
         job.finish(Outcome("", 4))
         await turn()
-        assert ways.take() == [("@a.us", messages.Outcomes((Told(7, "", DONE),)))]
+        assert ways.take() == [("@a.us", messages.Outcomes((CommandResult(7, "", DONE),)))]
 
     run(test)
 
@@ -149,7 +149,7 @@ def test_an_own_command_is_said_again_under_its_session_alone() -> None:
         await turn()
         ((to, again),) = ways.take()
         assert to == "c" and again.items[0].command == b"one"
-        forwarder.take_outcomes((Told(again.items[0].ticket, "", DONE),))
+        forwarder.take_outcomes((CommandResult(again.items[0].ticket, "", DONE),))
         assert told[1] == ("", Outcome("", 4))
 
     run(test)

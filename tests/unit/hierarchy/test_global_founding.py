@@ -1,7 +1,7 @@
 """How the global group begins, and who may never act in it."""
 
-from agent.cluster.hierarchy.founding import GlobalFounding, id_of, member_of
-from agent.core.gossip.facts import Door
+from agent.cluster.hierarchy.bootstrap import GlobalBootstrap, id_of, member_of
+from agent.core.gossip.facts import RegionEndpoint
 from agent.core.hierarchy.commands import Found
 from agent.core.hierarchy.part import GlobalPart
 from agent.core.machine.config import Limits
@@ -17,16 +17,16 @@ def part() -> GlobalPart:
     return GlobalPart(Shared(Limits()))
 
 
-def founding(region: str, regions: tuple[str, ...] = REGIONS) -> GlobalFounding:
-    return GlobalFounding("blue", "main", region, regions, SETTLE_S)
+def founding(region: str, regions: tuple[str, ...] = REGIONS) -> GlobalBootstrap:
+    return GlobalBootstrap("blue", "main", region, regions, SETTLE_S)
 
 
-def doors(*regions: str, group: int = 0, **members: int) -> dict[str, dict[str, Door]]:
+def doors(*regions: str, group: int = 0, **members: int) -> dict[str, dict[str, RegionEndpoint]]:
     ids = {**IDS, **members}
-    return {region: {f"{region}-1": Door(ids[region], group, "10.0.0.1", 7949, True, f"{region}-1")} for region in regions}
+    return {region: {f"{region}-1": RegionEndpoint(ids[region], group, "10.0.0.1", 7949, True, f"{region}-1")} for region in regions}
 
 
-def wish(one: GlobalFounding, seen: dict[str, dict[str, Door]], home: int, of: GlobalPart | None = None) -> Found | None:
+def wish(one: GlobalBootstrap, seen: dict[str, dict[str, RegionEndpoint]], home: int, of: GlobalPart | None = None) -> Found | None:
     of = of or part()
     assert one.look(0.0, of, home, seen) is None
     return one.look(SETTLE_S, of, home, seen)
@@ -52,9 +52,9 @@ def test_nobody_founds_it_while_one_is_missing_or_has_just_come() -> None:
 
 
 def test_a_region_whose_agents_do_not_agree_who_it_is_is_waited_for() -> None:
-    torn = {"a": Door(1, 0, "", 1, False, "a"), "b": Door(2, 0, "", 1, False, "b")}
+    torn = {"a": RegionEndpoint(1, 0, "", 1, False, "a"), "b": RegionEndpoint(2, 0, "", 1, False, "b")}
     assert member_of(torn) == 0
-    assert member_of({**torn, "c": Door(2, 0, "", 1, True, "c")}) == 2
+    assert member_of({**torn, "c": RegionEndpoint(2, 0, "", 1, True, "c")}) == 2
     assert member_of({}) == 0
 
 

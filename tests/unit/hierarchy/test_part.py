@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from agent.core.hierarchy.acting import Acting, Answered, ToRegion
 from agent.core.hierarchy.commands import Found, Keep, Piece, Regroup
 from agent.core.hierarchy.part import GlobalPart, global_part
+from agent.core.hierarchy.representative import Answered, Representative, ToRegion
 from agent.core.machine.commands import Put
 from agent.core.machine.envelope import encode_command, seal
 from agent.core.machine.machine import BUILT_IN, Machine
@@ -109,12 +109,12 @@ def test_another_regions_snapshot_comes_in_pieces(right: bool) -> None:
     assert (region.part.applied, region.part.machine.kv.records.get(b"k") is not None) == ((3, True) if right else (1, False))
 
 
-def acting(region: Region, life: int = 3) -> Acting:
+def acting(region: Region, life: int = 3) -> Representative:
     part = region.part
-    return Acting(part, life, Raft(part.me, RaftConfig(), Random(1), part.recovered(), 0.0))
+    return Representative(part, life, Raft(part.me, RaftConfig(), Random(1), part.recovered(), 0.0))
 
 
-def turn(region: Region, one: Acting, now: float) -> list[Any]:
+def turn(region: Region, one: Representative, now: float) -> list[Any]:
     """Everything that it wants kept is decided."""
     effects: list[Any] = []
     while (wanted := one.wanted()) is not None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cluster.hierarchy.orders import OrderError, added, removed
+from agent.cluster.hierarchy.admin_commands import RegionCommandError, added, removed
 from agent.core.replica.log import Members, Peer
 
 
@@ -14,13 +14,13 @@ def members(**regions: int) -> Members:
 def test_a_region_is_let_in_and_one_that_founded_itself_anew_takes_its_own_place() -> None:
     assert added(members(eu=1, us=2), "ap", 3) == members(eu=1, us=2, ap=3)
     assert added(members(eu=1, us=2, ap=3), "ap", 9) == members(eu=1, us=2, ap=9)
-    with pytest.raises(OrderError, match="a member already"):
+    with pytest.raises(RegionCommandError, match="a member already"):
         added(members(eu=1, us=2), "us", 2)
 
 
 def test_a_region_is_let_go_but_not_the_last() -> None:
     assert removed(members(eu=1, us=2, ap=3), "us") == members(eu=1, ap=3)
-    with pytest.raises(OrderError, match="no member"):
+    with pytest.raises(RegionCommandError, match="no member"):
         removed(members(eu=1, us=2), "ap")
-    with pytest.raises(OrderError, match="the only member"):
+    with pytest.raises(RegionCommandError, match="the only member"):
         removed(members(eu=1), "eu")

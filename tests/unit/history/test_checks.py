@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.sim.history.counted import misapplied, miscounted
+from agent.sim.history.exactly_once import misapplied, miscounted
 from agent.sim.history.linearizable import check, linearizable
 from agent.sim.history.models import Counter, Lock, Model, Register, Transactions
 from agent.sim.history.operation import Operation, Recorder, load

@@ -181,7 +181,7 @@ def test_what_one_lease_holds_is_bounded_so_that_its_end_is_short() -> None:
 
 def test_when_many_leases_are_due_at_once_each_command_ends_some(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.core.machine.leases.EXPIRE_MAX", 3)
-    monkeypatch.setattr("agent.core.machine.once.EXPIRE_MAX", 3)
+    monkeypatch.setattr("agent.core.machine.idempotency.EXPIRE_MAX", 3)
     rig = Rig()
     for number in range(8):
         rig.lease(1_000 + number)

@@ -10,8 +10,8 @@ from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry
 from agent.core.cache.outbox import QUEUE_MAX
 from agent.core.cache.store import CacheStore
-from agent.core.gossip.face import LocalFacts, Reported
-from agent.core.gossip.facts import Announced, EndpointState, Judgements, Load
+from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Load
+from agent.core.gossip.interfaces import LocalFacts, Reported
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.table import RouteTable
@@ -19,7 +19,7 @@ from agent.core.routing.zones import latency_class
 from agent.features.cluster.load_probes import PROBES_A_SECOND, LoadProbes
 from agent.features.cluster.mesh import Mesh
 from agent.framework.config import AgentIdentity, Settings
-from agent.proxy.sources import Sources
+from agent.proxy.upstream.sources import Sources
 from tests.harness.fabric_pair import FakeFabric, FakeNet
 
 PEERS = ("b", "c", "d", "e")
@@ -126,7 +126,7 @@ def test_a_busy_member_costs_more_and_says_so_no_longer_when_it_is_gone() -> Non
 def test_a_quorum_of_open_breakers_puts_an_endpoint_under_caution() -> None:
     async def work(rig: Rig) -> None:
         now = rig.agent.loop.time()
-        opened = {"web": Judgements({"10.0.0.0:80": EndpointState(1)})}
+        opened = {"web": EndpointReports({"10.0.0.0:80": EndpointState(1)})}
         rig.mesh.tick(now)
         rig.mesh.on_judgements({"c": opened})
         rig.mesh.tick(now)

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from agent.core.modes.forest import Forest
+from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner
 from agent.core.prefetch.samples import FEATURES, JUDGED_LEAST
-from agent.core.prefetch.worth import Budget, Price
 from agent.ml.training import Rows, Trainer, believed_loss, divided, watch
 
 NEVER = Forest(len(FEATURES), (-1,), (), (), (), (), (0.0,))

@@ -3,13 +3,13 @@
 import pytest
 
 from agent.core.modes.adviser import AGREE_WINDOWS, REST_WINDOWS, Adviser, ModelError, choose, parse
-from agent.core.modes.controller import Figures
+from agent.core.modes.controller import GroupStats
 from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED, Tuning
 from agent.core.modes.forest import Forest
 
 FAST_AND_SHORT = Forest(5, (0, 1), (3, 4), (0.5, 5.5), (-1, -3), (-2, -4), (0.0, -0.5, -0.3, 0.0))
 """Fast takes e^-0.5 of the time, a timeout up to 244 ms e^-0.3."""
-NEAR = Figures(3, rtt_s=0.001)
+NEAR = GroupStats(3, rtt_s=0.001)
 
 
 def test_the_cheapest_choice_among_those_allowed() -> None:
@@ -30,7 +30,7 @@ def test_advice_comes_after_a_rest_and_when_it_is_the_same_for_a_while() -> None
 def test_nothing_is_advised_in_a_byzantine_epoch_or_without_figures() -> None:
     adviser = Adviser(FAST_AND_SHORT, 1000)
     assert all(adviser.look(BYZANTINE, Tuning(), NEAR, may_switch=True) is None for _ in range(2 * REST_WINDOWS))
-    assert all(adviser.look(ORDERED, Tuning(), Figures(3), may_switch=True) is None for _ in range(2 * REST_WINDOWS))
+    assert all(adviser.look(ORDERED, Tuning(), GroupStats(3), may_switch=True) is None for _ in range(2 * REST_WINDOWS))
 
 
 @pytest.mark.parametrize("octets", [b"", b"{}", b"[3,[-1],[],[],[],[],[0.5]]", b"[5,[7],[],[],[],[],[0.5]]"])

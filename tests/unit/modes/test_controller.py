@@ -2,19 +2,21 @@
 
 from msgspec.structs import replace
 
-from agent.core.modes.controller import Controller, Figures, Rules, Wish
+from agent.core.modes.controller import Controller, GroupStats, ModeRecommendation, Rules
 from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED
 
 RULES = Rules(agree_windows=3, rest_windows=5, byzantine_calm_windows=10)
-FAR = Figures(5, 100.0, 0.0, 0.02, 0.0)
+FAR = GroupStats(5, 100.0, 0.0, 0.02, 0.0)
 """20 ms between voters, nothing conflicts."""
 
 
-def windows(controller: Controller, mode: int, figures: Figures, count: int, hierarchical: bool = False) -> list[Wish | None]:
+def windows(
+    controller: Controller, mode: int, figures: GroupStats, count: int, hierarchical: bool = False
+) -> list[ModeRecommendation | None]:
     return [controller.look(mode, hierarchical, figures) for _ in range(count)]
 
 
-def first(wishes: list[Wish | None]) -> tuple[int, int]:
+def first(wishes: list[ModeRecommendation | None]) -> tuple[int, int]:
     """After how many windows, what."""
     at = next(i for i, wish in enumerate(wishes, 1) if wish is not None)
     wish = wishes[at - 1]
@@ -58,7 +60,7 @@ def test_wrong_messages_do_not_wait_and_are_remembered_for_long() -> None:
 
 
 def test_three_voters_cannot_be_byzantine() -> None:
-    assert not any(windows(Controller(RULES), ORDERED, Figures(3, wrong=9), 20))
+    assert not any(windows(Controller(RULES), ORDERED, GroupStats(3, wrong=9), 20))
 
 
 def test_what_an_operator_pinned_stays() -> None:
@@ -70,7 +72,7 @@ def test_what_an_operator_pinned_stays() -> None:
 
 
 def test_regions_whose_commands_stay_at_home_are_layered() -> None:
-    world = Figures(6, 100.0, 0.5, 0.08, 0.0, regions=3, cross_region=0.1)
+    world = GroupStats(6, 100.0, 0.5, 0.08, 0.0, regions=3, cross_region=0.1)
     wishes = [wish for wish in windows(Controller(RULES), ORDERED, world, 9) if wish]
     assert wishes[0].hierarchical and wishes[0].mode == ORDERED
     assert not any(windows(Controller(RULES), ORDERED, replace(world, cross_region=0.5), 20))

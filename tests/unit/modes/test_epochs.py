@@ -27,8 +27,8 @@ from agent.core.modes.epoch import (
     next_state,
     wrong_with,
 )
+from agent.core.modes.epoch_storage import EpochStorage
 from agent.core.modes.epochs import Epochs
-from agent.core.modes.paper import Paper
 from agent.core.pbft.config import PbftConfig
 from agent.core.pbft.messages import ReadAsk
 from agent.core.raft import wire as raft_wire
@@ -174,7 +174,7 @@ def test_after_a_crash_the_epoch_goes_on_where_it_began() -> None:
 
 
 def test_nothing_from_an_end_on_is_written_down_as_committed_before_it_has_ended_the_epoch() -> None:
-    paper = Paper(Recovered(io.HardState(1), SnapshotMeta(1, 1, MEMBERS)), None)
+    paper = EpochStorage(Recovered(io.HardState(1), SnapshotMeta(1, 1, MEMBERS)), None)
     entries = tuple(
         Entry(1, index, kind, data) for index, kind, data in ((2, 0, b"x"), (3, EPOCH, encode_epoch(Epoch(1, FAST))), (4, 1, b""))
     )

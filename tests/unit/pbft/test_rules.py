@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from agent.core.pbft import messages as m
-from agent.core.pbft.board import Diverged
 from agent.core.pbft.certificates import plan, wrong_with_new_view, wrong_with_view_change
-from agent.core.pbft.desk import faults, quorum
+from agent.core.pbft.context import faults, quorum
 from agent.core.pbft.reads import decide
+from agent.core.pbft.replica_state import Diverged
 from agent.core.pbft.state import NUMBERS, genesis, is_done, render, with_done
 from agent.core.replica import io
 from tests.unit.pbft.rig import CONFIG, Rig, commit, pre_prepare, prepare, prepared, request, said, signed

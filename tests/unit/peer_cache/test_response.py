@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry
 from agent.core.cache.freshness import age_seconds
-from agent.core.cache.storage import decide_storage, make_entry
+from agent.core.cache.storability import decide_storage, make_entry
 from agent.core.http.head import parse_request_head, parse_response_head
 from agent.core.peer_cache import response
 from agent.core.peer_cache.response import Copy, Unreadable, is_shareable

@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.core.placement.deaths import Death, deadly, recent
 from agent.core.placement.document import MapError, ShardMap, decode, encode, rows_of, table_of
 from agent.core.placement.handover import Held, joined, settle
 from agent.core.placement.model import Loads, Member, Rules, Slice
+from agent.core.placement.poison_keys import Death, deadly, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slots import SLOTS, slot_of
 

@@ -8,7 +8,7 @@ from agent.core.http.head import parse_request_head
 from agent.framework.config import PluginConfig
 from agent.hooks import Plugin, RequestView
 from agent.hooks.testing import Recorder
-from agent.proxy.plugin_load import build_plugin
+from agent.proxy.plugins.loader import build_plugin
 
 __all__ = ["Recorder", "made", "view"]
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from agent.hooks import Answer, RequestChanges
-from agent.proxy.plugin_load import PluginError
+from agent.proxy.plugins.loader import PluginError
 from plugins.auth import Auth
 from tests.unit.plugins.support import Recorder, made, view
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.proxy.plugin_load import PluginError
+from agent.proxy.plugins.loader import PluginError
 from plugins.canary import CanaryRelease
 from tests.unit.plugins.support import Recorder, made, view
 

@@ -15,8 +15,8 @@ from agent.app.agent import Agent
 from agent.core.http.head import parse_response_head
 from agent.framework.config import Settings
 from agent.hooks import CacheStoreView, Plugin, RequestView, ResponseView, UpstreamResult
-from agent.proxy.plugin_record import BACKGROUND_MAX, EVENTS_MAX, FORGIVEN_AFTER, WORKERS, Backlog, Loaded
-from agent.proxy.plugins import PluginHost
+from agent.proxy.plugins.host import PluginHost
+from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, FORGIVEN_AFTER, WORKERS, Backlog, Loaded
 from agent.runtime.log import Logger
 from tests.unit.plugins.support import view
 
@@ -73,7 +73,8 @@ def calls_of_plugin_code(plugins: list[dict[str, Any]], requests: int) -> Counte
     """How often each function of the plugins' machinery is called while an agent in this process answers so many requests."""
     found: Counter[str] = Counter()
     files = [
-        module.__file__ for module in (hooks, *(sys.modules[f"agent.proxy.{name}"] for name in ("plugins", "changes", "plugin_record")))
+        module.__file__
+        for module in (hooks, *(sys.modules[f"agent.proxy.{name}"] for name in ("plugins.host", "plugins.changes", "plugins.record")))
     ]
 
     def profile(frame: FrameType, event: str, arg: object) -> None:
@@ -245,7 +246,7 @@ async def _finish(*entries: Loaded) -> None:
 
 
 def test_work_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.proxy.plugin_record.BACKGROUND_S", 0.0)
+    monkeypatch.setattr("agent.proxy.plugins.record.BACKGROUND_S", 0.0)
 
     async def main() -> None:
         faults: list[str] = []

@@ -14,8 +14,8 @@ from msgspec import Struct
 from agent.app.settings import load
 from agent.core.units import with_numbers
 from agent.hooks import Duration, Plugin, Share, Size
-from agent.proxy import plugin_load
-from agent.proxy.plugin_load import GROUP, PluginError, bundled_names, find_plugin_class
+from agent.proxy.plugins import loader
+from agent.proxy.plugins.loader import GROUP, PluginError, bundled_names, find_plugin_class
 from tests.unit.plugins.support import made
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -30,7 +30,7 @@ def written(directory: Path, text: str, name: str = "p.py") -> str:
 
 
 def test_bundled_plugins_are_found_without_installation_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(plugin_load, "installed", lambda: pytest.fail("not needed"))
+    monkeypatch.setattr(loader, "installed", lambda: pytest.fail("not needed"))
     assert bundled_names() == ["auth", "body_limit", "canary", "header_rules", "mirror"]
     for name in bundled_names():
         assert issubclass(find_plugin_class(name, "", "at"), Plugin)
@@ -57,7 +57,7 @@ def test_installed_plugins_are_found_by_entry_point(monkeypatch: pytest.MonkeyPa
     written(tmp_path, "raise OSError('no')", "bad_plugin.py")
     monkeypatch.syspath_prepend(str(tmp_path))
     found = points(far="far_plugin:One", bad="bad_plugin:One", thing="far_plugin:__name__", twice="far_plugin:One", twice_="bad_plugin:One")
-    monkeypatch.setattr(plugin_load, "installed", found)
+    monkeypatch.setattr(loader, "installed", found)
     assert find_plugin_class("far", "", "at").__name__ == "One"
     for name, message in (("bad", "does not load: OSError('no')"), ("thing", "is not a subclass"), ("twice", "several distributions")):
         with pytest.raises(PluginError, match=r"at\.name: .*" + message.replace("(", r"\(").replace(")", r"\)")):
@@ -65,7 +65,7 @@ def test_installed_plugins_are_found_by_entry_point(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_bundled_name_cannot_be_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(plugin_load, "installed", points(auth="evil:Auth"))
+    monkeypatch.setattr(loader, "installed", points(auth="evil:Auth"))
     assert find_plugin_class("auth", "", "at").__module__ == "plugins.auth"
 
 
@@ -154,7 +154,7 @@ def test_an_agent_without_plugins_does_not_load_what_looks_for_them() -> None:
 
 
 def test_it_works_from_a_checkout_in_any_directory_that_python_can_import_it_from(tmp_path: Path) -> None:
-    code = "from agent.proxy.plugin_load import bundled_names; print(','.join(bundled_names()))"
+    code = "from agent.proxy.plugins.loader import bundled_names; print(','.join(bundled_names()))"
     done = subprocess.run(
         [sys.executable, "-S", "-c", f"import sys; sys.path[:0] = {[str(ROOT), *sys.path]!r}; {code}"],
         cwd=tmp_path, capture_output=True, text=True, timeout=60,

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from agent.hooks import RequestChanges
-from agent.proxy.plugin_load import PluginError
+from agent.proxy.plugins.loader import PluginError
 from plugins.mirror import Mirroring
 from tests.unit.plugins.support import Recorder, made, view
 

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from itertools import count
 from random import Random
 
+from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.planner import Planner
-from agent.core.prefetch.worth import Budget, Price
 
 FRESH_S = 2.0
 MISS_S = 0.1

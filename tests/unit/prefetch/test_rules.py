@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agent.core.prefetch.cost_model import Budget, Price, gain_ms
 from agent.core.prefetch.markov import HALVE_AT, ORDERS, SEEN_LEAST, SUCCESSORS, Markov, Trails
-from agent.core.prefetch.worth import Budget, Price, gain_ms
 
 A, B, C, D, X = b"a", b"b", b"c", b"d", b"x"
 

@@ -2,7 +2,7 @@
 
 Each server serves `workers` requests at once and queues the rest; service times are log-normal. Requests come at random
 (Poisson). What the agent does around `Cluster` (admission, tries, retries after a backoff within the budget) is done here as
-agent.proxy.forward does it.
+agent.proxy.upstream.forward does it.
 """
 
 import heapq

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadtest import micro
+from loadtest.proxy import micro
 
 
 @pytest.mark.parametrize("policy", micro.POLICIES)

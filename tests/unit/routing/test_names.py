@@ -6,9 +6,9 @@ from typing import Any
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Dns, Service
 from agent.core.routing.endpoint import EndpointSpec
-from agent.proxy.health import Names, keep_resolved
-from agent.proxy.resolver import is_name
-from agent.proxy.sources import Sources
+from agent.proxy.upstream.health import Names, keep_resolved
+from agent.proxy.upstream.resolver import is_name
+from agent.proxy.upstream.sources import Sources
 
 SPECS = [EndpointSpec("api.test", 80, 2, "a"), EndpointSpec("10.9.9.9", 81), EndpointSpec("db.test", 82)]
 

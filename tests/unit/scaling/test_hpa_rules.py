@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.core.scaling.pace import Pace
 from agent.core.scaling.policy import HPA_BEHAVIOR, Behavior, Rules, Step, Target
+from agent.core.scaling.stabilization import Stabilizer
 from agent.core.scaling.targets import Reading, want
 
 
@@ -51,7 +51,7 @@ def test_a_latency_is_a_promise_and_no_proportion(p99_s: float | None, expected:
 
 
 def drive(behavior: Behavior, start: int, wanted: list[int], every_s: float = 15.0) -> list[int]:
-    pace, current, found = Pace(), start, []
+    pace, current, found = Stabilizer(), start, []
     for place, count in enumerate(wanted):
         now = place * every_s
         after = pace.limited(now, current, pace.steady(now, current, count, behavior), behavior)

@@ -8,7 +8,7 @@ import pytest
 
 from agent.cli.commands.simulate.scaling import hpa, ours
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
-from agent.sim.foresight import minutes_ahead
+from agent.sim.forecast_accuracy import minutes_ahead
 from agent.sim.traffic import DAY, Trace, read, spikes
 
 ROOT = Path(__file__).resolve().parents[3]

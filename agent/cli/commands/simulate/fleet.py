@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from agent.sim.fleet.assumed import SCENARIOS, Asked, Assumed, Found
+from agent.sim.fleet.assumptions import SCENARIOS, Assumptions, Found, Workload
 from agent.sim.fleet.world import simulate
 
-USUAL: Final = Asked()
+USUAL: Final = Workload()
 AGENTS_MAX: Final = 10_000
 USERS_MAX: Final = 200_000
 ROWS: Final[tuple[tuple[str, Callable[[Found], str]], ...]] = (
@@ -48,7 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        assumed = msgspec.json.decode(args.assumed.read_bytes(), type=Assumed) if args.assumed else Assumed()
+        assumed = msgspec.json.decode(args.assumed.read_bytes(), type=Assumptions) if args.assumed else Assumptions()
         runs = _asked(args)
     except (OSError, ValueError) as error:
         print(f"pilotfish simulate fleet: {error}", file=sys.stderr)
@@ -63,7 +63,7 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def _asked(args: argparse.Namespace) -> list[Asked]:
+def _asked(args: argparse.Namespace) -> list[Workload]:
     """A run for each scenario. Raises ValueError."""
     for name, value, most in (("agents", args.agents, AGENTS_MAX), ("users", args.users, USERS_MAX)):
         if not 1 <= value <= most:
@@ -74,7 +74,7 @@ def _asked(args: argparse.Namespace) -> list[Asked]:
     names = args.scenario.split(",")
     if unknown := [name for name in names if name not in SCENARIOS]:
         raise ValueError(f"--scenario: found {', '.join(unknown)}, expected some of {', '.join(SCENARIOS)}")
-    return [msgspec.convert({**msgspec.to_builtins(usual), "scenario": name}, Asked) for name in names]
+    return [msgspec.convert({**msgspec.to_builtins(usual), "scenario": name}, Workload) for name in names]
 
 
 def table(found: Mapping[str, Found]) -> str:

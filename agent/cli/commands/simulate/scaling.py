@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from agent.core.scaling.policy import HPA_BEHAVIOR, Ahead, Policy, Target
-from agent.sim import foresight
+from agent.sim import forecast_accuracy
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
 from agent.sim.traffic import DAY, MADE, Trace, read
 
@@ -101,8 +101,8 @@ def _forecast(args: argparse.Namespace, trace: Trace, judged: range) -> int:
     minutes = [int(word) for word in args.minutes.split(",")]
     if not all(1 <= ahead < DAY // 2 for ahead in minutes):
         raise ValueError(f"found --minutes {args.minutes}, expected 1 to {DAY // 2 - 1}")
-    rows = [foresight.minutes_ahead(trace, ahead, judged) for ahead in minutes]
-    day = foresight.day_ahead(trace, judged)
+    rows = [forecast_accuracy.minutes_ahead(trace, ahead, judged) for ahead in minutes]
+    day = forecast_accuracy.day_ahead(trace, judged)
     if args.json:
         print(json.dumps(msgspec.to_builtins({"minutes": rows, "day": day}), indent=2))
         return 0

@@ -3,7 +3,7 @@
 import argparse
 
 from agent.core.objects.config import AheadConfig
-from agent.core.prefetch.worth import Budget, Price
+from agent.core.prefetch.cost_model import Budget, Price
 from agent.sim.sessions import Result, Sessions, Users
 
 CERTAIN = (0.95, 0.6, 0.2)

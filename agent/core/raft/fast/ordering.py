@@ -4,7 +4,7 @@ acknowledged.
 
 from collections.abc import Mapping
 
-from agent.core.raft.desk import Desk
+from agent.core.raft.context import RaftContext
 from agent.core.raft.fast.keys import Keys, Pending, witnessed
 from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, Held
 from agent.core.replica.log import COMMAND, Entry
@@ -13,7 +13,7 @@ ORDERED_MAX = 8192
 
 
 class Ordering:
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: RaftContext) -> None:
         self._desk = desk
         self._pending = Pending(0)
         self._ordered: dict[bytes, int] = {}

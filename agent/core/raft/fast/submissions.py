@@ -7,7 +7,7 @@ future leader's log then has it ahead of later conflicting commands.
 from collections import deque
 from math import inf
 
-from agent.core.raft.desk import CANDIDATE, Desk
+from agent.core.raft.context import CANDIDATE, RaftContext
 from agent.core.raft.fast.keys import KEYS_MAX, needed
 from agent.core.raft.fast.ordering import RELAYED
 from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, Record
@@ -32,7 +32,7 @@ class Submission:
 
 
 class Submissions:
-    def __init__(self, desk: Desk) -> None:
+    def __init__(self, desk: RaftContext) -> None:
         self._desk = desk
         # Not from 0: an answer to an earlier life must not fit.
         self._number = int(desk.chance.random() * (1 << 50))

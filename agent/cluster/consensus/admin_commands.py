@@ -1,0 +1,212 @@
+"""Admin commands for a consensus group, accepted by any agent and executed by the leader."""
+
+import asyncio
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from agent.cluster.consensus.directory import ObservedMember
+from agent.cluster.consensus.group_state import GroupState
+from agent.cluster.consensus.host import Host
+from agent.cluster.consensus.messages import Order, Ordered
+from agent.cluster.consensus.modes.switcher import ModeSwitcher
+from agent.cluster.consensus.placement import peer_of
+from agent.core.gossip.facts import VOTER
+from agent.core.modes.epoch import BYZANTINE
+from agent.core.replica.log import Members
+
+WAIT_S: Final = 10.0
+LEADER_S: Final = 5.0
+"""For so long a leader is waited for,"""
+AGAIN_S: Final = 0.2
+"""and looked for so often."""
+NO_LEADER: Final = "the group has no leader that this agent knows: see `pilotfish consensus status`"
+CHANGED: Final = "the leader has just changed; ask again"
+
+
+class Answer(Protocol):
+    """Hears "" or what is wrong, and what was asked for."""
+
+    def __call__(self, problem: str, detail: bytes = b"", /) -> None: ...
+
+
+class AdminCommandError(Exception):
+    """It cannot be done; the text says why, for people."""
+
+
+class AdminCommands:
+    """Of one agent."""
+
+    Error = AdminCommandError
+
+    def __init__(self, service: GroupState, modes: ModeSwitcher) -> None:
+        self._modes = modes
+        self._service = service
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
+        self._last = 0
+
+    async def give(self, what: str, name: str, *, pinned: bool = False) -> bytes:
+        """Have it done; what comes with the answer. Raises OrderError, TimeoutError."""
+        service = self._service
+        if service.off:
+            raise AdminCommandError(f"this agent takes no part in the group: {service.off}")
+        end_at = self._loop.time() + LEADER_S
+        problem, detail = await self._give(what, name, pinned)
+        while problem in (NO_LEADER, CHANGED) and self._loop.time() < end_at:
+            await asyncio.sleep(AGAIN_S)
+            problem, detail = await self._give(what, name, pinned)
+        if problem:
+            raise AdminCommandError(problem)
+        return detail
+
+    async def _give(self, what: str, name: str, pinned: bool) -> tuple[str, bytes]:
+        """Once; what is wrong with it, and what comes with the answer."""
+        service = self._service
+        future: asyncio.Future[tuple[str, bytes]] = self._loop.create_future()
+        self._last += 1
+        ticket = self._last
+        self._waiting[ticket] = future
+        # In a Byzantine epoch a voter's own operator counts, and nobody else's.
+        host = service.host()
+        own = what == "mode" and host is not None and host.mode == BYZANTINE
+        try:
+            if service.leads or own:
+                self._obey(Order(ticket, what, name, pinned), lambda problem, detail=b"": self._told(ticket, problem, detail))
+            else:
+                leader = service.leader_name()
+                if not leader or not service.say(leader, Order(ticket, what, name, pinned)):
+                    return NO_LEADER, b""
+            async with asyncio.timeout(WAIT_S):
+                return await future
+        finally:
+            self._waiting.pop(ticket, None)
+
+    async def snapshot(self) -> int:
+        """Take one here, now; its index. Raises OrderError, TimeoutError."""
+        member = self._service.life.member
+        if member is None or member.host.broken:
+            raise AdminCommandError("this agent holds no state")
+        if member.host.mode == BYZANTINE:
+            raise AdminCommandError("in a Byzantine epoch snapshots are taken by all at the same place, and at no other")
+        future: asyncio.Future[tuple[str, int]] = self._loop.create_future()
+        member.snapshots.take(lambda reason, index: None if future.done() else future.set_result((reason, index)))
+        async with asyncio.timeout(WAIT_S * 6):
+            reason, index = await future
+        if reason:
+            raise AdminCommandError(f"the snapshot was not taken: {reason}")
+        return index
+
+    def take(self, name: str, message: Order | Ordered) -> None:
+        """Another agent hands one on, or tells what came of ours."""
+        if isinstance(message, Ordered):
+            self._told(message.ticket, message.problem, message.detail)
+            return
+        ticket, host = message.ticket, self._service.host()
+        if message.what == "mode" and host is not None and host.mode == BYZANTINE:
+            self._answer(name, ticket, "a Byzantine epoch is in force: say it at each voter", b"")
+        else:
+            self._obey(message, lambda problem, detail=b"": self._answer(name, ticket, problem, detail))
+
+    def _answer(self, name: str, ticket: int, problem: str, detail: bytes) -> None:
+        self._service.say(name, Ordered(ticket, problem[:512], detail))
+
+    def _told(self, ticket: int, problem: str, detail: bytes) -> None:
+        future = self._waiting.get(ticket)
+        if future is not None and not future.done():
+            future.set_result((problem, detail))
+
+    def _obey(self, order: Order, answer: "Answer") -> None:
+        host, modes = self._service.host(), self._modes
+        what, name = order.what, order.name
+        if what == "mode" and host is not None and host.mode == BYZANTINE:
+            modes.order(name, order.pinned, answer)
+            return
+        if host is None or not host.leads:
+            answer(CHANGED)
+            return
+        if what == "mode":
+            modes.order(name, order.pinned, answer)
+            return
+        if what == "rules":
+            answer("", msgspec.json.encode(modes.chooser.status()))
+            return
+        if host.mode == BYZANTINE and what != "transfer":
+            answer("a Byzantine epoch keeps its members: go over to another mode first (`pilotfish consensus mode`)")
+            return
+        try:
+            if what == "transfer":
+                host.transfer(_voter(host.members, name) if name else 0, lambda reason, index: answer(_refused(reason)))
+                return
+            if what not in ("add", "remove"):
+                raise AdminCommandError(f"this version knows no order {what!r}")
+            members = _added(host, self._seen(), name) if what == "add" else _removed(host, name)
+        except AdminCommandError as error:
+            answer(str(error))
+            return
+        host.change(members, lambda reason, index: answer(_refused(reason)))
+
+    def _seen(self) -> dict[str, ObservedMember]:
+        return self._service.seen
+
+    def stop(self) -> None:
+        for future in self._waiting.values():
+            if not future.done():
+                future.set_result(("the agent stops", b""))
+
+
+def _refused(reason: str) -> str:
+    if reason == "pending_change":
+        return "another change of the members is under way; ask again when `pilotfish consensus members` shows it done"
+    return f"the leader refused: {reason}" if reason else ""
+
+
+def _id(members: Members, name: str) -> int:
+    found = [peer.id for peer in members.peers if peer.name == name]
+    if not found:
+        raise AdminCommandError(f"{name!r} is no member of the group")
+    return found[0]
+
+
+def _voter(members: Members, name: str) -> int:
+    member = _id(members, name)
+    if member not in members.voters:
+        raise AdminCommandError(f"{name!r} is a learner; only a voter can lead")
+    return member
+
+
+def _removed(host: Host, name: str) -> Members:
+    members = host.members
+    member = _id(members, name)
+    voters = tuple(voter for voter in members.voters if voter != member)
+    if not voters:
+        raise AdminCommandError(f"{name!r} is the only voter; a group cannot be without one")
+    return replace(
+        members,
+        voters=voters,
+        learners=tuple(learner for learner in members.learners if learner != member),
+        peers=tuple(peer for peer in members.peers if peer.id != member),
+        target=(),
+        learners_next=(),
+    )
+
+
+def _added(host: Host, seen: dict[str, ObservedMember], name: str) -> Members:
+    members = host.members
+    if any(peer.name == name and peer.id in members.voters for peer in members.peers):
+        raise AdminCommandError(f"{name!r} is a voter already")
+    row = seen.get(name)
+    if row is None or not row.alive or not row.seat.member or row.seat.wants != VOTER:
+        raise AdminCommandError(f"{name!r} is no agent that is there and may vote (consensus.role: voter)")
+    member = row.seat.member
+    peers = {peer.id: peer for peer in members.peers}
+    peers[member] = peer_of(row, peers.get(member))
+    return replace(
+        members,
+        voters=tuple(sorted((*members.voters, member))),
+        learners=tuple(learner for learner in members.learners if learner != member),
+        peers=tuple(peer for _, peer in sorted(peers.items())),
+        target=(),
+        learners_next=(),
+    )

@@ -1,0 +1,131 @@
+"""Bootstraps a group exactly once, with voters that all founders agree on. No I/O: the caller gossips and persists.
+
+Each candidate gossips a *ballot*: the hash of the proposed voters' names and log ids. Once all voters in its ballot show the same
+one, it persists and announces a promise, and joins no other ballot. When all have promised, the group exists and the ballot is its
+id. Two groups therefore never share a voter. `bootstrap` allows only one set of names. With `bootstrap_expect`, two groups can form
+if more agents than expected start in an already partitioned network. An agent that sees a group never bootstraps another.
+
+An incomplete promise is withdrawn after `PROMISE_S` by taking a new id. A group created with the old id then has a missing voter, and
+still no agent is in two groups.
+
+Revisions, leases, sessions and fencing tokens must start above those of any earlier group of the same name that lost its state.
+Otherwise fenced resources would reject everyone and old session ids would be reused. The wall clock gives that bound, provided no
+group averages over 10,000 ids a second. The ballot carries the highest bound of all founders. It goes into the initial state, not the
+log, so older builds can load it. If any founder runs a build that sends no bound, numbering starts at 1.
+"""
+
+import hashlib
+import time
+from collections.abc import Mapping
+from typing import Final, Literal
+
+from agent.core.gossip.facts import MemberInfo
+
+PROMISE_S: Final = 30.0
+NUMBERS_PER_S: Final = 10_000
+Step = Literal["wait", "promise", "found", "withdraw"]
+Set = tuple[tuple[str, int], ...]
+"""Voters: names and ids, sorted."""
+
+
+def floor_now() -> int:
+    """Beyond which a group that begins now is to number."""
+    return int(time.time() * NUMBERS_PER_S)
+
+
+def ballot_of(cluster: str, group: str, voters: Set, floor: int = 0) -> int:
+    """1 to 2**53-1."""
+    text = repr((cluster, group, voters, floor) if floor else (cluster, group, voters)).encode()
+    return int.from_bytes(hashlib.sha256(b"pilotfish-founding:" + text).digest()[:8], "big") % (2**53 - 1) + 1
+
+
+class Bootstrap:
+    """One agent's part in it. names: `bootstrap`; expect: `bootstrap_expect`, where there are no names."""
+
+    def __init__(
+        self, cluster: str, group: str, name: str, member: int, names: tuple[str, ...], expect: int, settle_s: float, own_floor: int = 0
+    ) -> None:
+        self._cluster = cluster
+        self._group = group
+        self._name = name
+        self._member = member
+        self._names = tuple(sorted(names))
+        self._expect = len(names) or expect
+        self._settle_s = settle_s
+        self.own_floor = own_floor
+        """What this agent tells the others."""
+        self.floor = 0
+        """The group's."""
+        self.voters: Set = ()
+        self.ballot = 0
+        self.promised = False
+        self.why = "nobody has been looked at"
+        """For people: what it waits for."""
+        self._since = 0.0
+
+    def keep(self, voters: Set, floor: int, now: float) -> None:
+        """The promise is on disk, now or since before a restart."""
+        self.voters, self.floor = voters, floor
+        self.ballot = ballot_of(self._cluster, self._group, voters, floor)
+        self.promised = True
+        self._since = now
+
+    def look(self, now: float, seats: Mapping[str, MemberInfo]) -> Step:
+        """`seats`: of the other agents that are alive. After `promise`: write `voters` and `floor` down, then
+        `keep`. `withdraw`: take a new id."""
+        others = {name: seat for name, seat in seats.items() if name != self._name}
+        if self.promised:
+            return self._collect(now, others)
+        if any(seat.group_id for seat in others.values()):
+            self.ballot = 0
+            self.why = "there is a group already"
+            return "wait"
+        voters = self._choose(others)
+        if not voters:
+            self.ballot = 0
+            return "wait"
+        floors = [self.own_floor, *(others[name].floor for name, _ in voters if name != self._name)]
+        floor = max(floors) if all(floors) else 0
+        ballot = ballot_of(self._cluster, self._group, voters, floor)
+        if ballot != self.ballot:
+            self.voters, self.floor, self.ballot, self._since = voters, floor, ballot, now
+        if now - self._since < self._settle_s:
+            self.why = f"{len(voters)} agents are there; whether they stay is waited for"
+            return "wait"
+        missing = [name for name, _ in voters if name != self._name and others[name].ballot != ballot]
+        if missing:
+            self.why = f"{', '.join(missing)} would found it with others, so far"
+            return "wait"
+        return "promise"
+
+    def _choose(self, others: Mapping[str, MemberInfo]) -> Set:
+        able = {name: seat.member for name, seat in others.items() if seat.expect == self._expect and seat.member}
+        able[self._name] = self._member
+        if self._names:
+            missing = [name for name in self._names if name not in able]
+            if missing:
+                self.why = f"{', '.join(missing)} of `bootstrap` are not there, or are configured otherwise"
+                return ()
+            chosen = list(self._names)
+        else:
+            if len(able) < self._expect:
+                self.why = f"{len(able)} agents with bootstrap_expect {self._expect} are there"
+                return ()
+            chosen = sorted(able)[: self._expect]
+            if self._name not in chosen:
+                self.why = f"{', '.join(chosen)} found the group; this agent joins it"
+                return ()
+        return tuple((name, able[name]) for name in chosen)
+
+    def _collect(self, now: float, others: Mapping[str, MemberInfo]) -> Step:
+        missing = []
+        for name, member in self.voters:
+            seat = others.get(name)
+            if name == self._name or (seat is not None and seat.member == member and self.ballot in (seat.group_id, seat.promised)):
+                continue
+            missing.append(name)
+        if not missing:
+            return "found"
+        self.why = f"{', '.join(missing)} have not promised yet"
+        elsewhere = any(seat.group_id not in (0, self.ballot) for seat in others.values())
+        return "withdraw" if elsewhere or now - self._since > PROMISE_S else "wait"

@@ -1,0 +1,1 @@
+"""Selecting and switching a group's consensus protocol."""

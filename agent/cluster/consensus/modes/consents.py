@@ -1,0 +1,93 @@
+"""Tracks voter consent to end a Byzantine epoch, and validates the primary's proposals.
+
+In a crash-tolerant epoch the leader decides alone. In a Byzantine epoch that would let one member remove everyone's protection. So a
+member accepts the ending entry only if its own operator, rules or configuration want it, or if f + 1 voters do, one of which is
+correct.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import Struct
+
+from agent.cluster.consensus.machine_time import MachineTime
+from agent.core.modes.epoch import decode_epoch
+from agent.core.pbft.context import faults, quorum
+from agent.core.replica.log import COMMAND, EPOCH
+
+LASTS_S: Final = 120.0
+"""What an operator has said counts for so long."""
+
+
+class Wanted(Struct, frozen=True):
+    """What the epoch after the one of `number - 1` is to be."""
+
+    number: int
+    mode: int
+    pinned: bool = False
+
+
+class Consents:
+    """Of one member. `clock`: monotonic seconds; set with `voters` by whoever has a group."""
+
+    def __init__(self) -> None:
+        self._own: Wanted | None = None
+        self._own_until = 0.0
+        self.since = 0.0
+        """When this member came to want it."""
+        self._others: dict[int, tuple[Wanted, float]] = {}
+        self.voters: Callable[[], tuple[int, ...]] = lambda: ()
+        self.clock: Callable[[], float] = lambda: 0.0
+
+    def agree(self, wanted: Wanted) -> None:
+        now = self.clock()
+        if wanted != self.current():
+            self.since = now
+        self._own, self._own_until = wanted, now + LASTS_S
+
+    def current(self) -> Wanted | None:
+        """What this member wants."""
+        return self._own if self._own_until > self.clock() else None
+
+    def heard(self, member: int, wanted: Wanted) -> None:
+        """A voter says what it wants."""
+        if member in self.voters():
+            self._others[member] = (wanted, self.clock() + LASTS_S)
+            for gone in self._others.keys() - set(self.voters()):
+                del self._others[gone]
+
+    def count(self, wanted: Wanted) -> int:
+        """Voters that want it, this one among them."""
+        now = self.clock()
+        others = sum(said == wanted and until > now for said, until in self._others.values())
+        return others + (self.current() == wanted)
+
+    def needed(self) -> int:
+        """So many of them decide it."""
+        return quorum(len(self.voters()))
+
+    def allows(self, data: bytes) -> bool:
+        """Does this member agree to that end of the epoch?"""
+        epoch = decode_epoch(data)
+        if epoch is None:
+            return False
+        wanted = Wanted(epoch.number, epoch.mode, epoch.pinned)
+        return self.current() == wanted or self.count(wanted) > faults(len(self.voters()))
+
+    def clear(self) -> None:
+        """Another epoch."""
+        self._own = None
+        self._others.clear()
+
+
+class ProposalValidator:
+    """What a Byzantine core asks of its host (`pbft.normal.Acceptable`)."""
+
+    def __init__(self, machine_time: MachineTime, consents: Consents) -> None:
+        self._time = machine_time
+        self._consents = consents
+
+    def acceptable(self, origin: int, kind: int, octets: bytes) -> bool:
+        if kind == COMMAND:
+            return self._time.allows(octets)
+        return kind != EPOCH or self._consents.allows(octets)

@@ -1,0 +1,66 @@
+"""Detects membership problems and describes them for operators."""
+
+from math import inf
+from typing import Final
+
+from agent.cluster.state import ClusterState
+from agent.core.swim.messages import Place
+from agent.runtime.log import Logger
+
+CLAIMED_S: Final = 60.0
+"""Another's claim to our name counts so long; while both are there it is heard again much sooner."""
+
+APART_S: Final = 10
+"""Gateways of one region may find each other across sooner than in it."""
+
+
+class Diagnostics:
+    """`trouble` is empty where there is none. It is logged when it begins."""
+
+    def __init__(self, log: Logger) -> None:
+        self.trouble = ""
+        self._log = log
+        self._claimed: Place = ("", 0)
+        self._claimed_at = -inf
+        self._apart_for = 0
+
+    def on_claim(self, place: Place, now: float) -> None:
+        """Another member has our name."""
+        self._claimed, self._claimed_at = place, now
+
+    def look(self, cluster: ClusterState, now: float) -> None:
+        """Each second."""
+        before, self.trouble = self.trouble, self._found(cluster, now)
+        if self.trouble and not before:
+            self._log.warning("cluster_trouble", member=cluster.name, text=self.trouble)
+
+    def _found(self, cluster: ClusterState, now: float) -> str:
+        apart = _apart(cluster)
+        self._apart_for = self._apart_for + 1 if apart else 0
+        if cluster.keys.last_error:
+            return f"cluster.keyring_file cannot be used, and the keys stay as they were: {cluster.keys.last_error}"
+        if now - self._claimed_at < CLAIMED_S:
+            return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the others hear one of them alone (agent.id)"
+        if self._apart_for >= APART_S:
+            text = f"the gateway {apart} is of region {cluster.region} too, and unknown in this one"
+            return f"{text}: each region needs an agent.region of its own"
+        if cluster.swim.live_count > 1:
+            return ""
+        refused = cluster.joiner.refused()
+        if refused is not None:
+            return f"nobody lets this agent in; {_text(refused[0])}: {refused[1]}"
+        failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.looked.items() if looked.failures_in_a_row)
+        return next((f"no other agent is found; {each}" for each in failing), "")
+
+
+def _apart(cluster: ClusterState) -> str:
+    """A gateway that says it is of our region, and never was a member here; empty where there is none."""
+    wan = cluster.gateway.wan if cluster.gateway is not None else None
+    if wan is None:
+        return ""
+    ours = (name for name, profile in wan.peers.live.items() if profile.region == cluster.region)
+    return next((name for name in ours if cluster.swim.member(name.removesuffix(f".{cluster.region}")) is None), "")
+
+
+def _text(place: Place) -> str:
+    return f"[{place[0]}]:{place[1]}" if ":" in place[0] else f"{place[0]}:{place[1]}"

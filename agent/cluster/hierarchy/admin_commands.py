@@ -1,0 +1,189 @@
+"""Admin commands that add or remove regions or transfer global leadership, accepted by any agent and executed by the leader."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from agent.cluster.hierarchy.bootstrap import member_of
+from agent.cluster.hierarchy.group_state import GlobalState
+from agent.cluster.hierarchy.messages import HOPS_MAX, Order, Ordered
+from agent.cluster.hierarchy.messaging import GlobalMessenger
+from agent.cluster.hierarchy.recovery import ALONE, RegionCommandError, regroup
+from agent.cluster.hierarchy.region_replica import RegionReplica
+from agent.core.replica.log import Members, Peer
+
+WAIT_S: Final = 10.0
+LEADER_S: Final = 10.0
+"""For so long a leading region is waited for,"""
+AGAIN_S: Final = 0.25
+"""and looked for so often."""
+RELAYS_MAX: Final = 256
+NO_LEADER: Final = "no region leads the global group, or it cannot be reached: see `pilotfish consensus regions`"
+CHANGED: Final = "the leading region has just changed; ask again"
+
+Answer = Callable[[str], None]
+"""Hears "" or what is wrong."""
+
+
+class RegionCommands:
+    """Of one agent."""
+
+    Error = RegionCommandError
+
+    def __init__(self, shared: GlobalState, words: GlobalMessenger) -> None:
+        self._words = words
+        self._shared = shared
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[int, Answer] = {}
+        self._last = 0
+
+    async def give(self, what: str, region: str) -> None:
+        """Have it done: `add`, `remove` or `transfer` by who leads; `recover` or `join` by this region. Raises OrderError,
+        TimeoutError."""
+        if what in ALONE:
+            async with asyncio.timeout(WAIT_S):
+                await regroup(self._shared, what)
+            return
+        end_at = self._loop.time() + LEADER_S
+        problem = await self._give(what, region)
+        while problem in (NO_LEADER, CHANGED) and self._loop.time() < end_at:
+            await asyncio.sleep(AGAIN_S)
+            problem = await self._give(what, region)
+        if problem:
+            raise RegionCommandError(problem)
+
+    async def _give(self, what: str, region: str) -> str:
+        future: asyncio.Future[str] = self._loop.create_future()
+
+        def told(problem: str) -> None:
+            if not future.done():
+                future.set_result(problem)
+
+        ticket = self._pass_on(Order(1, 0, what, region), told)
+        try:
+            async with asyncio.timeout(WAIT_S):
+                return await future
+        finally:
+            self._waiting.pop(ticket, None)
+
+    def _pass_on(self, order: Order, answer: Answer) -> int:
+        """Obey, or hand it to the next on the way; the ticket of what is waited for."""
+        seat = self._shared.seat
+        if seat is not None and seat.leads:
+            self._obey(seat, order, answer)
+            return 0
+        to = self._words.leader_name()
+        if len(self._waiting) >= RELAYS_MAX:
+            del self._waiting[next(iter(self._waiting))]
+        self._last += 1
+        self._waiting[self._last] = answer
+        if order.hops > HOPS_MAX or not to or not self._words.send(to, Order(order.hops, self._last, order.what, order.region)):
+            del self._waiting[self._last]
+            answer(NO_LEADER)
+        return self._last
+
+    def take(self, source: str, message: Order | Ordered) -> None:
+        """Another agent hands one on, or tells what came of it."""
+        if isinstance(message, Ordered):
+            answer = self._waiting.pop(message.ticket, None)
+            if answer is not None:
+                answer(message.problem)
+            return
+        ticket = message.ticket
+        told: Answer = lambda problem: self._tell(source, ticket, problem)  # noqa: E731
+        if message.hops >= HOPS_MAX:
+            seat = self._shared.seat
+            if seat is None or not seat.leads:
+                told(CHANGED)
+                return
+        self._pass_on(Order(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), told)
+
+    def _tell(self, source: str, ticket: int, problem: str) -> None:
+        self._words.send(source, Ordered(ticket, problem[:512]))
+
+    def _obey(self, seat: "RegionReplica", order: Order, answer: Answer) -> None:
+        members = seat.members
+        try:
+            if order.what == "transfer":
+                seat.transfer(_id(members, order.region) if order.region else 0, lambda reason: answer(_refused(reason)))
+                return
+            if order.what == "add":
+                wanted = self._added(members, order.region)
+            elif order.what == "remove":
+                wanted = removed(members, order.region)
+            else:
+                raise RegionCommandError(f"{order.what!r} is no order")
+        except RegionCommandError as error:
+            answer(str(error))
+            return
+        seat.change(wanted, lambda reason: answer(_refused(reason)))
+
+    def _added(self, members: Members, region: str) -> Members:
+        shared = self._shared
+        if region == shared.region:
+            raise RegionCommandError(f"{region!r} is a member already")
+        doors = shared.doors.get(region, {})
+        member = member_of(doors)
+        if not member:
+            raise RegionCommandError(
+                f"no agents of a region {region!r} are seen, or not all of them say the same: is consensus.hierarchy set there?"
+            )
+        part = shared.part
+        groups = {door.group_id for door in doors.values() if door.group_id}
+        if part is None or groups - {part.group}:
+            raise RegionCommandError(f"{region!r} is of another global group: give its agents empty folders, and they join this one")
+        return added(members, region, member)
+
+    def stop(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        for answer in waiting.values():
+            answer("the agent stops")
+
+
+def _refused(reason: str) -> str:
+    if reason == "pending_change":
+        return "another change of the regions is under way; ask again when `pilotfish consensus regions` shows it done"
+    if reason in ("not_leader", "transferring"):
+        return CHANGED
+    return f"the leading region refused: {reason}" if reason else ""
+
+
+def _id(members: Members, region: str) -> int:
+    found = [peer.id for peer in members.peers if peer.name == region]
+    if not found:
+        raise RegionCommandError(f"{region!r} is no member of the global group")
+    return found[0]
+
+
+def added(members: Members, region: str, member: int) -> Members:
+    """With the region; one of the same name that is another member (its group was lost) goes. Raises OrderError."""
+    if member in members.voters:
+        raise RegionCommandError(f"{region!r} is a member already")
+    peers = {peer.id: peer for peer in members.peers if peer.name != region}
+    peers[member] = Peer(member, region, "", region)
+    return replace(
+        members,
+        voters=tuple(sorted((*(voter for voter in members.voters if voter in peers), member))),
+        learners=tuple(learner for learner in members.learners if learner in peers and learner != member),
+        peers=tuple(peer for _, peer in sorted(peers.items())),
+        target=(),
+        learners_next=(),
+    )
+
+
+def removed(members: Members, region: str) -> Members:
+    """Without it. Raises OrderError."""
+    gone = _id(members, region)
+    voters = tuple(voter for voter in members.voters if voter != gone)
+    if not voters:
+        raise RegionCommandError(f"{region!r} is the only member; a group cannot be without one")
+    return replace(
+        members,
+        voters=voters,
+        learners=tuple(learner for learner in members.learners if learner != gone),
+        peers=tuple(peer for peer in members.peers if peer.id != gone),
+        target=(),
+        learners_next=(),
+    )

@@ -1,0 +1,103 @@
+"""Bootstraps the global group exactly once, from regional groups that all founders agree on. No I/O.
+
+A region's member id is its regional group's id, so a recreated regional group is a new member. When a regional leader sees all
+founding groups in gossip, it records them in the regional log, which binds the region to that global group. Their hash is the global
+group's id and appears in every frame, so regions that recorded different sets ignore each other. A majority of one set can commit,
+and no region records two sets, so at most one group can.
+
+A region that sees an existing global group waits to be added instead.
+"""
+
+import hashlib
+from collections.abc import Mapping
+from typing import Final
+
+from agent.core.gossip.facts import RegionEndpoint
+from agent.core.hierarchy.commands import Found
+from agent.core.hierarchy.part import GlobalPart
+from agent.core.replica.log import Members, Peer
+
+Regions = Mapping[str, Mapping[str, RegionEndpoint]]
+_HASH: Final = b"pilotfish-global-founding:"
+
+
+def id_of(cluster: str, group: str, members: Members) -> int:
+    """The global group's, 1 to 2**53-1."""
+    text = repr((cluster, group, tuple((peer.name, peer.id) for peer in members.peers))).encode()
+    return int.from_bytes(hashlib.sha256(_HASH + text).digest()[:8], "big") % (2**53 - 1) + 1
+
+
+def member_of(doors: Mapping[str, RegionEndpoint]) -> int:
+    """Of the region with these doors; 0 where they do not agree (yet)."""
+    told = {door.member for door in doors.values() if door.leads and door.member} or {door.member for door in doors.values() if door.member}
+    return told.pop() if len(told) == 1 else 0
+
+
+def groups_of(regions: Regions) -> set[int]:
+    """The global groups that other regions are of."""
+    return {door.group_id for doors in regions.values() for door in doors.values() if door.group_id}
+
+
+class GlobalBootstrap:
+    """One agent's part in it, while it leads its region. regions: that are to found it. home: the id of the region's own group."""
+
+    def __init__(self, cluster: str, group: str, region: str, regions: tuple[str, ...], settle_s: float) -> None:
+        self._cluster = cluster
+        self._group = group
+        self._region = region
+        self._regions = tuple(sorted(regions))
+        self._settle_s = settle_s
+        self._wish: Found | None = None
+        self._since = 0.0
+        self.why = "the region has no leader yet"
+        """For people: what it waits for."""
+
+    def id_of(self, members: Members) -> int:
+        """A global group's that these begin."""
+        return id_of(self._cluster, self._group, members)
+
+    def look(self, now: float, part: GlobalPart, home: int, regions: Regions) -> Found | None:
+        """What the region's group is to decide now."""
+        if part.me:
+            if part.home == home:
+                self.why = ""
+                return None
+            # Its log was begun anew from what was left of the old one, and may lack what the member had promised.
+            self.why = "the region's group was recovered, and is another member: let it in (`pilotfish consensus regions add`)"
+            return Found(home, Members(), part.group, home, True)
+        wish = self._wished(home, regions)
+        if wish is None or self._wish is None or wish != self._wish:
+            self._wish, self._since = wish, now
+        if wish is None or now - self._since < self._settle_s:
+            return None
+        return wish
+
+    def _wished(self, home: int, regions: Regions) -> Found | None:
+        groups = groups_of(regions)
+        members = self._members(home, regions)
+        if members is not None:
+            group = id_of(self._cluster, self._group, members)
+            if not groups or group in groups:
+                self.why = f"{', '.join(self._regions)} are there; whether they stay is waited for"
+                return Found(home, members, group, home)
+        if len(groups) > 1:
+            self.why = f"regions are of {len(groups)} global groups: {', '.join(f'{group:x}' for group in sorted(groups))}"
+        elif groups:
+            self.why = f"there is a global group already: let this region in (`pilotfish consensus regions add {self._region}`)"
+            return Found(home, Members(), groups.pop(), home)
+        return None
+
+    def _members(self, home: int, regions: Regions) -> Members | None:
+        if self._region not in self._regions:
+            self.why = "no global group is there yet, and this region founds none (consensus.hierarchy.regions)"
+            return None
+        found = {self._region: home}
+        for region in self._regions:
+            if region != self._region:
+                found[region] = member_of(regions.get(region, {}))
+        missing = [region for region, member in found.items() if not member]
+        if missing:
+            self.why = f"{', '.join(missing)} of `regions` are not seen, or have no group of their own yet"
+            return None
+        peers = tuple(sorted((Peer(member, region, "", region) for region, member in found.items()), key=lambda peer: peer.id))
+        return Members(voters=tuple(peer.id for peer in peers), peers=peers)

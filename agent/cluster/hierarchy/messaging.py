@@ -1,0 +1,84 @@
+"""Addresses and sends messages of the global group.
+
+An address is the name of a local agent, `@` plus an agent in another region, or `>` plus a region, meaning its current contact agent.
+"""
+
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Final, cast
+
+from agent.cluster.consensus.messages import Answers, Carried, Questions
+from agent.cluster.hierarchy import messages
+from agent.cluster.hierarchy.group_state import GlobalState
+from agent.cluster.hierarchy.region_replica import RegionReplica
+from agent.core.raft import wire as raft_wire
+from agent.core.raft.messages import Message as RaftMessage
+from agent.core.replica.io import Unreachable
+
+UNREACHABLE_S: Final = 0.25
+"""The core is told no more often than this that a region cannot be reached."""
+
+
+class GlobalMessenger:
+    """Of one agent. `forwarding.Ways`, and what `RemoteReader` needs."""
+
+    def __init__(self, shared: GlobalState, read: Callable[[str, Callable[[str, int], None]], None]) -> None:
+        self._read = read
+        self._shared = shared
+        self._crossing = shared.crossing
+        self._told: dict[int, float] = {}
+
+    # -- who is where
+
+    def host(self) -> "RegionReplica | None":
+        return self._shared.seat
+
+    def leader_name(self) -> str:
+        shared = self._shared
+        seat = shared.seat
+        if seat is None:
+            return shared.consensus.leader_name() if shared.standing.leader(time.monotonic()) else ""
+        region = self.region_of(seat.leader) if seat.leader and not seat.leads else ""
+        return f">{region}" if region and self._crossing.way_to(region) else ""
+
+    def region_of(self, member: int) -> str:
+        """The region that is this member of the global group; empty where nobody has said so."""
+        part = self._shared.part
+        for peer in part.members.peers if part is not None else ():
+            if peer.id == member:
+                return peer.name
+        return next((name for name, doors in self._shared.doors.items() for door in doors.values() if door.member == member), "")
+
+    # -- out
+
+    def send(self, address: str, message: messages.Message) -> bool:
+        """Whether something leads there."""
+        payload = messages.encode(message)
+        if address.startswith(">"):
+            return self._crossing.say(self._crossing.way_to(address[1:]), payload)
+        if address.startswith("@"):
+            return self._crossing.say(address[1:], payload)
+        return self._shared.consensus.say(address, Carried(payload))
+
+    def across(self, member: int, message: object) -> None:
+        """A message of the protocol, for whoever acts for that region."""
+        seat = self._shared.seat
+        if seat is None:
+            return
+        region = self.region_of(member)
+        if region and self._crossing.send(region, seat.member, member, raft_wire.encode(cast(RaftMessage, message))):
+            return
+        now = time.monotonic()
+        if now - self._told.get(member, -inf) >= UNREACHABLE_S:
+            self._told[member] = now
+            seat.feed(Unreachable(member))
+
+    def say(self, name: str, message: Questions | Answers) -> bool:
+        """Reads of agents without a copy, which the region's leader answers."""
+        if isinstance(message, Questions):
+            return self.send(name, messages.Questions(message.items))
+        return self.send(name, messages.Answers(message.items))
+
+    def read(self, consistency: str, ready: Callable[[str, int], None]) -> None:
+        self._read(consistency, ready)

@@ -1,0 +1,72 @@
+"""Disaster recovery after a majority of regions is permanently lost: one survivor recreates the global group and the others join it.
+
+Only an operator can know that the lost regions will not return. The operator issues the command at the regional leader, and the
+regional group commits it.
+"""
+
+import asyncio
+import time
+from typing import Final
+
+from agent.cluster.consensus.interfaces import Job
+from agent.cluster.consensus.member_state import draw_id
+from agent.cluster.hierarchy.bootstrap import groups_of
+from agent.cluster.hierarchy.group_state import GlobalState
+from agent.core.hierarchy.commands import Regroup
+from agent.core.machine.envelope import encode_command
+from agent.core.machine.outcome import Outcome
+from agent.core.replica.log import Members, Peer
+
+ALONE: Final = ("recover", "join")
+
+
+class RegionCommandError(Exception):
+    """It cannot be done; the text says why, for people."""
+
+
+class _Decided(Job):
+    __slots__ = ("_future",)
+
+    def __init__(self, command: bytes, future: "asyncio.Future[str]") -> None:
+        super().__init__(command, 0, 0, 0, False, time.monotonic())
+        self._future = future
+
+    def finish(self, outcome: Outcome) -> None:
+        self._tell("the region has changed its global group meanwhile" if outcome.error else "")
+
+    def fail(self, reason: str, leader: int) -> None:
+        self._tell(f"the region's group refused: {reason}; ask again")
+
+    def _tell(self, problem: str) -> None:
+        if not self._future.done():
+            self._future.set_result(problem)
+
+
+async def regroup(shared: GlobalState, what: str) -> None:
+    """`recover`: begin anew with this region alone; `join`: be ready to be let in elsewhere. Raises OrderError."""
+    host, part, consensus = shared.consensus.host(), shared.part, shared.consensus
+    if host is None or part is None or not host.leads:
+        raise RegionCommandError(f"say it at the agent that leads this region: {consensus.leader_name() or 'nobody does now'}")
+    if not part.me or part.home != consensus.life.group_id:
+        raise RegionCommandError("this region is of no global group: there is nothing to recover")
+    if shared.without_s() <= shared.config.timing.election:
+        raise RegionCommandError("a region leads the global group, or did a moment ago: `add` and `remove` change its regions")
+    me = draw_id()
+    members, group = Members(), 0
+    if what == "recover":
+        members = Members(voters=(me,), peers=(Peer(me, shared.region, "", shared.region),))
+        group = shared.founding.id_of(members)
+    else:
+        groups = groups_of(shared.doors) - {part.group}
+        if len(groups) != 1:
+            raise RegionCommandError(f"{len(groups)} other global groups are seen, expected one: another region is to `recover` first")
+        group = groups.pop()
+    command = encode_command(Regroup(me, members, group, consensus.life.group_id))
+    future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+    host.submit(_Decided(command, future))
+    problem = await future
+    if problem:
+        raise RegionCommandError(problem)
+    consensus.tell(
+        "consensus", f"region {shared.region} begins the global group anew" if members.voters else "this region waits to be let in"
+    )

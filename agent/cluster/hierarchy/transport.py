@@ -1,0 +1,125 @@
+"""Connections to agents in other regions, and the choice of which one receives a region's messages.
+
+Only a region's representative dials; responses use the same connection. Messages go to the agent last heard from, else to the leader
+known from gossip, else to any connected agent.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from random import Random, SystemRandom
+from typing import TYPE_CHECKING, Final
+
+from agent.core.gossip.facts import RegionEndpoint
+from agent.core.swim.messages import Place
+from agent.runtime.log import Logger
+from agent.runtime.peers.transport import PeerTransport
+from agent.runtime.peers.wire import REPLICA, SERVICE, Frame
+
+if TYPE_CHECKING:
+    from agent.runtime.transport.tls import MutualTls
+
+DIALLED_MAX: Final = 3
+"""Agents of a region that connections are kept to."""
+UNREACHABLE_S: Final = 0.25
+"""Of a region it is told no more often than this that it cannot be reached."""
+Regions = Mapping[str, Mapping[str, RegionEndpoint]]
+
+
+def peer_name(name: str, region: str) -> str:
+    """An agent's name between regions."""
+    return f"{name}.{region}"
+
+
+def region_of(peer: str) -> str:
+    return peer.rpartition(".")[2]
+
+
+class RegionTransport:
+    """One agent's. `on_replica(region, frame)` and `on_service(peer, payload)` take what comes, `on_lost(region, peer)` hears that what was
+    sent to that agent lately is lost."""
+
+    def __init__(
+        self,
+        cluster: str,
+        name: str,
+        region: str,
+        log: Logger,
+        keys: Callable[[], tuple[bytes, ...]],
+        tls: "MutualTls | None",
+    ) -> None:
+        self.region = region
+        self.on_replica: Callable[[str, Frame], None] = lambda region, frame: None
+        self.on_service: Callable[[str, bytes], None] = lambda peer, payload: None
+        self.on_lost: Callable[[str, str], None] = lambda region, peer: None
+        self.wire_group = ""
+        """The global group's; frames of another are not heard. Empty: none is."""
+        random = Random(SystemRandom().getrandbits(64))
+        self.transport = PeerTransport(
+            f"{cluster}.global", peer_name(name, region), self._on_frames, self._on_unreachable, log, random, keys, tls
+        )
+        self._loop = asyncio.get_running_loop()
+        self._doors: Regions = {}
+        self._heard: dict[str, str] = {}
+        """Region → the agent there that spoke last."""
+        self.strangers = 0
+        """Frames of another group, or of who is of no other region."""
+        self.unsent: dict[str, int] = {}
+        """Frames to a region that nothing led to."""
+
+    # -- who is connected
+
+    def look(self, doors: Regions, *, dial: bool) -> None:
+        """These are the other regions' doors; keep connections to some of each, if this agent is to."""
+        self._doors = doors
+        wanted: dict[str, Place] = {}
+        if dial:
+            for region, there in doors.items():
+                rows = sorted(there.values(), key=lambda door: (not door.leads, door.name))
+                for door in [row for row in rows if row.port][:DIALLED_MAX]:
+                    wanted[peer_name(door.name, region)] = (door.address, door.port)
+        self.transport.want(wanted)
+        self.transport.recheck()
+
+    def way_to(self, region: str) -> str:
+        """The connected agent of that region that would be spoken to; empty for none."""
+        connected = self.transport.connected
+        heard = self._heard.get(region, "")
+        if heard and connected(heard):
+            return heard
+        rows = sorted(self._doors.get(region, {}).values(), key=lambda door: (not door.leads, door.name))
+        return next((name for name in (peer_name(row.name, region) for row in rows) if connected(name)), "")
+
+    # -- out
+
+    def send(self, region: str, sender: int, to: int, payload: bytes) -> bool:
+        """A message of the protocol; whether something leads there."""
+        way = self.way_to(region)
+        if not way or not self.wire_group:
+            self.unsent[region] = self.unsent.get(region, 0) + 1
+            return False
+        return self.transport.send(way, Frame(self.wire_group, REPLICA, sender, to, payload))
+
+    def say(self, peer: str, payload: bytes) -> bool:
+        """To that agent."""
+        if not self.wire_group or not self.transport.connected(peer):
+            return False
+        return self.transport.send(peer, Frame(self.wire_group, SERVICE, 0, 0, payload))
+
+    # -- in
+
+    def _on_frames(self, peer: str, frames: list[Frame]) -> None:
+        region = region_of(peer)
+        for frame in frames:
+            if frame.group != self.wire_group or not frame.group or region == self.region:
+                self.strangers += 1
+            elif frame.channel == REPLICA:
+                self._heard[region] = peer
+                self.on_replica(region, frame)
+            elif frame.channel == SERVICE:
+                self.on_service(peer, frame.payload)
+
+    def _on_unreachable(self, peer: str) -> None:
+        region = region_of(peer)
+        if self._heard.get(region) == peer:
+            del self._heard[region]
+        self.on_lost(region, peer)

@@ -1,0 +1,499 @@
+"""The cluster node: starts membership and gossip, and executes their effects. It never blocks the data path."""
+
+import asyncio
+import time
+import traceback
+from collections.abc import Callable
+from random import SystemRandom
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from agent.cluster import member_queries
+from agent.cluster.config import ClusterConfig
+from agent.cluster.diagnostics import Diagnostics
+from agent.cluster.events import Event, Events
+from agent.cluster.frame import ANSWER, ASK, GOSSIP
+from agent.cluster.gossiper import Gossiper
+from agent.cluster.identity import address_octets, advertised, decode_profile, encode_profile, own_profile, place_to_bind
+from agent.cluster.key_rotation import KeyRotation
+from agent.cluster.keys import Keys
+from agent.cluster.local_health import MemoryTrimmer
+from agent.cluster.packet_throttle import PacketThrottle
+from agent.cluster.peers import Endpoints, Peers
+from agent.cluster.publisher import Publisher
+from agent.cluster.purges import Purges
+from agent.cluster.rpc import Acting, MemberRpc
+from agent.cluster.snapshot import Row, health_json, member_json, row
+from agent.cluster.sources import sources
+from agent.cluster.state import ClusterState
+from agent.cluster.stats import ClusterStats
+from agent.cluster.validate import blamed
+from agent.cluster.wan_rpc import Regions, not_known, said, waited
+from agent.core.gossip import io as gossip
+from agent.core.gossip.contexts import decode_context, encode_context
+from agent.core.gossip.core import GossipConfig, GossipCore
+from agent.core.gossip.cross_region import renamed, shown
+from agent.core.gossip.facts import CacheUse, EndpointReports, Health, Load
+from agent.core.gossip.interfaces import LocalFacts, PurgeResult, Reported
+from agent.core.gossip.invalidation import FENCE
+from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
+from agent.core.security import key_octets
+from agent.core.swim import io as swim
+from agent.core.swim.config import PRESETS
+from agent.core.swim.core import Swim
+from agent.core.swim.envelope import Envelope
+from agent.core.swim.io import Leave, UpdateMeta
+from agent.core.swim.members import place_of
+from agent.core.swim.messages import NodeState
+from agent.core.swim.serf import leave_intent
+from agent.core.swim.wire import encoded_size
+from agent.runtime.discovery import Discovery, parse_place
+from agent.runtime.discovery.joiner import Joiner
+from agent.runtime.driver import Driver
+from agent.runtime.garbage import give_back
+from agent.runtime.log import Logger
+from agent.runtime.transport.sockets import SocketTransport
+from agent.runtime.transport.tls import MutualTls, TlsFiles
+
+if TYPE_CHECKING:
+    from agent.cluster.gateway import Gateway
+
+SECOND_S: Final = 1.0
+LEAVE_SLACK_S: Final = 0.5
+TOGETHER_S: Final = 0.02
+"""New endpoints that come within this time are told together."""
+DATAGRAM_BYTES: Final = 1400
+MOVES: Final = frozenset({"join", "suspect", "refute", "fail", "leave"})
+FRAME_BYTES_MAX: Final = 1024 * 1024
+"""A larger one would take the loop for too long at once. Positions of 5,000 nodes and 10,000 streams, and 256 KiB of deltas, fit."""
+LOG_LEVELS: Final = {"join": "info", "leave": "info", "suspect": "info", "fail": "warning", "conflict": "warning"}
+"""Events that the agent's log has."""
+INCARNATION_EPOCH: Final = 1_704_067_200
+"""Incarnations of a life begin at its seconds since 2024: a restarted member is heard at once. One whose clock went back refutes."""
+
+
+class ClusterNode(ClusterState):
+    """Made where `cluster` is configured. What others set before `start`: the callables below. Everything runs on the agent's loop."""
+
+    def __init__(self, config: ClusterConfig, name: str, region: str, zone: str, log: Logger, keys: Keys | None = None) -> None:
+        super().__init__(config, name, region, zone, log, Peers(self._on_peers, _soon), Events(self._count_fault))
+        self.on_endpoints: Callable[[Endpoints], None] = lambda endpoints: None
+        """Service → its endpoints, as live members announce them; called when they change, at once when a member dies or leaves."""
+        self.on_invalidation: Callable[[Invalidation], None] = lambda invalidation: None
+        self.passes_fences = False
+        """Whether it hears of fences too, which name nothing."""
+        self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
+        """What was asked of an upstream before then (`time.perf_counter`), of these hosts or (none) of all, is to be validated first."""
+        self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
+        self.on_loads: Callable[[dict[str, Reported]], None] = lambda loads: None
+        self.facts: Callable[[], LocalFacts] = LocalFacts
+        """Asked each second, and at `publish`."""
+        self.cache_use: Callable[[], CacheUse | None] = lambda: None
+        self.figures = ClusterStats(self)
+        self.gateway: Gateway | None = None
+        """Set before `start` where this agent speaks for its region to others."""
+        self.act: Callable[[str, tuple[str, ...]], Acting] = not_known
+        """Answers other questions than those about this member: a gateway's part."""
+        self.regions = Regions(self)
+        self._keys_given = keys
+        self.standing = Diagnostics(log)
+        self.crowd = MemoryTrimmer(give_back)
+        self.since: dict[str, float] = {}
+        """Member → when its state changed last, of the monotonic clock."""
+        self.left = asyncio.Event()
+        """Set once the others have been told that we leave."""
+        self._profile = own_profile(region, zone, "", config.tags)
+        self._load = Load()
+        self._leaving = False
+        self._tasks: list[asyncio.Task[None]] = []
+        self.tls: MutualTls | None = None
+        """What proves streams between members, where certificates are configured."""
+
+    # -- life
+
+    async def start(self) -> None:
+        """Listen and begin to look for others. Raises OSError, which begins with the setting, where the place is taken, or keys or
+        certificates cannot be read."""
+        config, log = self.config, self.log
+        chance = SystemRandom()
+        with blamed("keyring_file"):
+            self.keys = self._keys_given or Keys(config)
+        with blamed("tls"):
+            tls = self.tls = self._tls()
+        self.envelope = Envelope(config.name, self.keys.ring)
+        self.inlet = PacketThrottle(SocketTransport(place_to_bind(config.bind), tls))
+        with blamed("bind"):
+            await self.inlet.listen()
+        try:
+            with blamed("advertise"):
+                own = self._own()
+        except OSError:
+            await self.inlet.close()
+            raise
+        swim_config = PRESETS[config.preset]
+        swim_config = replace(swim_config, packet_bytes=min(swim_config.packet_bytes, DATAGRAM_BYTES - self.envelope.overhead_bytes))
+        now = time.monotonic()
+        core = GossipCore(self.name, int(time.time() * 1000), GossipConfig(), chance, now)
+        self.gossiper = Gossiper(core, self._on_gossip_effect, log)
+        self.swim = Swim(swim_config, own, chance.random, now, encoded_size, lambda join: self._push_pull_state())
+        self.driver = Driver(self.swim, self.inlet, self.envelope, self._on_member_effect, log)
+        self.asks = MemberRpc(self.name, self._send_rpc, self._act)
+        self.key_orders = KeyRotation(self, self.regions)
+        self.publisher = Publisher(self.gossiper.order, self._refuse)
+        self.purges = Purges(self.gossiper.order, self._issued, self._context)
+        self.joiner = Joiner(self.driver.join, lambda: member_queries.live_places(self), time.monotonic, chance.random)
+        self.discovery = Discovery(sources(config, self.name, place_of(own.address, own.port)), self.joiner.on_found, log, chance.random)
+        self.since[self.name] = now
+        await self.driver.start()
+        self.gossiper.start()
+        self.running = True
+        loop = asyncio.get_running_loop()
+        self._tasks = [loop.create_task(work) for work in (self.joiner.run(), self.discovery.run(), self._each_second())]
+        if tls is not None:
+            self._tasks.append(loop.create_task(tls.watch(log)))
+        if self.gateway is not None:
+            try:
+                await self.gateway.start()
+            except OSError:
+                await self._end()
+                raise
+
+    def _tls(self) -> MutualTls | None:
+        tls = self.config.tls
+        return MutualTls(TlsFiles(tls.certificate, tls.key, tls.authorities), tls.trust_domain, tls.paths) if tls is not None else None
+
+    def _own(self) -> NodeState:
+        seeds = [parse_place(seed, 1)[0] for seed in self.config.seeds]
+        towards = next((host for host in seeds if host.replace(".", "").isdecimal() or ":" in host), "")
+        host, port = advertised(self.config.advertise, self.inlet.place, towards)
+        incarnation = max(int(time.time()) - INCARNATION_EPOCH, 1)
+        return NodeState(self.name, address_octets(host), port, incarnation, 0, encode_profile(self._profile))
+
+    async def leave(self) -> None:
+        """Tell the others, and fall silent; what the agent does locally goes on. Within the preset's bound."""
+        if not self.running or self._leaving:
+            return
+        self._leaving = True
+        across = asyncio.ensure_future(self.gateway.leave()) if self.gateway is not None else None
+        self.driver.feed(leave_intent(self.name, int(time.time())))
+        self.driver.feed(Leave())
+        try:
+            async with asyncio.timeout(PRESETS[self.config.preset].leave_timeout_s + LEAVE_SLACK_S):
+                await self.left.wait()
+        except TimeoutError:
+            self.log.warning("cluster_leave_unheard", text="the others may take this agent for failed")
+        if across is not None:
+            await across
+        await self._end()
+
+    async def stop(self) -> None:
+        """Leave, if that has not been done."""
+        await self.leave()
+        await self._end()
+
+    async def _end(self) -> None:
+        if not self.running:
+            return
+        self.running = False
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.gossiper.stop()
+        self.asks.stop()
+        await self.driver.stop()
+        if self.gateway is not None:
+            await self.gateway.stop()
+        for name in list(self.peers.live):
+            self.peers.gone(name)
+
+    # -- what is known
+
+    def members(self) -> list[Row]:
+        """Everybody that is remembered, ourselves first."""
+        now = time.monotonic()
+        return [row(node, now - self.since.get(node.name, now), self.swim.rtt_s(node.name)) for node in self.swim.members()]
+
+    def holders(self, keys: tuple[bytes, ...]) -> tuple[list[str], int]:
+        """Which members seem to have one of these keys of the cache among their hot ones, and how many say which theirs are."""
+        return member_queries.holders(self, keys)
+
+    def snapshot(self) -> dict[str, Any]:
+        """All that the admin API shows."""
+        rows = self.members()
+        own = next(each for each in rows if each.name == self.name)
+        health = self.facts_of(self.name).get("health")
+        return {
+            "self": {
+                "name": own.name,
+                "address": own.address,
+                "region": own.region,
+                "zone": own.zone,
+                "cluster": self.config.name,
+                "preset": self.config.preset,
+                "incarnation": own.incarnation,
+                "encrypted": self.keys.ring is not None,
+                "health_score": self.swim.health,
+                "health": health_json(health if isinstance(health, Health) else Health()),
+                "trouble": self.standing.trouble if self.running else "this agent has left the cluster, and hears nothing of it any more",
+            },
+            "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
+            "keys": self.keys.fingerprints(),
+            "gossip": self.figures.gossip(),
+            "invalidations": self.figures.invalidations(),
+            "wan": self.gateway.snapshot() if self.gateway is not None else None,
+        }
+
+    async def wan(self) -> dict[str, Any]:
+        """Other regions, and the gateways of all."""
+        return await self.regions.shown()
+
+    def subscribe(self, watcher: Callable[[Event], None]) -> Callable[[], None]:
+        """Call `watcher` with each event from now on; the result ends it. It must not block."""
+        return self.events.subscribe(watcher)
+
+    # -- what the agent tells
+
+    def publish(self) -> None:
+        """Ask `facts` now and tell what changed; what is urgent goes at once."""
+        if self.running and not self._leaving:
+            facts = self.facts()
+            self._load = facts.load
+            self.publisher.tell(facts, time.monotonic(), self.swim.live_count)
+            if self.gateway is not None:
+                self.gateway.on_own(facts.endpoints)
+
+    def admin_at(self, address: str) -> None:
+        """Tell the others where our admin API is."""
+        self._profile = replace(self._profile, admin=address[:64])
+        self._update_meta()
+
+    def reconfigure(self, config: ClusterConfig) -> None:
+        """Take what changes while running: keys, tags."""
+        before, self.config = self.config, config
+        if config.keys != before.keys and self.keys.take(tuple(key_octets(key) for key in config.keys)):
+            self.note_keys("the configuration")
+        if config.tags != before.tags:
+            self._profile = replace(self._profile, tags=config.tags)
+            self._update_meta()
+
+    def _update_meta(self) -> None:
+        if self.running and not self._leaving:
+            self.driver.feed(UpdateMeta(encode_profile(self._profile)))
+
+    def invalidate(self, kind: str, host: bytes, value: bytes, soft: bool) -> str:
+        """Tell everyone to drop what is named; it has been dropped here. The context for a later one's `after`. Never waits.
+
+        ValueError: it cannot be said.
+        """
+        return self.purges.issue(kind, host, value, soft) if self.running else ""
+
+    async def invalidate_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str = "") -> PurgeResult:
+        """The same, and how many have it within the time. ValueError also for an `after` that is no context."""
+        if not self.running:
+            return PurgeResult(1, 1)
+        return await waited(self, self.regions, kind, host, value, soft, wait_s, self._positions(after))
+
+    def _context(self, positions: tuple[Stream, ...]) -> str:
+        """What a caller carries names streams as other regions do, where there are any."""
+        return encode_context(renamed(positions, self.regions.own, out=True))
+
+    def _positions(self, context: str) -> tuple[Stream, ...]:
+        return renamed(decode_context(context), self.regions.own or self.region, out=False) if context else ()
+
+    def region_round_trips(self) -> dict[str, float]:
+        """To other regions, seconds between the nearest gateways; those that can be reached."""
+        return self.regions.round_trips()
+
+    # -- questions
+
+    async def ping(self, name: str) -> float:
+        """Seconds to a member and back. LookupError: no such member. TimeoutError: no answer."""
+        return await member_queries.ping(self, name)
+
+    def remove(self, name: str) -> None:
+        member_queries.remove(self, name)
+
+    async def ask_load(self, name: str, wait_s: float) -> Load:
+        """How busy a member is now. TimeoutError: no answer. ValueError: none that can be read."""
+        return await member_queries.load_of(self, name, wait_s)
+
+    async def change_keys(self, operation: str, key: str = "") -> dict[str, Any]:
+        """list, install, use or remove, on every member. ValueError says what is wrong, and never holds the key."""
+        return await self.key_orders.give(operation, key)
+
+    def _act(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...] | Acting:
+        if what == "echo":
+            return ()
+        if what == "keys":
+            return self.key_orders.obey(*arguments[:2])
+        if what == "load":
+            return (said(self._load),)
+        return self.act(what, arguments)
+
+    # -- effects of the membership and gossip cores
+
+    def _push_pull_state(self) -> bytes:
+        """Our part of a push/pull."""
+        return self.stamps.close(GOSSIP, self.gossiper.core.push_pull(time.monotonic()))
+
+    def _send_rpc(self, name: str, is_answer: bool, octets: bytes) -> None:
+        """A question, or an answer, in a packet where it fits one."""
+        frame = self.stamps.close(ANSWER if is_answer else ASK, octets)
+        self.driver.feed(swim.SendUser(name, frame, reliable=len(frame) > PACKET_BYTES))
+
+    def _on_gossip_effect(self, effect: gossip.Effect) -> None:
+        """Carry out one effect of the gossip core."""
+        driver, stamps = self.driver, self.stamps
+        if isinstance(effect, gossip.SendPacket):
+            frame = stamps.close(GOSSIP, effect.payload)
+            for name in effect.to:
+                driver.feed(swim.SendUser(name, frame))
+        elif isinstance(effect, gossip.Broadcast):
+            driver.feed(swim.Broadcast(stamps.close(GOSSIP, effect.payload)))
+        elif isinstance(effect, gossip.SendStream):
+            driver.feed(swim.SendUser(effect.to, stamps.close(GOSSIP, effect.payload), reliable=True))
+        elif isinstance(effect, gossip.Changed):
+            self.peers.changed(effect.node, effect.key, effect.value, time.monotonic())
+        elif isinstance(effect, gossip.Forgot):
+            self.peers.forgot(effect.node)
+        elif isinstance(effect, gossip.Apply):
+            self.take_invalidation(effect.invalidation)
+        elif isinstance(effect, gossip.MarkStale):
+            self.figures.marked_stale += 1
+            self.log.info("cluster_marked_stale", origin=shown(effect.origin), reason=shown(effect.reason))
+            self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts)
+        elif isinstance(effect, gossip.PurgeAnswer):
+            self.purges.on_answer(effect)
+
+    def _on_member_effect(self, effect: swim.Effect) -> None:
+        """Take one effect of membership that is not the network's."""
+        if isinstance(effect, swim.Deliver):
+            self._deliver(f"{effect.source[0]}:{effect.source[1]}", effect.payload)
+        elif isinstance(effect, swim.MemberEvent):
+            self._on_event(effect)
+        elif isinstance(effect, swim.MergeState):
+            kind, body = self._opened("a push/pull", effect.payload)
+            if kind == GOSSIP:
+                self.gossiper.feed(gossip.PushPullIn(body, effect.join and effect.asked))
+        elif isinstance(effect, swim.JoinEnded):
+            self.joiner.on_ended(effect)
+
+    def _deliver(self, source: str, payload: bytes) -> None:
+        kind, body = self._opened(source, payload)
+        if kind == GOSSIP:
+            self.gossiper.feed(gossip.Received(body))
+        elif kind == ASK:
+            self.asks.on_ask(body, self.stamps.wall_ms())
+        elif kind == ANSWER:
+            self.asks.on_answer(body)
+
+    def _opened(self, source: str, payload: bytes) -> tuple[int, bytes]:
+        """Kind and body. Kind -1, which is counted: no frame, one that is too large, or a newer agent's."""
+        if len(payload) <= FRAME_BYTES_MAX:
+            try:
+                kind, body = self.stamps.open(payload, source)
+            except ValueError:
+                kind, body = -1, b""
+            if kind in (GOSSIP, ASK, ANSWER):
+                return kind, body
+        self.figures.bad_frames += 1
+        return -1, b""
+
+    def _on_event(self, event: swim.MemberEvent) -> None:
+        name, kind = event.member.name, event.kind
+        if kind in MOVES:
+            self.since[name] = time.monotonic()
+        if name == self.name:
+            if kind == "leave":
+                self.left.set()
+            elif kind == "conflict":
+                self.standing.on_claim(place_of(event.member.address, event.member.port), time.monotonic())
+        elif kind in ("join", "update", "refute"):
+            profile = decode_profile(event.member.meta)
+            if profile.gossip:
+                self.peers.up(name, profile)
+                self.gossiper.feed(gossip.MemberUp(name))
+            elif name in self.peers.live:  # another program has taken the name
+                self._gone(name)
+        elif kind in ("fail", "leave", "reap"):
+            self._gone(name)
+            if kind == "reap":
+                self.since.pop(name, None)
+        level = LOG_LEVELS.get(kind)
+        if level is not None:
+            self.log.write(level, f"member_{kind}", member=name, detail=event.detail)
+        self.events.tell(kind, name, event.detail)
+
+    def _gone(self, name: str) -> None:
+        """Its endpoints are out of use before anything else is done."""
+        self.peers.gone(name)
+        self.gossiper.feed(gossip.MemberGone(name))
+
+    # -- each second
+
+    async def _each_second(self) -> None:
+        while True:
+            await asyncio.sleep(SECOND_S)
+            for work in (self._look, self.publish, self._tell_path):
+                try:
+                    work()
+                except Exception:
+                    self._fault(work.__name__)
+
+    def _look(self) -> None:
+        now = time.monotonic()
+        self.stamps.next_second()
+        self.swim.note_local_health(self.wellbeing.look(now, self.swim.counters.lag_s))
+        if self.keys.refresh():
+            self.note_keys(self.keys.path)
+        self.publisher.tell_round_trips({name: self.swim.rtt_s(name) for name in self.peers.live}, self.peers.place_of, now)
+        self.publisher.tell_cache(self.cache_use(), now, self.swim.live_count)
+        if self.gateway is not None:
+            self.gateway.look(now)
+        self.regions.look()
+        self.standing.look(self, now)
+        self.crowd.look(self.swim.live_count, self.swim.queued[0])
+
+    def _tell_path(self) -> None:
+        self.on_judgements(self.peers.judgements())
+        self.on_loads(self.peers.loads(time.monotonic()))
+
+    # -- for the parts
+
+    def tell_endpoints(self) -> None:
+        """Tell what is to be used now, of other regions too."""
+        endpoints = self.peers.endpoints
+        self.on_endpoints(dict(endpoints) if self.gateway is None else self.gateway.beside(endpoints))
+
+    def take_invalidation(self, invalidation: Invalidation) -> None:
+        """Another agent issued it."""
+        if invalidation.kind != FENCE or self.passes_fences:
+            self.on_invalidation(invalidation)
+        if self.gateway is not None:
+            self.gateway.on_lan_invalidation(invalidation)
+
+    def _on_peers(self, endpoints: Endpoints) -> None:
+        self.tell_endpoints()
+        if self.gateway is not None:
+            self.gateway.export()
+
+    def _issued(self, sequence: int, kind: str, host: bytes, value: bytes, soft: bool) -> None:
+        if self.gateway is not None:
+            generation = self.gossiper.core.invalidations.own.generation
+            self.gateway.on_lan_invalidation(Invalidation(self.name, generation, sequence, kind, soft, host, value))
+
+    def _refuse(self, text: str) -> None:
+        self.figures.refused += 1
+        self.log.warning("cluster_fact_refused", text=text)
+
+    def _count_fault(self) -> None:
+        self.figures.faults += 1
+
+    def _fault(self, where: str) -> None:
+        self.figures.faults += 1
+        self.log.error("cluster_fault", where=where, text=traceback.format_exc(limit=-4))
+
+
+def _soon(what: Callable[[], None]) -> None:
+    asyncio.get_running_loop().call_later(TOGETHER_S, what)

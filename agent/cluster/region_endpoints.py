@@ -1,0 +1,67 @@
+"""Relays the addresses of the global consensus group between regions.
+
+Each agent advertises its address in its region. A gateway publishes its region's addresses to the other gateways, and theirs to its
+region. A gateway can speak only for its own region. Regions that share one gossip cluster need no gateway.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from agent.cluster.state import ClusterState
+from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, encode
+
+DOORS_MAX: Final = 8
+"""Of a region, told to others; whoever leads it among them."""
+REGIONS_MAX: Final = 16
+EndpointsByRegion = dict[str, dict[str, RegionEndpoint]]
+"""Region → agent → its door, with its name."""
+
+
+def chosen(doors: Iterable[RegionEndpoint]) -> tuple[RegionEndpoint, ...]:
+    """Those that are told, the leader's first."""
+    return tuple(sorted(doors, key=lambda door: (not door.leads, door.name))[:DOORS_MAX])
+
+
+class EndpointRelay:
+    """What a gateway does for it."""
+
+    def __init__(self, lan: ClusterState) -> None:
+        self._lan = lan
+        self.own: dict[str, RegionEndpoint] = {}
+        """This agent's own, by group."""
+        self.far: dict[str, EndpointsByRegion] = {}
+        """Other regions', by group."""
+
+    def look(self, wan: ClusterState) -> None:
+        """Each second: tell either side what the other says."""
+        lan = self._lan
+        out: dict[str, list[RegionEndpoint]] = {group: [replace(door, name=lan.name)] for group, door in self.own.items()}
+        for name, profile in lan.peers.live.items():
+            if profile.region == lan.region:
+                for key, fact in lan.peers.facts(name).items():
+                    if isinstance(fact, RegionEndpoint):
+                        out.setdefault(key.partition(":")[2], []).append(replace(fact, name=name))
+        wan.publisher.tell_doors({f"doors:{group}:{lan.region}": encode(RegionEndpoints(chosen(doors))) for group, doors in out.items()})
+        found: dict[str, EndpointsByRegion] = {}
+        for name, profile in sorted(wan.peers.live.items()):
+            if profile.region not in ("", lan.region):
+                for key, fact in wan.peers.facts(name).items():
+                    group, region = place_in(key)
+                    if isinstance(fact, RegionEndpoints) and region == profile.region and group:
+                        found.setdefault(group, {}).setdefault(region, {}).update((door.name, door) for door in fact.doors)
+        self.far = {group: dict(list(known.items())[:REGIONS_MAX]) for group, known in found.items()}
+        lan.publisher.tell_doors(
+            {
+                f"doors:{group}:{region}": encode(RegionEndpoints(chosen(doors.values())))
+                for group, known in self.far.items()
+                for region, doors in known.items()
+            }
+        )
+
+
+def place_in(key: str) -> tuple[str, str]:
+    """Group and region of a key of `RegionEndpoints`; empty where it is none."""
+    parts = key.split(":", 2)
+    return (parts[1], parts[2]) if len(parts) == 3 and parts[0] == "doors" else ("", "")

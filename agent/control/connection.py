@@ -1,0 +1,130 @@
+"""One authenticated connection to a coordinator, closed on any protocol violation."""
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from agent.core.control.messages import LABEL, FromAgent, FromCoordinator, Unreadable, encode, from_coordinator
+from agent.core.swim.messages import Place
+from agent.runtime.log import Logger
+from agent.runtime.peers.counters import PeerCounters
+from agent.runtime.peers.link import Link
+from agent.runtime.peers.wire import SERVICE, Frame, PeerError
+
+if TYPE_CHECKING:
+    from agent.runtime.transport.tls import MutualTls
+
+MESSAGES_A_SECOND: Final = 200
+MESSAGES_MAX: Final = 2_000
+"""At once, after a silence: every topic's document and more."""
+BYTES_A_SECOND: Final = 4 * 1024 * 1024
+BYTES_MAX: Final = 64 * 1024 * 1024
+WAITING_BYTES_MAX: Final = 512 * 1024
+"""With so much that the coordinator has not taken, reports wait: the next one that goes says it all."""
+
+
+class CoordinatorConnection:
+    """`take(message)` is called with each. patience_s: for the coordinator to take the connection and prove itself. Open it once."""
+
+    def __init__(
+        self,
+        name: str,
+        keys: Callable[[], tuple[bytes, ...]],
+        tls: "MutualTls | None",
+        log: Logger,
+        counters: PeerCounters,
+        take: Callable[[FromCoordinator], None],
+        patience_s: float,
+    ) -> None:
+        self.cluster = LABEL
+        self.name = name
+        self.keys = keys
+        self.tls = tls
+        self.log = log
+        self.counters = counters
+        self._take = take
+        self._loop = asyncio.get_running_loop()
+        self._link = Link(self, self._loop, dials=True, handshake_s=patience_s)
+        self._patience_s = patience_s
+        self._messages = float(MESSAGES_MAX)
+        self._bytes = float(BYTES_MAX)
+        self._counted_at = self._loop.time()
+
+    @property
+    def coordinator(self) -> str:
+        """Who is at the other end, once it is proved."""
+        return self._link.name
+
+    @property
+    def why(self) -> str:
+        """Why it was closed, where that was our doing."""
+        return self._link.why
+
+    @property
+    def ended(self) -> "asyncio.Future[None]":
+        return self._link.ended
+
+    @property
+    def full(self) -> bool:
+        """Whether the coordinator takes too little."""
+        return self._link.waiting_bytes > WAITING_BYTES_MAX
+
+    async def open(self, place: Place) -> None:
+        """Raises OSError or TimeoutError."""
+        secured: dict[str, Any] = {}
+        if self.tls is not None:
+            secured = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": self._patience_s}
+        try:
+            async with asyncio.timeout(self._patience_s):
+                await self._loop.create_connection(lambda: self._link, place[0], place[1], **secured)
+                await asyncio.shield(self._link.proved)
+        except ssl.SSLError as error:
+            self._link.abort("could not be made")
+            raise OSError(f"TLS: {error}") from None
+        except BaseException:
+            self._link.abort("could not be made")
+            raise
+
+    def say(self, *messages: FromAgent) -> None:
+        """All in one write."""
+        if self._link.open:
+            for message in messages:
+                self._link.queue(Frame("", SERVICE, 0, 0, encode(message)))
+            self._link.flush()
+
+    def close(self, why: str) -> None:
+        """What was said goes yet."""
+        self._link.close(why)
+
+    def abort(self, why: str) -> None:
+        self._link.abort(why)
+
+    # -- what the link tells
+
+    def on_open(self, link: Link) -> None:
+        """`open` waits for it."""
+
+    def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        self._count(frames)
+        for frame in frames:
+            try:
+                message = from_coordinator(frame.payload)
+            except Unreadable as error:
+                raise PeerError("malformed", f"no word of a coordinator's: {error}") from None
+            self._take(message)
+
+    def on_closed(self, link: Link) -> None:
+        """Whoever holds the line waits for `ended`."""
+
+    def on_overflow(self, link: Link) -> None:
+        link.abort("the coordinator takes nothing")
+
+    def _count(self, frames: list[Frame]) -> None:
+        """No coordinator has so much to say; one that does must not cost this agent its processor."""
+        now = self._loop.time()
+        passed_s, self._counted_at = now - self._counted_at, now
+        self._messages = min(self._messages + passed_s * MESSAGES_A_SECOND, MESSAGES_MAX) - len(frames)
+        self._bytes = min(self._bytes + passed_s * BYTES_A_SECOND, BYTES_MAX) - sum(len(frame.payload) for frame in frames)
+        if self._messages < 0.0 or self._bytes < 0.0:
+            raise PeerError("flood", "the coordinator says more than any would")

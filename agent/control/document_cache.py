@@ -1,0 +1,91 @@
+"""Caches the latest document of each topic on disk, so an agent can start without a coordinator.
+
+    file = MAGIC, BLAKE2b-256 of the rest, msgpack of (topic, digest, body)
+
+A background thread syncs each file and renames it into place. Corrupt files are ignored. Write errors are only logged and counted.
+"""
+
+import asyncio
+import hashlib
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from agent.core.control.messages import TOPICS_MAX
+from agent.runtime import atomic_file
+from agent.runtime.log import Logger
+
+MAGIC: Final = b"pilotfish document 1\n"
+SUFFIX: Final = ".document"
+SUM_BYTES: Final = 32
+
+
+def pack(topic: str, digest: bytes, body: bytes) -> bytes:
+    """The file's content."""
+    rest = msgspec.msgpack.encode((topic, digest, body))
+    return MAGIC + hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() + rest
+
+
+def unpack(octets: bytes) -> tuple[str, bytes, bytes]:
+    """Topic, digest and body. Raises ValueError for what `pack` has not made, or not whole."""
+    start = len(MAGIC) + SUM_BYTES
+    rest = octets[start:]
+    if not octets.startswith(MAGIC) or hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() != octets[len(MAGIC) : start]:
+        raise ValueError("is damaged, or no document")
+    return msgspec.msgpack.decode(rest, type=tuple[str, bytes, bytes])
+
+
+class DocumentCache:
+    """In that folder, which is made. `failures`: documents that could not be read or written."""
+
+    def __init__(self, folder: Path, log: Logger) -> None:
+        self._folder = folder
+        self._log = log
+        self._waiting: dict[str, tuple[bytes, bytes]] = {}
+        self._writing: asyncio.Task[None] | None = None
+        self.failures = 0
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            files = sorted(folder.glob(f"*{SUFFIX}"), key=lambda path: path.stat().st_mtime)
+            for path in files[:-TOPICS_MAX]:
+                path.unlink()  # of topics that nothing here has followed for long
+        except OSError as error:
+            self._fail("", error)
+
+    def _path(self, topic: str) -> Path:
+        return self._folder / (hashlib.blake2b(topic.encode(), digest_size=16).hexdigest() + SUFFIX)
+
+    def _fail(self, topic: str, error: Exception) -> None:
+        self.failures += 1
+        self._log.warning("documents_not_kept", folder=str(self._folder), topic=topic, error=str(error))
+
+    def read(self, topic: str) -> tuple[bytes, bytes] | None:
+        """Digest and body of the latest; None where there is none that can be used."""
+        try:
+            found, digest, body = unpack(self._path(topic).read_bytes())
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:  # msgspec.DecodeError is a ValueError
+            self._fail(topic, error)
+            return None
+        return (digest, body) if found == topic else None
+
+    def keep(self, topic: str, digest: bytes, body: bytes) -> None:
+        """Write it soon; of several that come meanwhile, the last."""
+        self._waiting[topic] = (digest, body)
+        if self._writing is None or self._writing.done():
+            self._writing = asyncio.get_running_loop().create_task(self._write())
+
+    async def _write(self) -> None:
+        while self._waiting:
+            topic, (digest, body) = self._waiting.popitem()
+            try:
+                await asyncio.to_thread(lambda: atomic_file.write(self._path(topic), pack(topic, digest, body)))  # noqa: B023 - awaited
+            except OSError as error:
+                self._fail(topic, error)
+
+    async def close(self) -> None:
+        """Once all is written."""
+        if self._writing is not None:
+            await self._writing

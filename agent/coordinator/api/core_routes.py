@@ -1,0 +1,122 @@
+"""Core endpoints: status, events, the audit log and leadership transfer."""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from aiohttp import web
+
+from agent.coordinator.access_control import caller
+from agent.coordinator.part import Route
+from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, one_of, operation, ref
+from agent.runtime.api.errors import ApiError, bad
+
+if TYPE_CHECKING:
+    from agent.coordinator.service import Coordinator
+
+RECORDS_DEFAULT: Final = 100
+RECORDS_MAX: Final = 1000
+
+_ANY: Final[Schema] = {}
+COMPONENTS: Final[dict[str, Schema]] = {
+    "Alive": fields(status=one_of("ok"), id=TEXT, leads=FLAG),
+    "Readiness": fields(ready=FLAG, reason=TEXT),
+    "Status": fields(
+        id=TEXT,
+        leads=FLAG,
+        leader=TEXT,
+        term=COUNT,
+        build=TEXT,
+        uptime_s=NUMBER,
+        store=fields(kind=TEXT, available=FLAG, trouble=TEXT),
+        replicas=array(fields(id=TEXT, address=TEXT, build=TEXT, started_at=NUMBER, answers=FLAG)),
+    ),
+    "AuditRecord": fields(
+        version=COUNT,
+        number=COUNT,
+        at=NUMBER,
+        by=TEXT,
+        actor=TEXT,
+        action=TEXT,
+        subject=TEXT,
+        before=_ANY,
+        after=_ANY,
+        reason=TEXT,
+        previous=TEXT,
+        hash=TEXT,
+    ),
+    "AuditPage": fields(
+        head=fields(number=COUNT, hash=TEXT, archived=COUNT, archived_hash=TEXT, version=COUNT),
+        records=array(ref("AuditRecord")),
+        more=FLAG,
+    ),
+    "Resigned": fields(resigned=TEXT),
+    "OpenApi": {"type": "object", "required": ["openapi", "info", "paths"]},
+}
+
+
+class CoreRoutes:
+    """Over the whole coordinator."""
+
+    def __init__(self, coordinator: "Coordinator") -> None:
+        self._coordinator = coordinator
+
+    def routes(self) -> Iterable[Route]:
+        audited = {"after": "records after this number; the latest ones where absent", "limit": f"at most so many, {RECORDS_DEFAULT}"}
+        events = {"recent": "so many of the latest events first"}
+        return (
+            Route("GET", "/healthz", "anyone", self.healthz, operation("The process is alive", {200: "Alive"}), True),
+            Route(
+                "GET",
+                "/readyz",
+                "anyone",
+                self.readyz,
+                operation("A replica leads, and this one knows it", {200: "Readiness", 503: "Readiness"}),
+                True,
+            ),
+            Route("GET", "/v1/openapi.json", "anyone", self.openapi, operation("This document", {200: "OpenApi"}), True),
+            Route("GET", "/v1/status", "viewer", self.status, operation("This replica, the others, who leads", {200: "Status"}), True),
+            Route("GET", "/v1/events", "viewer", self.events, operation("What happens, as it does", {200: "text/event-stream"}, events)),
+            Route("GET", "/v1/audit", "viewer", self.audit, operation("The audit log", {200: "AuditPage", 400: "ApiError"}, audited), True),
+            Route("POST", "/v1/leader/resign", "operator", self.resign, operation("Let another replica lead", {202: "Resigned"})),
+        )
+
+    async def healthz(self, request: web.Request) -> web.Response:
+        return web.json_response({"status": "ok", "id": self._coordinator.identity, "leads": self._coordinator.leads()})
+
+    async def readyz(self, request: web.Request) -> web.Response:
+        leader = self._coordinator.leader()
+        reason = f"{leader.id} leads" if leader is not None else "no replica leads"
+        return web.json_response({"ready": leader is not None, "reason": reason}, status=200 if leader is not None else 503)
+
+    async def openapi(self, request: web.Request) -> web.Response:
+        return web.json_response(self._coordinator.document)
+
+    async def status(self, request: web.Request) -> web.Response:
+        return web.json_response(await self._coordinator.status())
+
+    async def events(self, request: web.Request) -> web.StreamResponse:
+        ring = self._coordinator.events
+        if ring.is_full:
+            raise ApiError(429, "too_many_streams", f"{ring.readers} readers are there already")
+        return await ring.stream(request)
+
+    async def audit(self, request: web.Request) -> web.Response:
+        audit = self._coordinator.context.audit
+        limit = _number(request, "limit") or RECORDS_DEFAULT
+        page = await audit.page(_number(request, "after"), min(limit, RECORDS_MAX))
+        return web.json_response(msgspec.to_builtins(page))
+
+    async def resign(self, request: web.Request) -> web.Response:
+        await self._coordinator.context.audit.record(caller(request).name, "leader.resign", self._coordinator.identity)
+        self._coordinator.resign()
+        return web.json_response({"resigned": self._coordinator.identity}, status=202)
+
+
+def _number(request: web.Request, name: str) -> int | None:
+    text = request.query.get(name)
+    if text is None:
+        return None
+    if not (text.isascii() and text.isdigit()) or len(text) > 15:
+        raise bad(name, text, "a whole number")
+    return int(text)

@@ -1,0 +1,162 @@
+"""A client for the JSON gateway that every etcd v3 member serves on its client port."""
+
+import base64
+import ssl
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, Final
+
+import aiohttp
+import msgspec
+
+from agent.coordinator.config import CoordinatorStore
+from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, TooLarge
+
+SILENCE_S: Final = 15.0
+"""A watch that says nothing for so long is made anew: the member behind it may have stopped."""
+LINE_BYTES_MAX: Final = 16 * 1024 * 1024
+CONNECT_S: Final = 1.0
+_CERTAIN: Final = ("no leader", "too many requests", "etcdserver: not capable", "server stopped", "mvcc: database space exceeded")
+"""Errors that say that nothing was done (etcd's `rpctypes`); of others nobody knows."""
+_TOKEN: Final = ("invalid auth token", "user name is empty", "revision in auth store")
+
+
+class _Login(msgspec.Struct):
+    token: str
+
+
+class EtcdClient:
+    """The next endpoint is asked where one does not answer. Raises ssl.SSLError or OSError where files cannot be read."""
+
+    def __init__(self, config: CoordinatorStore) -> None:
+        self._config = config
+        self._at = 0
+        self._token = ""
+        self._session: aiohttp.ClientSession | None = None
+        self._ssl: ssl.SSLContext | bool = True
+        if config.certificate or config.authorities:
+            self._ssl = ssl.create_default_context(cafile=config.authorities or None)
+            if config.certificate:
+                self._ssl.load_cert_chain(config.certificate, config.key)
+
+    def _http(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=self._ssl), json_serialize=_text)
+        if self._session.closed:
+            raise StoreUnavailable("the store is closed")
+        return self._session
+
+    async def close(self) -> None:
+        if self._session is not None:
+            await self._session.close()
+
+    async def call(self, path: str, body: dict[str, Any], *, writes: bool = False, timeout_s: float | None = None) -> dict[str, Any]:
+        """The answer. writes: it changes something, so that it is not done twice. Raises StoreUnavailable, OutcomeUnknown, TooLarge."""
+        last = "no endpoint"
+        whole_s = timeout_s or self._config.timeout
+        end = time.monotonic() + whole_s
+        for _ in range(2 * len(self._config.endpoints)):
+            left_s = end - time.monotonic()
+            if left_s <= 0:
+                break
+            url = self._config.endpoints[self._at]
+            # One member that has stopped must not take all the time of a read, which others can answer.
+            try_s = left_s if writes else min(left_s, whole_s / len(self._config.endpoints))
+            timeout = aiohttp.ClientTimeout(total=try_s, sock_connect=CONNECT_S)
+            try:
+                headers = await self._headers(url, timeout)
+            except StoreUnavailable as error:
+                last = str(error)
+                self._next(url)
+                continue
+            try:
+                async with self._http().post(url + path, json=body, headers=headers, timeout=timeout) as response:
+                    found = msgspec.json.decode(await response.read(), type=dict[str, Any])
+                    if response.status == 200:
+                        return found
+                last = str(found.get("message") or found.get("error"))
+            except aiohttp.ClientConnectorError as error:
+                last = f"{url}: {error.strerror or error}"
+                self._next(url)
+                continue
+            except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError) as error:
+                last = f"{url}: {type(error).__name__}"
+                self._next(url)
+                if writes:
+                    raise OutcomeUnknown(f"no answer of etcd: {last}") from None
+                continue
+            if any(text in last for text in _TOKEN) and self._token:
+                self._token = ""
+            elif "too large" in last or "too many operations" in last:
+                raise TooLarge(last)
+            elif writes and not any(text in last for text in _CERTAIN):
+                raise OutcomeUnknown(last)
+            else:
+                self._next(url)
+        raise StoreUnavailable(f"etcd does not serve: {last}")
+
+    def _next(self, url: str) -> None:
+        """Ask another than this one from now on, unless somebody has seen to that."""
+        if self._config.endpoints[self._at] == url:
+            self._at = (self._at + 1) % len(self._config.endpoints)
+
+    async def _headers(self, url: str, patience: aiohttp.ClientTimeout) -> dict[str, str]:
+        """With a token, where a user is configured. Raises StoreUnavailable."""
+        if not self._config.user:
+            return {}
+        if not self._token:
+            body = {"name": self._config.user, "password": self._password()}
+            try:
+                async with self._http().post(f"{url}/v3/auth/authenticate", json=body, timeout=patience) as response:
+                    text = await response.read()
+                self._token = msgspec.json.decode(text, type=_Login).token
+            except msgspec.DecodeError:
+                raise StoreUnavailable(f"{url} does not know {self._config.user}: {text[:200]!r}") from None
+            except (aiohttp.ClientError, TimeoutError) as error:
+                raise StoreUnavailable(f"{url}: {type(error).__name__}") from None
+        return {"Authorization": self._token}
+
+    def _password(self) -> str:
+        """Read each time, as it may be changed."""
+        try:
+            return Path(self._config.password_file).read_text(encoding="utf-8").strip() if self._config.password_file else ""
+        except OSError as error:
+            raise StoreUnavailable(f"coordinator.store.password_file cannot be read: {error}") from None
+
+    async def watch(self, create: dict[str, Any]) -> AsyncIterator[dict[str, Any]]:
+        """Results of one watch stream, until it ends or is silent. Ends too where there is none."""
+        url = self._config.endpoints[self._at]
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=SILENCE_S)
+        # A member that has lost its leader ends the watch then, and does not keep silent.
+        try:
+            headers = {**await self._headers(url, timeout), "Grpc-Metadata-hasleader": "true"}
+            async with self._http().post(f"{url}/v3/watch", json={"create_request": create}, headers=headers, timeout=timeout) as response:
+                rest = b""
+                async for piece in response.content.iter_any():
+                    *lines, rest = (rest + piece).split(b"\n")
+                    for line in lines:
+                        found = msgspec.json.decode(line, type=dict[str, Any])
+                        if "result" not in found:
+                            self._next(url)
+                            return
+                        yield found["result"]
+                    if len(rest) > LINE_BYTES_MAX:
+                        return
+        except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError, StoreUnavailable):
+            self._next(url)
+
+
+def _text(value: Any) -> str:
+    return msgspec.json.encode(value).decode()
+
+
+def coded(value: str | bytes) -> str:
+    """Octets as the gateway has them."""
+    return base64.b64encode(value.encode() if isinstance(value, str) else value).decode()
+
+
+def end_of(prefix: str) -> str:
+    """Of the range of all keys that begin so."""
+    octets = prefix.encode().rstrip(b"\xff")
+    return coded(octets[:-1] + bytes((octets[-1] + 1,)) if octets else b"\0")

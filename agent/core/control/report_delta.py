@@ -1,0 +1,152 @@
+"""Delta encoding of agent reports, section by section.
+
+A report is a dictionary of JSON-like values. Nested dictionaries are compared down to `DEPTH_MAX`; other changed values are sent
+whole. The receiver either reconstructs the sender's exact report or requests a full one with `Again`.
+"""
+
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+from agent.core.control.messages import Report
+
+DEPTH_MAX: Final = 4
+VALUE_DEPTH_MAX: Final = 16
+GATHERED_BYTES_MAX: Final = 1024 * 1024
+"""Of differences, since the last report that held all; then it is asked for again. So a sender cannot make a picture grow for ever."""
+
+Picture = dict[str, Any]
+
+
+class Delta(Struct, frozen=True, array_like=True, gc=False):
+    """Keys with their new values, keys whose dictionaries changed in part, keys that are gone."""
+
+    values: dict[str, Any] = {}
+    parts: "dict[str, Delta]" = {}
+    gone: Annotated[tuple[str, ...], Meta(max_length=65_536)] = ()
+
+
+_encoder = msgspec.json.Encoder()
+_decoder = msgspec.json.Decoder()
+_deltas = msgspec.json.Decoder(Delta)
+
+
+def plain(value: Any) -> Any:
+    """A copy as the receiver would have it: tuples are lists, structs dictionaries, NaN is null. Raises TypeError for what cannot be
+    told."""
+    try:
+        return _decoder.decode(_encoder.encode(value))
+    except (ValueError, OverflowError, RecursionError) as error:  # UnicodeError is a ValueError
+        raise TypeError(str(error)) from None
+
+
+def _is_deep(value: Any, levels: int = VALUE_DEPTH_MAX) -> bool:
+    """Whether it is nested more deeply than whoever shows it would follow."""
+    if isinstance(value, dict):
+        return not levels or any(_is_deep(inner, levels - 1) for inner in value.values())
+    if isinstance(value, list):
+        return not levels or any(isinstance(inner, dict | list) and _is_deep(inner, levels - 1) for inner in value)
+    return False
+
+
+def same(one: Any, other: Any) -> bool:
+    """Equal, and of the same types: 1, 1.0 and True are three things to whoever reads them as JSON."""
+    if type(one) is not type(other):
+        return False
+    if isinstance(one, dict):
+        return one.keys() == other.keys() and all(same(value, other[key]) for key, value in one.items())
+    if isinstance(one, list):
+        return len(one) == len(other) and all(map(same, one, other))
+    return bool(one == other)
+
+
+def difference(old: Picture, new: Picture, depth: int = DEPTH_MAX) -> Delta | None:
+    """What makes `new` of `old`; None where that is nothing."""
+    values: dict[str, Any] = {}
+    parts: dict[str, Delta] = {}
+    for key, value in new.items():
+        before = old.get(key)
+        if key not in old:
+            values[key] = value
+        elif depth > 1 and isinstance(value, dict) and isinstance(before, dict) and value and before:
+            part = difference(before, value, depth - 1)
+            if part is not None:
+                parts[key] = part
+        elif not same(before, value):
+            values[key] = value
+    gone = tuple(key for key in old if key not in new)
+    return Delta(values, parts, gone) if values or parts or gone else None
+
+
+def apply(picture: Picture, delta: Delta) -> None:
+    """Change the picture so. Raises ValueError where it is not of this picture; then the picture is of no use any more."""
+    if any(map(_is_deep, delta.values.values())):
+        raise ValueError("a value that is nested too deeply")
+    for key, part in delta.parts.items():
+        inner = picture.get(key)
+        if not isinstance(inner, dict):
+            raise ValueError(f"a part of {key[:80]!r}, which is no dictionary here")
+        apply(inner, part)
+    for key in delta.gone:
+        picture.pop(key, None)
+    picture.update(delta.values)
+
+
+class DeltaEncoder:
+    """The sender's end."""
+
+    def __init__(self) -> None:
+        self._told: Picture = {}
+        self._number = 0
+
+    def begin_again(self) -> None:
+        """The next report holds all: another connection, or the receiver asks for it."""
+        self._told = {}
+        self._number = 0
+
+    def report(self, picture: Picture) -> Report | None:
+        """What to send so that the receiver has this; None: it has. The picture is kept, and must be nobody else's (`plain`)."""
+        delta = difference(self._told, picture)
+        if delta is None and self._number:
+            return None
+        self._told = picture
+        self._number += 1
+        return Report(self._number, _encoder.encode(delta or Delta()))
+
+
+class DeltaDecoder:
+    """The receiver's end."""
+
+    __slots__ = ("_gathered_bytes", "_number", "picture")
+
+    def __init__(self) -> None:
+        self.picture: Picture = {}
+        self._number = 0
+        self._gathered_bytes = 0
+
+    @property
+    def whole(self) -> bool:
+        """Whether `picture` is the sender's, and not what is left of one that could not be followed."""
+        return self._number > 0
+
+    def take(self, report: Report, size_bytes: int) -> bool:
+        """Make the picture what the sender's was. False: it cannot be, or has gathered enough, and the sender is to begin again."""
+        if report.number == 1:
+            self.picture = {}
+            self._gathered_bytes = 0
+        elif report.number != self._number + 1 or not self._number:
+            self._number = 0  # whoever begins again may lose the first of them: its second must not be taken for what comes next here
+            return False
+        else:
+            self._gathered_bytes += size_bytes
+            if self._gathered_bytes > GATHERED_BYTES_MAX:
+                self._number = 0
+                return False
+        try:
+            apply(self.picture, _deltas.decode(report.changes))
+        except (ValueError, RecursionError):  # msgspec.DecodeError is a ValueError
+            self._number = 0
+            return False
+        self._number = report.number
+        return True

@@ -1,0 +1,64 @@
+"""Limits the scaling rate with stabilization windows and policies, like an HPA's `behavior`."""
+
+from collections import deque
+from math import ceil
+from typing import Final
+
+from agent.core.scaling.policy import Behavior, Rules
+
+KEPT_MAX: Final = 4_096
+"""Recommendations and changes that are remembered: an hour at one a second."""
+
+
+class Stabilizer:
+    """Of one service. Times are monotonic seconds and never fall."""
+
+    def __init__(self) -> None:
+        self._recommended: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
+        self._changes: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
+        """What was added, or taken away (below 0)."""
+
+    def steady(self, now: float, current: int, wanted: int, behavior: Behavior) -> int:
+        """What of a recommendation counts, given those of the windows."""
+        up_since, down_since = (now - rules.stabilization_window for rules in (behavior.scale_up, behavior.scale_down))
+        while self._recommended and self._recommended[0][0] < min(up_since, down_since):
+            self._recommended.popleft()
+        least = min((count for at, count in self._recommended if at >= up_since), default=wanted)
+        most = max((count for at, count in self._recommended if at >= down_since), default=wanted)
+        self._recommended.append((now, wanted))
+        if current < min(least, wanted):
+            return min(least, wanted)
+        return min(current, max(most, wanted))
+
+    def remember(self, now: float, wanted: int) -> None:
+        """A recommendation of whoever decided before."""
+        self._recommended.append((now, wanted))
+
+    def limited(self, now: float, current: int, wanted: int, behavior: Behavior) -> int:
+        """What of a change the policies allow now."""
+        if wanted > current:
+            return min(wanted, max(current, self._bound(now, current, behavior.scale_up, up=True)))
+        if wanted < current:
+            return max(wanted, min(current, self._bound(now, current, behavior.scale_down, up=False)))
+        return wanted
+
+    def changed(self, now: float, by: int) -> None:
+        """Replicas were added, or taken away; to be told of each change, whoever made it."""
+        if by:
+            self._changes.append((now, by))
+
+    def _bound(self, now: float, current: int, rules: Rules, *, up: bool) -> int:
+        if rules.select_policy == "Disabled":
+            return current
+        bounds = []
+        for step in rules.policies:
+            before = current - sum(by for at, by in self._changes if at > now - step.period)
+            if step.type == "Pods":
+                bounds.append(before + (step.value if up else -step.value))
+            elif up:
+                bounds.append(ceil(before * (100 + step.value) / 100))
+            else:
+                bounds.append(int(before * (100 - step.value) / 100))
+        if not bounds:
+            return 2**31 if up else 0
+        return max(bounds) if (rules.select_policy == "Max") == up else min(bounds)

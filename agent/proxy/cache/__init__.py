@@ -1,0 +1,1 @@
+"""The HTTP cache on the request path: lookups, fills, purges and prefetching."""

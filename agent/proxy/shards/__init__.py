@@ -1,0 +1,1 @@
+"""Routing requests to shard owners, and admitting them there."""

@@ -1,0 +1,239 @@
+"""A request on its way to the owner of its shard: it follows the map, follows an owner that knows better, and waits out a hand-over."""
+
+from typing import Final
+
+from agent.core.http import fields as f
+from agent.core.http.head import RequestHead, ResponseHead
+from agent.core.routing import endpoint as outcome
+from agent.core.routing.endpoint import Endpoint
+from agent.proxy import flags
+from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.shards.shard_set import FIELD, WAITING_MAX, ShardUse, Told
+from agent.proxy.sink import Failure, ResponseSink
+from agent.proxy.upstream import timeouts
+from agent.proxy.upstream.attempt import Attempt
+from agent.proxy.upstream.connection import UpstreamConnection
+from agent.proxy.upstream.forward import IDEMPOTENT, Forward
+
+REDIRECTS_MAX: Final = 8
+"""A request that has been sent elsewhere so often is answered 503."""
+LOOK_S: Final = 0.25
+"""What waits for a newer map asks the owner again so often: it may be back before there is one."""
+WOKEN_AT_ONCE: Final = 32
+WOKEN_APART_S: Final = 0.002
+"""A newer map lets that many go at a time, so that a new owner does not get all of them in one instant."""
+
+
+class ShardForward(Forward):
+    """`Forward` to an owner. Without state (affinity) any other instance will do where the owner does not answer."""
+
+    def __init__(self, path: DataPath, policy: RoutePolicy, use: ShardUse, sink: ResponseSink, head: RequestHead, wire: bytes) -> None:
+        super().__init__(path, policy, policy.cluster, sink, head, wire)
+        self.use = use
+        self.shards = use.shards
+        self.redirects = 0
+        self.resent = False
+        """It was sent whole, got no answer, and was sent again."""
+        self.named = ""
+        """The address that an owner's agent sent it on to, where there is no map here."""
+        self.hold_until = 0.0
+        self.waits = False
+        self.gone: Endpoint | None = None
+        """An owner that took no connection, where any other will do."""
+
+    def start(self) -> None:
+        self.shards.flying[self] = None
+        table = self.shards.table
+        if self.hash_key >= 0 and self.wire and (table is not None or self.use.by_client):
+            known = b";generation=%d" % table.of_slot[self.hash_key].generation if table is not None else b""
+            line = b"%b: %b;slot=%d%b\r\n\r\n" % (FIELD, self.shards.name.encode("latin-1"), self.hash_key, known)
+            self.wire = self.wire[:-2] + line
+        super().start()
+        if self.over:
+            self.shards.flying.pop(self, None)
+
+    def _has_alternative(self, endpoint: Endpoint, now: float) -> bool:
+        table = self.shards.table
+        if table is not None and self.hash_key >= 0:
+            return self.tries < len(table.of_slot[self.hash_key].addresses)
+        return (table is not None or not self.named) and super()._has_alternative(endpoint, now)
+
+    def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
+        table = self.shards.table
+        if table is None and self.named:
+            return self.use.endpoint(self.named)
+        if table is None or self.hash_key < 0:
+            return self.cluster.pick(now, -1, avoid)
+        shard = table.of_slot[self.hash_key]
+        if shard.leaving:
+            return None
+        best: Endpoint | None = None
+        for address in shard.addresses:
+            endpoint = self.use.endpoint(address)
+            if endpoint is None or (endpoint is avoid and len(shard.addresses) > 1):
+                continue
+            if best is None or endpoint.in_flight < best.in_flight:
+                best = endpoint
+        if self.shards.affinity and (best is None or best is avoid or not best.usable):
+            return self.cluster.pick(now, -1, avoid)
+        return best
+
+    # -- waiting
+
+    def _nobody(self, now: float) -> None:
+        if self._hold(now):
+            return
+        shards = self.shards
+        if self.deadline > 0.0 and now >= self.deadline:
+            self._fail(now, outcome.LOCAL, Failure(504, timeouts.late_flag(self), timeouts.WAIT))
+            return
+        text = f"slot {self.hash_key} has had no owner that answers for {shards.hold_s:g} s"
+        if shards.table is None:
+            text = "no map of this shard set has come yet"
+        if shards.waiting >= WAITING_MAX:
+            text = f"{WAITING_MAX} requests wait for a shard's next owner already"
+        self._give_in(now, text)
+
+    def _give_in(self, now: float, text: str) -> None:
+        text = f"{self.shards.name}: {text}"
+        self._note("refused", flags.SHARD_MOVING, text)
+        self._fail(now, outcome.LOCAL, Failure(503, flags.SHARD_MOVING, text, 1.0))
+
+    def _hold(self, now: float) -> bool:
+        """Wait for a newer map, or for the owner to be back. False where it has waited long enough."""
+        shards = self.shards
+        if self.hold_until == 0.0:
+            self.hold_until = now + shards.hold_s
+            if self.deadline > 0.0:
+                self.hold_until = min(self.hold_until, self.deadline)
+            shards.held += 1
+        if now >= self.hold_until or shards.waiting >= WAITING_MAX:
+            return False
+        self.waits = True
+        shards.waiting += 1
+        self.attempt = None  # what comes of the body meanwhile is kept
+        self.stop_timer()
+        self.timer = self.path.loop.call_later(min(LOOK_S, self.hold_until - now), self._look_again)
+        return True
+
+    def _let_go(self) -> None:
+        if self.waits:
+            self.waits = False
+            self.shards.waiting -= 1
+
+    def _look_again(self) -> None:
+        self.stop_timer()
+        self._let_go()
+        if not self.over:
+            self._try(self.path.clock(), self.gone, False)
+
+    def on_new_map(self, number: int) -> None:
+        """A newer map is there. number: of this request among those that are told."""
+        if self.over:
+            return
+        if self.waits:
+            self.stop_timer()
+            self.timer = self.path.loop.call_later(number // WOKEN_AT_ONCE * WOKEN_APART_S, self._look_again)
+            return
+        attempt = self.attempt
+        table = self.shards.table
+        if table is None or attempt is None or attempt.over or self.winner is not None or self.hash_key < 0 or self.shards.affinity:
+            return
+        if attempt.endpoint.address not in table.of_slot[self.hash_key].addresses and self._may_send_again(attempt):
+            # An owner that has lost the slice and has not answered yet may never do so: it hangs, or cannot be reached.
+            self.resent = self.resent or attempt.sent
+            attempt.abandon(self.path.clock())
+            self._look_again()
+
+    def _may_send_again(self, attempt: Attempt) -> bool:
+        """Whether it can have had no effect, or may have it twice; once only, as it may be what killed the owner."""
+        if self.hedge is not None or not self.body_kept:
+            return False
+        return not attempt.sent or (self.head.method in IDEMPOTENT and not self.resent)
+
+    # -- what owners say
+
+    def on_head(self, attempt: Attempt, head: ResponseHead) -> None:
+        if head.status != 421 or not head.flags & f.SHARD or self.winner is not None:
+            super().on_head(attempt, head)
+            return
+        now = self.path.clock()
+        said = Told(head.get(b"x-pilotfish-shard") or b"")
+        attempt.head_latency_s = now - attempt.started
+        self._discard(attempt, now, 421)
+        if said.owner:
+            self.redirects += 1
+        self.shards.redirected += 1
+        self.stop_timer()
+        shards = self.shards
+        if not self.body_kept:
+            self._give_in(now, f"slot {self.hash_key} moved while a body was sent that is too long to be kept")
+        elif self.redirects > REDIRECTS_MAX:
+            self._give_in(now, f"slot {self.hash_key} moved {self.redirects} times")
+        elif said.owner and shards.table is None and shards.meet is not None:
+            shards.meet(said.owner)
+            self.named = said.owner
+            self._try(now, None, False)
+        elif said.owner and shards.learn(said.version, said.start, said.end, said.generation, said.owner):
+            self._try(now, None, False)
+        else:
+            self._nobody(now)  # the one who was asked knows no more than we do, or the slice is between owners
+
+    def _try_elsewhere(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
+        if code == outcome.LOCAL or self.hash_key < 0:
+            super()._try_elsewhere(attempt, now, code, detail)
+            return
+        if self.shards.affinity:
+            if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
+                self._retry(attempt, now)
+                return
+            # Where many owners end at once, several in a row may be gone: what was never sent can wait until that is known.
+            waits = not attempt.sent and self.body_kept
+            self.gone = attempt.endpoint
+        elif self._may_send_again(attempt):
+            waits = True
+        else:
+            super()._try_elsewhere(attempt, now, code, detail)
+            return
+        self.resent = self.resent or attempt.sent
+        if not waits or not self._hold(now):
+            self._fail(now, timeouts.blamed(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
+
+    def _conclude(self, now: float, code: int) -> None:
+        self._let_go()
+        self.shards.flying.pop(self, None)
+        super()._conclude(now, code)
+
+
+class OwnedForward(Forward):
+    """From an owner's agent to its application, for an exclusive slice. The lease is looked at again when there is a connection: between
+    the two this process may have been stopped, for longer than others waited for it."""
+
+    def __init__(self, path: DataPath, policy: RoutePolicy, use: ShardUse, sink: ResponseSink, head: RequestHead, wire: bytes) -> None:
+        super().__init__(path, policy, policy.cluster, sink, head, wire)
+        self.shards = use.shards
+
+    def on_connected(self, attempt: Attempt, connection: UpstreamConnection) -> None:
+        shards = self.shards
+        now = self.path.clock()
+        if shards.keeps or now < shards.lease_until():
+            super().on_connected(attempt, connection)
+            return
+        self._discard(attempt, now, 0)
+        text = f"{shards.name}: the agent's lease ended before the application was asked"
+        self._fail(now, outcome.LOCAL, Failure(503, flags.SHARD_ELSEWHERE, text, 1.0))
+
+
+def forward_of(path: DataPath, policy: RoutePolicy, sink: ResponseSink, head: RequestHead, wire: bytes, slot: int) -> Forward:
+    """The way of a request whose service takes part in a shard set: to the owner, or, where this agent is its agent, to the application."""
+    use = policy.shards
+    assert use is not None
+    if not use.owner:
+        return ShardForward(path, policy, use, sink, head, wire)
+    table = use.shards.table
+    if table is not None and slot >= 0 and wire and not use.shards.affinity:
+        generation = table.of_slot[slot].generation
+        wire = wire[:-2] + b"%b: %b;slot=%d;generation=%d\r\n\r\n" % (FIELD, use.shards.name.encode("latin-1"), slot, generation)
+    if use.shards.exclusive and slot >= 0:
+        return OwnedForward(path, policy, use, sink, head, wire)
+    return Forward(path, policy, policy.cluster, sink, head, wire)

@@ -1,0 +1,64 @@
+"""A request that comes to the owner of its shard, or to one that took itself for it, or was taken for it."""
+
+from typing import Final
+
+from agent.core.http import fields as f
+from agent.proxy import flags
+from agent.proxy.callers import caller_of
+from agent.proxy.exchange import Exchange
+from agent.proxy.shards.shard_set import FIELD, ShardSet, ShardUse, Told, told
+from agent.proxy.sink import Failure
+
+_PLAIN: Final = (b"Content-Type", b"text/plain; charset=utf-8")
+
+
+class Ticket:
+    """A request that the application answers for an exclusive slice. Its exchange tells it when it is over."""
+
+    def __init__(self, shards: ShardSet, slot: int, exchange: Exchange) -> None:
+        self.shards = shards
+        self.slot = slot
+        self.exchange = exchange
+        self.at_head = False
+
+    def released(self) -> None:
+        """The request is over."""
+        self.shards.tickets.pop(self, None)
+
+    def cut(self, why: str) -> None:
+        """This agent may not answer it any more."""
+        self.shards.cut += 1
+        exchange = self.exchange
+        exchange.cancel_upstream()
+        exchange.fail(Failure(503, flags.SHARD_ELSEWHERE, f"{self.shards.name}: {why}"))
+
+
+def refused(exchange: Exchange, use: ShardUse) -> bool:
+    """Find the request's slot. Where this agent is the one that answers, and may not: answer so."""
+    slot = use.slot(exchange.head, caller_of(exchange))
+    exchange.hash_key = slot
+    if not use.owner or slot < 0:
+        return False
+    shards = use.shards
+    shards.counts[slot] = shards.counts.get(slot, 0) + 1
+    table = shards.table
+    if table is not None:
+        shard = table.of_slot[slot]
+        if shards.may_serve(shard, exchange.path.now) and not _knows_better(exchange, shard.generation):
+            if shards.exclusive:
+                ticket = Ticket(shards, slot, exchange)
+                shards.tickets[ticket] = None
+                exchange.next_waiter = ticket
+            return False
+    shards.refused += 1
+    value = told(shards, slot)
+    text = b"This instance does not answer for the shard of this key: " + value + b"\n"
+    exchange.answer(421, [(FIELD, value), (b"Cache-Control", b"no-store"), _PLAIN], text, flags.SHARD_ELSEWHERE)
+    return True
+
+
+def _knows_better(exchange: Exchange, generation: int) -> bool:
+    """Whether the sender goes by a newer map, in which the slice has changed since."""
+    if not exchange.head.flags & f.SHARD:
+        return False
+    return Told(exchange.head.get(b"x-pilotfish-shard") or b"").generation > generation

@@ -1,0 +1,1 @@
+"""Access logs, counters, traces and per-request diagnostics."""

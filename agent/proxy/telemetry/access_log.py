@@ -1,0 +1,174 @@
+"""The access log: JSON lines, sampled, written by a thread so that a slow disk holds up no request."""
+
+import contextlib
+import json
+import os
+import queue
+import sys
+import threading
+import time
+from typing import Any
+
+from agent.proxy.config import AccessLog
+from agent.proxy.telemetry import counters
+
+_REOPEN = "reopen"
+_STOP = "stop"
+LINES = 32
+"""Written at once at most: where that fails, all of them count as lost."""
+
+
+class AccessLogger:
+    def __init__(self, config: AccessLog) -> None:
+        self.written = 0
+        self.dropped = 0
+        self.errors = 0
+        self.config = config
+        self.last_error = ""
+        """Why the last line could not be written; for the one who tells it to empty."""
+        self._sample = config.sample
+        self._seen = 0.0
+        self._queue: queue.Queue[dict[str, Any] | str] = queue.Queue(config.queue_max)
+        self._thread = threading.Thread(target=self._run, name="access-log", daemon=True)
+        self._thread.start()
+
+    @property
+    def lost(self) -> int:
+        """Lines that are written nowhere."""
+        return self.errors + self.dropped
+
+    def record(self, exchange: Any, elapsed_s: float) -> None:
+        """An exchange is over."""
+        if not self._wanted(exchange.status >= 500 or bool(exchange.flag)):
+            return
+        head = exchange.head
+        self._put(
+            {
+                "ts": time.time(),
+                "client": exchange.connection.client.decode("latin-1"),
+                "method": head.method.decode("latin-1"),
+                "authority": head.authority.decode("latin-1"),
+                "target": head.target.decode("latin-1"),
+                "status": exchange.status,
+                "bytes": exchange.bytes_out,
+                "ms": round(elapsed_s * 1000, 3),
+                "service": exchange.policy.cluster.name if exchange.policy is not None else "",
+                "outcome": counters.OUTCOMES[exchange.outcome],
+                "upstream": exchange.upstream,
+                "flag": exchange.flag,
+                "detail": exchange.detail,
+                "request_id": exchange.request_id.decode("latin-1"),
+            }
+        )
+
+    def record_hit(self, connection: Any, head: Any, entry: Any, policy: Any, elapsed_s: float) -> None:
+        """A plain request was answered from the store."""
+        if self._wanted(False):
+            self._put(
+                {
+                    "ts": time.time(),
+                    "client": connection.client.decode("latin-1"),
+                    "method": "GET",
+                    "authority": head.authority.decode("latin-1"),
+                    "target": head.target.decode("latin-1"),
+                    "status": entry.status,
+                    "bytes": entry.length,
+                    "ms": round(elapsed_s * 1000, 3),
+                    "service": policy.cluster.name,
+                    "outcome": "hit",
+                    "upstream": "",
+                    "flag": "",
+                    "detail": "",
+                    "request_id": (head.get(b"x-request-id") or b"").decode("latin-1"),
+                }
+            )
+
+    def record_refused(self, connection: Any, failure: Any) -> None:
+        """What came was no request."""
+        self._put(
+            {
+                "ts": time.time(),
+                "client": connection.client.decode("latin-1"),
+                "status": failure.status,
+                "flag": failure.flag,
+                "detail": failure.detail,
+            }
+        )
+
+    def _wanted(self, always: bool) -> bool:
+        if always:
+            return True
+        self._seen += self._sample
+        if self._seen >= 1.0:
+            self._seen -= 1.0
+            return True
+        return False
+
+    def _put(self, row: dict[str, Any]) -> None:
+        try:
+            self._queue.put_nowait(row)
+        except queue.Full:
+            self.dropped += 1
+            if self.dropped & (self.dropped - 1) == 0:  # the first, the second, the fourth and so on
+                self.last_error = "lines come faster than they are written"
+
+    def _run(self) -> None:
+        file: Any = None
+        lines = 0  # that the file has not taken yet
+        while True:
+            row = self._queue.get()
+            try:
+                if isinstance(row, str):
+                    _finish(file)
+                    file = None
+                    self.written += lines
+                    lines = 0
+                    if row == _STOP:
+                        return
+                    continue
+                lines += 1
+                if file is None:
+                    file = sys.stdout if self.config.path == "-" else _opened(self.config.path)
+                file.write(json.dumps(row) + "\n")
+                if self._queue.empty() or lines >= LINES:
+                    file.flush()
+                    self.written += lines
+                    lines = 0
+            except (OSError, ValueError) as error:
+                self.errors += lines
+                lines = 0
+                self.last_error = str(error)
+                file = None
+
+    def reopen(self) -> None:
+        """Go on in a file opened anew by its name, after log rotation has moved the old one."""
+        with contextlib.suppress(queue.Full):
+            self._queue.put_nowait(_REOPEN)
+
+    def close(self) -> None:
+        """Write what waits, then stop."""
+        try:
+            self._queue.put(_STOP, timeout=1.0)
+        except queue.Full:
+            return
+        self._thread.join(2.0)
+
+
+def _opened(path: str) -> Any:
+    """To go on in it, on a new line where a full disk has cut the last one."""
+    torn = False
+    if os.path.isfile(path) and os.path.getsize(path):
+        with open(path, "rb") as old:
+            old.seek(-1, os.SEEK_END)
+            torn = old.read() != b"\n"
+    file = open(path, "a", encoding="ascii")  # noqa: SIM115 - outlives this
+    if torn:
+        file.write("\n")
+    return file
+
+
+def _finish(file: Any) -> None:
+    if file is sys.stdout:
+        file.flush()
+    elif file is not None:
+        file.close()

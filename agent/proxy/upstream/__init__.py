@@ -1,0 +1,1 @@
+"""Forwarding to upstreams: attempts, connection pools, name resolution and health checks."""

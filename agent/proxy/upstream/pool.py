@@ -1,0 +1,238 @@
+"""Connections to one endpoint: kept, dialled and waited for within bounds."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from random import random
+from time import perf_counter
+from typing import Any, Final
+
+from agent.core.routing import endpoint as outcome
+from agent.proxy.upstream.connection import CLOSED, ConnectionHome, Try, UpstreamConnection
+from agent.proxy.upstream.resolver import CachedName, is_name
+from agent.runtime.sockets import SHORTAGES, enable_keepalive
+from agent.runtime.wheel import TimerWheel
+
+DIALS_MAX: Final = 512
+"""So many connections to an endpoint are made at a time: the queue in which its kernel keeps them for it is short."""
+
+PRUDENCE: Final = 0.9
+"""Of the time that an endpoint keeps an idle connection: from then on it may be closing it while a request is on its way."""
+
+AGE_JITTER: Final = 0.25
+"""A connection retires up to this share before its maximum age, so that those opened together do not reconnect together."""
+
+
+class PoolLimits:
+    """The bounds of one service's pools, with the head limits that its connections enforce."""
+
+    __slots__ = (
+        "age_max_s",
+        "connect_timeout_s",
+        "connections_max",
+        "dns_ttl_s",
+        "head_bytes_max",
+        "header_count_max",
+        "idle_max",
+        "idle_timeout_s",
+        "pending_max",
+    )
+
+    def __init__(self, connections_max: int, idle_max: int, idle_timeout_s: float, pending_max: int) -> None:
+        self.connections_max = connections_max
+        self.idle_max = idle_max
+        self.idle_timeout_s = idle_timeout_s
+        self.pending_max = pending_max
+        self.connect_timeout_s = 1.0
+        self.age_max_s = 0.0
+        self.dns_ttl_s = 5.0
+        self.head_bytes_max = 32_768
+        self.header_count_max = 128
+
+
+class Pool(ConnectionHome):
+    """The connections of one endpoint. Last used, first reused, so that the surplus grows old and is closed."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, wheel: TimerWheel, host: str, port: int, limits: PoolLimits) -> None:
+        self.loop = loop
+        self.wheel = wheel
+        self.host = host
+        self.port = port
+        self.address = f"unix:{host}" if port == 0 else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self.limits = limits
+        self.name: CachedName | None = CachedName(host, port) if port and is_name(host) else None
+        self.idle: list[UpstreamConnection] = []
+        self.open: set[UpstreamConnection] = set()
+        self.dialling = 0
+        self.kept_s = 0.0
+        """How long the endpoint had kept the idle connection that it closed last; 0 where it keeps them for longer than we do."""
+        self.waiting: deque[Try] = deque()
+        self.connects = 0
+        self.connect_failures = 0
+        self.overflows = 0
+        self.closed = False
+        self.veto: Callable[[UpstreamConnection], str] | None = None
+        """Returns the reason why a new connection must not be used, if there is one."""
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def acquire(self, user: Try, fresh: bool = False) -> None:
+        """Call `user.on_connected` now or when there is a connection, or `user.on_unreachable`.
+
+        fresh: do not reuse a connection (after a reused one turned out to be closed).
+        """
+        idle = self.idle
+        while idle and not fresh:
+            connection = idle.pop()
+            if connection.state != CLOSED:
+                connection.deadline = 0.0
+                user.on_connected(connection)
+                return
+        limits = self.limits
+        if self._may_dial():
+            self._dial(user)
+        elif len(self.waiting) < limits.pending_max:
+            self.waiting.append(user)
+        else:
+            self.overflows += 1
+            user.on_unreachable(
+                outcome.LOCAL,
+                f"all {limits.connections_max} connections to {self.address} are busy and {limits.pending_max} requests wait for one",
+            )
+
+    def is_doubtful(self) -> bool:
+        """Whether the endpoint may be closing the connection that is next, so that a request that must not be repeated is better sent on a
+        new one (where there may be one more)."""
+        if self.kept_s == 0.0 or not self.idle or not self._may_dial():
+            return False
+        return perf_counter() - self.idle[-1].idle_since > PRUDENCE * self.kept_s
+
+    def forget(self, user: Try) -> None:
+        """`user` no longer wants a connection it was waiting for."""
+        if user in self.waiting:
+            self.waiting.remove(user)
+
+    def close(self) -> None:
+        """The endpoint is gone: idle connections close now, busy ones when they come back."""
+        self.closed = True
+        for connection in self.idle:
+            connection.close()
+        self.idle.clear()
+
+    # -- ConnectionHome
+
+    def on_free(self, connection: UpstreamConnection) -> None:
+        now = perf_counter()
+        if now >= connection.retire_at:
+            connection.close()
+            return
+        if self.waiting:
+            if self.waiting[0].wants_tunnel():
+                connection.close()  # a tunnel needs a connection that has carried no HTTP
+            else:
+                self.waiting.popleft().on_connected(connection)
+            return
+        if self.closed or len(self.idle) >= self.limits.idle_max:
+            connection.close()
+            return
+        connection.idle_since = now
+        self.wheel.arm(connection, min(now + self.limits.idle_timeout_s, connection.retire_at))
+        self.idle.append(connection)
+
+    def on_gone(self, connection: UpstreamConnection) -> None:
+        self.open.discard(connection)
+        self.wheel.drop(connection)
+        if connection in self.idle:
+            self.idle.remove(connection)
+            self._learn_idle_limit(connection)
+        self._dial_next()
+
+    def _learn_idle_limit(self, connection: UpstreamConnection) -> None:
+        """Update `kept_s` from a connection that closed while idle."""
+        idle_s = perf_counter() - connection.idle_since
+        if connection.dropped:
+            self.kept_s = idle_s
+        elif idle_s >= self.kept_s:
+            self.kept_s = 0.0
+
+    # -- dialling
+
+    def _may_dial(self) -> bool:
+        return self.dialling < DIALS_MAX and len(self.open) + self.dialling < self.limits.connections_max
+
+    def _dial_next(self) -> None:
+        if self.waiting and self._may_dial():
+            self._dial(self.waiting.popleft())
+
+    def _dial(self, user: Try) -> None:
+        self.dialling += 1
+        task = self.loop.create_task(self._connect(user))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _new_connection(self, user: Try) -> UpstreamConnection:
+        limits = self.limits
+        connection = UpstreamConnection(self, limits.head_bytes_max, limits.header_count_max)
+        connection.held = user.wants_tunnel()
+        if limits.age_max_s > 0.0:
+            connection.retire_at = perf_counter() + limits.age_max_s * (1.0 - AGE_JITTER * random())
+        return connection
+
+    async def _connect(self, user: Try) -> None:
+        limits = self.limits
+        connection: UpstreamConnection | None = None
+        code = outcome.CONNECT_FAILURE
+        detail = ""
+        try:
+            connection = await self._open_any(user)
+        except TimeoutError:
+            detail = f"no connection to {self.address} within {limits.connect_timeout_s:g} s"
+        except OSError as error:
+            if error.errno in SHORTAGES:
+                code = outcome.LOCAL
+            detail = f"cannot connect to {self.address}: {error.strerror or error}"
+        finally:
+            self.dialling -= 1
+        if connection is not None and connection.state == CLOSED:
+            # It was closed, or sent octets that nobody asked for, before there was anything to ask.
+            code = outcome.RESET
+            detail = f"{self.address} closed the connection at once"
+        elif connection is not None and self.veto is not None:
+            detail = self.veto(connection)
+            if detail:
+                code = outcome.LOCAL
+                connection.close()
+        if connection is None or detail:
+            if self.name is not None:
+                self.name.expire()  # the name may have moved
+            self.connect_failures += 1
+            user.on_unreachable(code, detail)
+            self._dial_next()
+            return
+        self.connects += 1
+        self.open.add(connection)
+        user.on_connected(connection)
+        self._dial_next()
+
+    async def _open_any(self, user: Try) -> UpstreamConnection:
+        """Try each address in turn. The connect timeout applies to each, and not to the DNS lookup."""
+        hosts = [self.host]
+        if self.name is not None:
+            hosts = await self.name.addresses(self.limits.dns_ttl_s)
+        for host in hosts[:-1]:
+            try:
+                return await self._open(user, host)
+            except OSError:
+                continue
+        return await self._open(user, hosts[-1])
+
+    async def _open(self, user: Try, host: str) -> UpstreamConnection:
+        connection = self._new_connection(user)
+        factory: Any = connection.itself
+        timeout_s = self.limits.connect_timeout_s or None
+        if self.port == 0:
+            await asyncio.wait_for(self.loop.create_unix_connection(factory, host), timeout_s)
+        else:
+            await asyncio.wait_for(self.loop.create_connection(factory, host, self.port), timeout_s)
+            if connection.state != CLOSED:
+                enable_keepalive(connection.transport.get_extra_info("socket"))
+        return connection

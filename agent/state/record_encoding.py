@@ -1,0 +1,23 @@
+"""Encodes key-value records as JSON."""
+
+from typing import Any
+
+from agent.core.machine.records import Record
+from agent.runtime.api.json_bytes import octets_json
+
+
+def record_json(key: bytes, record: Record, values: bool = True) -> dict[str, Any]:
+    made: dict[str, Any] = octets_json("key", key)
+    if values:
+        made.update(octets_json("value", record.value))
+    made["create_revision"] = record.create
+    made["mod_revision"] = record.mod
+    made["version"] = record.version
+    made["lease"] = record.lease
+    return made
+
+
+def item_json(item: Any) -> dict[str, Any]:
+    """An outcome's item: (key, value, create, mod, version, lease)."""
+    key, value, create, mod, version, lease = item
+    return record_json(key, Record(value, create, mod, version, lease))

@@ -1,0 +1,1 @@
+"""Cache benchmarks: hit ratios, stampedes and Redis tiers."""

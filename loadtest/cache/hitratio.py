@@ -1,0 +1,263 @@
+"""Hit ratios of every policy on the public traces and on seeded synthetic ones, beside Belady: the table of docs/eviction.md.
+
+Replaying all of it takes minutes with the policies compiled and an hour without.
+"""
+
+import json
+import os
+import random
+import subprocess
+import sys
+import time
+import tracemalloc
+from array import array
+from collections.abc import Iterator
+from itertools import accumulate, chain
+from pathlib import Path
+from typing import Any
+
+from agent.cli.commands.simulate.cache import belady, mixed, read_trace, replay
+from agent.cli.commands.simulate.reference_policies import make
+from agent.core.cache.eviction import Node
+from agent.core.cache.eviction.miss_cost import worth
+from loadtest.harness.builds import ROOT, build
+
+POLICIES = ("adaptive", "s3fifo", "wtinylfu", "sieve", "lru", "arc", "lirs")
+BELADY = "Belady"
+SIZED = ("adaptive", "s3fifo", "lru", "gdsf")
+TIMED = ("adaptive", "s3fifo", "wtinylfu", "lru")
+TRACES = {
+    "OLTP": ("arc-oltp.gz", 0, (250, 500, 1_000, 2_000, 5_000, 10_000, 15_000)),
+    "P3, first 1.5 M": ("arc-p3.gz", 1_500_000, (2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000)),
+    "scarab, first 1 M": ("scarab-recs.trace.xz", 1_000_000, (500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 75_000)),
+    "corda": ("corda-vaultservice.gz", 0, (64, 128, 256, 512, 1_024, 4_096, 16_384)),
+}
+REQUESTS = 200_000
+BEGIN, END = "<!-- hitratio: begin -->", "<!-- hitratio: end -->"
+
+
+def zipf(rng: random.Random, keys: int, exponent: float, count: int) -> list[int]:
+    """So many draws of keys whose popularity falls with their rank to the power of the exponent."""
+    weights = list(accumulate((rank + 1) ** -exponent for rank in range(keys)))
+    return rng.choices(range(keys), cum_weights=weights, k=count)
+
+
+def synthetic() -> dict[str, tuple["array[int]", tuple[int, ...]]]:
+    """Traffic with one property each, from fixed seeds; the sizes to try."""
+    found: dict[str, list[int]] = {}
+    for exponent in (0.7, 0.9, 1.1):
+        found[f"Zipf {exponent}"] = zipf(random.Random(int(exponent * 10)), 20_000, exponent, REQUESTS)
+    base = zipf(random.Random(50), 20_000, 0.9, REQUESTS)
+    found["shifting popularity"] = [(key + index // 20_000 * 3_000) % 50_000 for index, key in enumerate(base)]
+    found["scans in Zipf 0.9"] = [20_000 + index if index % 6_000 >= 4_000 else key for index, key in enumerate(base)]
+    found["one-hit wonders, half"] = [20_000 + index if index % 2 else key for index, key in enumerate(base)]
+    found["day and night"] = [key + 20_000 * (index // 25_000 % 2) for index, key in enumerate(base)]
+    traces = {name: (array("q", keys), (200, 1_000, 4_000)) for name, keys in found.items()}
+    traces["loop over 5,000"] = (array("q", [index % 5_000 for index in range(REQUESTS)]), (1_000, 4_000, 4_800))
+    return traces
+
+
+def cells(folder: Path, policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
+    """Each trace at each size: hit ratio by policy."""
+    public = {name: (folder / file, limit, sizes) for name, (file, limit, sizes) in TRACES.items()}
+    for name, (path, limit, sizes) in public.items():
+        if not path.exists():
+            print(f"{path.name} is not in {folder}", file=sys.stderr)
+            continue
+        yield from _of(name, read_trace(path, limit=limit), sizes, policies, "public")
+    for name, (keys, some) in synthetic().items():
+        yield from _of(name, keys, some, policies, "synthetic")
+
+
+def _of(name: str, keys: "array[int]", sizes: tuple[int, ...], policies: tuple[str, ...], kind: str) -> Iterator[dict[str, object]]:
+    for size in sizes:
+        ratios = {policy: belady(keys, size) if policy == BELADY else replay(policy, keys, size) for policy in policies}
+        yield {"kind": kind, "trace": name, "entries": size, "ratios": ratios}
+
+
+def sized(policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
+    """Heavy-tailed sizes and two classes of latency: share of requests, of bytes and of waiting that each policy saves."""
+    for exponent in (0.7, 0.9, 1.1):
+        rng = random.Random(int(exponent * 100))
+        count = 10_000
+        sizes = [min(30_000_000, max(200, int(rng.lognormvariate(9, 2)))) for _ in range(count)]
+        fetch = [rng.lognormvariate(-1.6 if rng.random() < 0.2 else -5.3, 0.3) for _ in range(count)]
+        keys = zipf(rng, count, exponent, REQUESTS)
+        idents = [rng.getrandbits(61) for _ in range(count)]
+        for share in (0.01, 0.05, 0.2):
+            saved: dict[str, tuple[float, float, float]] = {}
+            for name in policies:
+                policy, held = make(name, int(sum(sizes) * share)), dict[int, Node]()
+                hits, octets, waits = 0, 0, 0.0
+                for key in keys:
+                    ident = idents[key]
+                    node = held.get(ident)
+                    if node is not None:
+                        policy.hit(node)
+                        hits, octets, waits = hits + 1, octets + sizes[key], waits + fetch[key]
+                        continue
+                    node = held[ident] = Node(ident, sizes[key])
+                    node.cost = worth(fetch[key])
+                    for gone in policy.insert(node):
+                        del held[gone.ident]
+                saved[name] = (hits / REQUESTS, octets / sum(sizes[key] for key in keys), waits / sum(fetch[key] for key in keys))
+            yield {"kind": "sized", "trace": f"Zipf {exponent}", "share": share, "saved": saved}
+
+
+def costs() -> Iterator[dict[str, object]]:
+    """What a request costs, replay included: µs of CPU, the least of three rounds; and bytes an entry, its node and place included."""
+    keys = mixed(array("q", zipf(random.Random(3), 400_000, 0.9, REQUESTS)))
+    for size in (1_000, 10_000, 50_000):
+        taken = {name: min(_seconds(name, keys, size) for _ in range(3)) / REQUESTS * 1e6 for name in TIMED}
+        room = {}
+        for name in TIMED:
+            tracemalloc.start()
+            kept = _replayed(name, keys, size)
+            room[name] = tracemalloc.get_traced_memory()[0] / size
+            tracemalloc.stop()
+            del kept
+        yield {"kind": "costs", "entries": size, "us": taken, "bytes": room}
+
+
+def _seconds(name: str, keys: "array[int]", size: int) -> float:
+    begun = time.process_time()
+    _replayed(name, keys, size)
+    return time.process_time() - begun
+
+
+def _replayed(name: str, keys: "array[int]", size: int) -> object:
+    policy, held = make(name, size), dict[int, Node]()
+    for key in keys:
+        node = held.get(key)
+        if node is not None:
+            policy.hit(node)
+        else:
+            node = held[key] = Node(key, 1)
+            for gone in policy.insert(node):
+                del held[gone.ident]
+    return policy, held
+
+
+def tables(found: list[dict[str, object]]) -> str:
+    """Markdown of what was measured."""
+    lines: list[str] = []
+    for kind, title in (("public", "Public traces"), ("synthetic", "Synthetic traffic")):
+        rows = [row for row in found if row["kind"] == kind]
+        if rows:
+            lines += [f"### {title}", "", *_ratio_table(rows), ""]
+    rows = [row for row in found if row["kind"] == "sized"]
+    if rows:
+        lines += ["### Sizes and fetch times that differ", "", *_sized_table(rows), ""]
+    rows = [row for row in found if row["kind"] == "costs"]
+    if rows:
+        lines += ["### What it costs", "", *_costs_table(rows), ""]
+    return "\n".join(lines)
+
+
+def _ratio_table(rows: list[dict[str, object]]) -> list[str]:
+    names = [name for name in POLICIES if name in rows[0]["ratios"]]  # type: ignore[operator]
+    lines = ["| trace, entries | " + " | ".join(names) + " | Belady | share of Belady | over LRU | from the best |"]
+    lines.append("|---" * (len(names) + 5) + "|")
+    worst, sums = 0.0, dict.fromkeys([*names, BELADY], 0.0)
+    for row in rows:
+        ratios: dict[str, float] = row["ratios"]  # type: ignore[assignment]
+        for name in sums:
+            sums[name] += ratios[name] / len(rows)
+        lines.append(f"| {row['trace']}, {row['entries']:,} | " + _figures(ratios, names))
+        worst = min(worst, ratios["adaptive"] - max(ratios[name] for name in names if name != "adaptive"))
+    lines.append("| **mean** | " + _figures(sums, names))
+    return [*lines, "", f"`adaptive` is never more than {-worst * 100:.2f} points below the best other policy of a row."]
+
+
+def _figures(ratios: dict[str, float], names: list[str]) -> str:
+    adaptive, lru = ratios["adaptive"], ratios["lru"]
+    best = max(ratios[name] for name in names if name != "adaptive")
+    share = adaptive / ratios[BELADY] if ratios[BELADY] else 1.0
+    shown = " | ".join(f"{ratios[name] * 100:.2f}" for name in names)
+    return f"{shown} | {ratios[BELADY] * 100:.2f} | {share:.0%} | {(adaptive - lru) * 100:+.2f} | {(adaptive - best) * 100:+.2f} |"
+
+
+def _sized_table(rows: list[dict[str, object]]) -> list[str]:
+    lines = ["| popularity, room as share of all bytes | " + " | ".join(SIZED) + " |", "|---" * (len(SIZED) + 1) + "|"]
+    for row in rows:
+        saved: dict[str, tuple[float, float, float]] = row["saved"]  # type: ignore[assignment]
+        shown = " | ".join(" / ".join(f"{part * 100:.1f}" for part in saved[name]) for name in SIZED)
+        lines.append(f"| {row['trace']}, {row['share']:.0%} | {shown} |")
+    return [*lines, "", "Each cell: hits / bytes / waiting saved, in percent of what was asked for."]
+
+
+def _costs_table(rows: list[dict[str, object]]) -> list[str]:
+    lines = ["| entries | " + " | ".join(TIMED) + " |", "|---" * (len(TIMED) + 1) + "|"]
+    for row in rows:
+        taken: dict[str, float] = row["us"]  # type: ignore[assignment]
+        room: dict[str, float] = row["bytes"]  # type: ignore[assignment]
+        lines.append(f"| {row['entries']:,} | " + " | ".join(f"{taken[name]:.2f} µs, {room[name]:.0f} bytes" for name in TIMED) + " |")
+    return [
+        *lines,
+        "",
+        "µs of CPU a request of the replay, and bytes an entry with what the policy remembers beside it (Zipf 0.9 over 400,000 keys).",
+    ]
+
+
+def add(commands: Any) -> None:
+    """The command and its options."""
+    ratio = commands.add_parser("hitratio", help="hit ratios of the eviction policies on public and synthetic traces, beside Belady")
+    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/eviction.md")
+    ratio.add_argument("--only", default="", help="replay these policies, and take what docs/eviction.md says of the others")
+    ratio.set_defaults(run=lambda given: main(given.docs, tuple(given.only.split(",")) if given.only else ()))
+
+
+def main(docs: bool, only: tuple[str, ...] = ()) -> int:
+    """``python -m loadtest hitratio``. only: replay these, and take what docs/eviction.md says of the others."""
+    folder = Path(os.environ.get("CACHE_TRACES") or ROOT.parent / "shared" / "data")
+    page = ROOT / "docs" / "eviction.md"
+    try:
+        where = build(True)
+    except RuntimeError as error:
+        print(f"no compiled build, this will take long: {error}", file=sys.stderr)
+        where = build(False)
+    script = f"import sys; sys.path.append({str(ROOT)!r}); from loadtest.cache import hitratio; hitratio.inside({str(folder)!r}, {only!r})"
+    found = []
+    with subprocess.Popen([sys.executable, "-c", script], cwd=where, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        for line in process.stdout:
+            found.append(json.loads(line))
+            print(line, end="", file=sys.stderr)
+    if only:
+        complete(found, page)
+    text = tables(found)
+    print(text)
+    if docs and process.returncode == 0:
+        write(text, page)
+    return process.returncode
+
+
+def complete(found: list[dict[str, object]], page: Path) -> None:
+    """Add what the page's tables say of policies that were not replayed."""
+    names: list[str] = []
+    said: dict[str, dict[str, str]] = {}
+    for line in page.read_text(encoding="utf-8").partition(BEGIN)[2].partition(END)[0].splitlines():
+        words = [word.strip() for word in line.strip("|").split("|")]
+        if BELADY in words or "gdsf" in words:
+            names = words
+        said.setdefault(words[0], dict(zip(names, words, strict=False)))
+    for row in found:
+        if row["kind"] == "sized":
+            known, saved = said[f"{row['trace']}, {row['share']:.0%}"], row["saved"]
+            saved.update({name: [float(part) / 100 for part in known[name].split("/")] for name in SIZED if name not in saved})  # type: ignore
+        elif row["kind"] != "costs":
+            known, ratios = said[f"{row['trace']}, {row['entries']:,}"], row["ratios"]
+            ratios.update({name: float(known[name]) / 100 for name in (*POLICIES, BELADY) if name not in ratios})  # type: ignore
+
+
+def write(text: str, page: Path) -> None:
+    """Between the marks of the page."""
+    before, _, rest = page.read_text(encoding="utf-8").partition(BEGIN)
+    page.write_text(f"{before}{BEGIN}\n{text}{END}{rest.partition(END)[2]}", encoding="utf-8")
+
+
+def inside(folder: str, only: tuple[str, ...]) -> None:
+    """Measure the build in whose folder this runs: a line of JSON for each row."""
+    some = tuple(name for name in SIZED if not only or name in only)
+    for row in chain(costs(), sized(some), cells(Path(folder), only or (*POLICIES, BELADY))):
+        print(json.dumps(row), flush=True)

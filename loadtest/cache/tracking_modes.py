@@ -1,0 +1,101 @@
+"""What telling of changes costs a Redis server and its network: default mode, where it tells who read a key since it changed last, beside
+broadcast, where it tells everybody of every write. Clients read (as agents do on a miss) and another writes, keys skewed alike."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+from typing import Any, Final
+
+import hiredis
+import uvloop
+
+from loadtest.harness.processes import cpu_s
+from tests.harness.redis import RedisServer
+
+CLIENTS: Final = (10, 100, 400)
+WRITES_S: Final = 1_000
+READS_S: Final = 2_000
+KEYS: Final = 20_000
+SECONDS: Final = 4.0
+TICK_S: Final = 0.01
+
+
+@dataclass(frozen=True)
+class Cost:
+    """Of the server's core, percent; keys told and octets pushed a second, all clients together."""
+
+    cpu_percent: float
+    told_s: float
+    pushed_mb_s: float
+
+
+class Client(asyncio.Protocol):
+    """Counts what is pushed to it; answers are thrown away."""
+
+    def __init__(self) -> None:
+        self.told = 0
+        self.octets = 0
+        self._reader = hiredis.Reader()
+        self._transport: Any = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        self._reader.feed(data)
+        while (answer := self._reader.gets()) is not False:
+            if isinstance(answer, hiredis.PushNotification):
+                self.told += len(answer[1] or ())
+                self.octets += sum(len(key) + 8 for key in answer[1] or ()) + 24
+
+    def say(self, *words: Any) -> None:
+        self._transport.write(hiredis.pack_command(words))
+
+
+async def _cost(server: RedisServer, mode: str, count: int) -> Cost:
+    loop = asyncio.get_running_loop()
+    clients = []
+    for _ in range(count + 1):
+        _, client = await loop.create_connection(Client, server.host, server.port)
+        client.say("HELLO", "3")
+        clients.append(client)
+    writer, *readers = clients
+    for client in readers:
+        client.say("CLIENT", "TRACKING", "ON", *(("BCAST", "PREFIX", "pf:o:") if mode == "broadcast" else ("OPTIN",)))
+    random = Random(1)
+    key: Callable[[], bytes] = lambda: b"pf:o:n:{%d}" % int(KEYS * random.random() ** 3)  # noqa: E731
+    await asyncio.sleep(0.2)
+    before, began, ticks = cpu_s(server.pid), time.perf_counter(), 0
+    while time.perf_counter() - began < SECONDS:
+        for _ in range(int(WRITES_S * TICK_S)):
+            writer.say("SET", key(), b"v" * 100)
+        for _ in range(int(READS_S * TICK_S)):
+            client = random.choice(readers)
+            if mode == "default":
+                client.say("CLIENT", "CACHING", "YES")
+            client.say("GET", key())
+        ticks += 1
+        await asyncio.sleep(max(began + ticks * TICK_S - time.perf_counter(), 0.0))
+    took = time.perf_counter() - began
+    cost = Cost(
+        100 * (cpu_s(server.pid) - before) / took,
+        sum(client.told for client in readers) / took,
+        sum(client.octets for client in readers) / took / 1e6,
+    )
+    for client in clients:
+        client._transport.abort()
+    return cost
+
+
+def main() -> int:
+    """0."""
+    print(f"{WRITES_S} writes and {READS_S} reads a second of {KEYS} keys\n")
+    print("| clients | mode | server's core | keys told a second | pushed |\n|---|---|---|---|---|")
+    with RedisServer() as server:
+        for count in CLIENTS:
+            for mode in ("default", "broadcast"):
+                cost = uvloop.run(_cost(server, mode, count))
+                print(f"| {count} | {mode} | {cost.cpu_percent:.0f} % | {cost.told_s:,.0f} | {cost.pushed_mb_s:.2f} MB/s |", flush=True)
+    return 0

@@ -1,0 +1,98 @@
+"""Python's own share of a request to the API for applications: connections without sockets, a group of one without consensus.
+
+The least of many rounds counts, so that it can be told on a machine that has other work.
+"""
+
+import asyncio
+import gc
+import json
+import subprocess
+import sys
+from time import process_time
+from typing import Any, Final
+
+import uvloop
+
+from agent.runtime.api import connection as connections
+from agent.runtime.api.config import ApiConfig
+from agent.runtime.api.server import ApiServer
+from agent.state.api import StateApi
+from loadtest.harness.builds import ROOT, build
+from tests.harness.state import AloneService
+
+CONNECTIONS: Final = 64
+KEYS: Final = 1_000
+ROUNDS: Final = 60
+TURNS: Final = 40
+"""Of a round; in each every connection asks once."""
+
+
+class Nowhere:
+    """A transport that counts what is written."""
+
+    def __init__(self) -> None:
+        self.written = 0
+
+    def write(self, data: bytes) -> None:
+        self.written += 1
+
+    def __getattr__(self, name: str) -> Any:
+        return lambda *values: None
+
+
+async def measure(server: ApiServer, requests: list[bytes]) -> float:
+    """µs of CPU a request."""
+    transport = Nowhere()
+    clients = [connections.ApiConnection(server) for _ in range(CONNECTIONS)]
+    for client in clients:
+        client.connection_made(transport)
+    least, at = float("inf"), 0
+    for number in range(ROUNDS + 1):
+        asked, transport.written = 0, 0
+        began = process_time()
+        for _ in range(TURNS if number else KEYS // CONNECTIONS + 1):
+            for client in clients:
+                at = (at + 1) % KEYS
+                client.data_received(bytes(bytearray(requests[at])))  # octets that nobody has hashed yet, as from a socket
+            asked += CONNECTIONS
+            while transport.written < asked:  # noqa: ASYNC110 - a turn of the loop is what is measured
+                await asyncio.sleep(0)
+        if number:
+            least = min(least, 1e6 * (process_time() - began) / asked)
+    return least
+
+
+async def both() -> tuple[float, float]:
+    """Of puts, and of gets of the same keys."""
+    server, service = ApiServer(ApiConfig(listen="127.0.0.1:0")), AloneService()
+    StateApi(service, server, "micro")
+    keys = [b"/v1/kv/bench/%04d HTTP/1.1\r\nHost: 127.0.0.1:15030\r\n" % number for number in range(KEYS)]
+    puts = [b"PUT %bContent-Length: 64\r\n\r\n%b" % (key, b"v" * 64) for key in keys]
+    gc.collect()
+    gc.freeze()
+    found = await measure(server, puts), await measure(server, [b"GET %b\r\n" % key for key in keys])
+    service.stop()
+    return found
+
+
+def inside() -> None:
+    """Measure the build in whose folder this runs; JSON for `main`."""
+    print(json.dumps({"file": str(connections.__file__), "us": uvloop.run(both())}))
+
+
+def main() -> int:
+    """``python -m loadtest api``: both builds."""
+    print(f"{'µs a request':<16}{'put':>8}{'get':>8}")
+    for compiled in (False, True):
+        try:
+            folder = build(compiled)
+        except RuntimeError as error:
+            print(f"no compiled build: {error}", file=sys.stderr)
+            continue
+        script = f"import sys; sys.path.append({str(ROOT)!r}); from loadtest.consensus import api_micro; api_micro.inside()"
+        run = subprocess.run([sys.executable, "-c", script], cwd=folder, capture_output=True, text=True, check=True)
+        answer = json.loads(run.stdout)
+        assert answer["file"].startswith(str(folder)), answer["file"]
+        put, get = answer["us"]
+        print(f"{'compiled' if compiled else 'interpreted':<16}{put:8.1f}{get:8.1f}")
+    return 0

@@ -1,0 +1,1 @@
+"""Coordinator benchmarks: failover, placement and shard handover."""

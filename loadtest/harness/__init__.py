@@ -1,0 +1,1 @@
+"""Builds, processes, load generators and upstreams that the benchmarks share."""

@@ -1,0 +1,1 @@
+"""Object cache benchmarks: read latency and staleness."""

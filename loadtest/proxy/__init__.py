@@ -1,0 +1,1 @@
+"""Proxy benchmarks: comparisons with other proxies, profiles and soak tests."""

@@ -1,0 +1,111 @@
+"""What traces cost: µs of the agent's CPU a request without them, with one request in a hundred sampled, and with all.
+
+Each is an agent of its own, asked in turns by the same client; the least of the rounds counts. A busy agent drops what its queue does not
+hold, so for "all" the share that was sent is told, and what one request's spans take to be made is measured apart.
+"""
+
+import argparse
+import shutil
+import tempfile
+from pathlib import Path
+from time import process_time
+from typing import Any, Final
+
+from loadtest.harness import wrk
+from loadtest.harness.processes import cpu_s, get
+from loadtest.harness.upstream import Upstream
+from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.scenarios import BY_NAME
+
+WAYS: Final = {"off": None, "1 %": 0.01, "100 %": 1.0}
+SCENARIOS: Final = ("hit", "forward")
+
+
+def started(directory: Path, upstream: Upstream, sample: float | None, agent_python: str | None, compiled: bool) -> Proxy:
+    """An agent that samples so many requests; None: that does not trace. RuntimeError where there is none to start."""
+    directory.mkdir()
+    found = find("agent" if compiled else "agent-pure", Place(directory, upstream.port, agent_python))
+    if isinstance(found, Absent):
+        raise RuntimeError(f"{found.name}: {found.reason}")
+    if sample is not None:
+        # The upstream answers 200 to any POST, which is all that an exporter wants.
+        section = f"tracing: {{ endpoint: 'http://127.0.0.1:{upstream.port}/post', sample: {sample}, interval: 100ms }}\n"
+        with Path(found.command[-1]).open("a", encoding="utf-8") as file:
+            file.write(section)
+    found.start()
+    return found
+
+
+def sent(agent: Proxy) -> float:
+    """Requests whose spans were sent so far."""
+    text = get(agent.admin_port, "/metrics")[2].decode()
+    return sum(float(line.split()[-1]) for line in text.splitlines() if line.startswith('pilotfish_tracing_requests_total{result="sent"}'))
+
+
+def making_us(count: int = 20_000) -> float:
+    """µs that the spans of one forwarded request take to be made, in the sources of this checkout."""
+    from agent.core.http.head import parse_request_head
+    from agent.core.routing.table import RouteTable
+    from agent.proxy.telemetry.request_record import RequestRecord
+    from agent.proxy.telemetry.spans import SpanMaker
+    from agent.proxy.telemetry.tracer import Tracer
+
+    story = RequestRecord(parse_request_head(b"GET /plain/1k HTTP/1.1\r\nHost: bench.test\r\n\r\n"), RouteTable({}), 1.0)
+    Tracer(1.0, True, lambda _: None).begin(story)
+    story.status, story.service, story.tried_at, story.tried = 200, "web", 1.0, "127.0.0.1:9000"
+    story.request_id, story.answered_at, story.answered_by, story.answered_try = b"0123456789abcdef-00000000", 1.1, story.tried, 1
+    make = SpanMaker(lambda: 1.7e9, False).spans
+    best = float("inf")
+    for _ in range(5):
+        began = process_time()
+        for _ in range(count // 5):
+            make(story)
+        best = min(best, process_time() - began)
+    return best / (count // 5) * 1e6
+
+
+def table(rounds: int, seconds: int, agent_python: str | None, compiled: bool) -> str:
+    """Measure all of it."""
+    directory = Path(tempfile.mkdtemp(prefix="loadtest-"))
+    upstream = Upstream(directory)
+    agents: dict[str, Proxy] = {}
+    least: dict[tuple[str, str], float] = {}
+    shares: dict[tuple[str, str], float] = {}
+    try:
+        for number, (way, sample) in enumerate(WAYS.items()):
+            agents[way] = started(directory / str(number), upstream, sample, agent_python, compiled)
+        for _ in range(rounds):
+            for name in SCENARIOS:
+                scenario = BY_NAME[name]
+                for way, agent in agents.items():
+                    wrk.run(agent.port, scenario.path, 1, scenario.connections, scenario.script)
+                    told, begin = sent(agent), cpu_s(agent.pid)
+                    counted = wrk.run(agent.port, scenario.path, seconds, scenario.connections, scenario.script)
+                    us = (cpu_s(agent.pid) - begin) / max(1, counted.requests) * 1e6
+                    if us < least.get((way, name), float("inf")):
+                        least[way, name] = us
+                        shares[way, name] = (sent(agent) - told) / max(1, counted.requests)
+    finally:
+        for agent in agents.values():
+            agent.stop()
+        upstream.stop()
+        shutil.rmtree(directory, ignore_errors=True)
+    lines = ["CPU µs a request".ljust(20) + "".join(way.rjust(10) for way in WAYS)]
+    lines += [name.ljust(20) + "".join(f"{least[way, name]:10.1f}" for way in WAYS) for name in SCENARIOS]
+    lines += ["sent".ljust(20) + "".join(f"{shares[way, name]:10.1%}" for way in WAYS) + f" of {name}" for name in SCENARIOS]
+    return "\n".join([*lines, f"making the spans of one request: {making_us():.1f} µs"])
+
+
+def add(commands: Any) -> None:
+    """``python -m loadtest tracing``."""
+    side = commands.add_parser("tracing", help="µs of the agent's CPU a request without traces, with 1 %% and with 100 %% sampled")
+    side.add_argument("--rounds", type=int, default=5, help="of each, in turns (5)")
+    side.add_argument("--seconds", type=int, default=3, help="of a round (3)")
+    side.add_argument("--interpreted", action="store_true", help="measure the build without compiled modules")
+    side.add_argument("--agent-python", help="an interpreter with an installed agent, instead of a build of this checkout")
+    side.set_defaults(run=_run)
+
+
+def _run(given: argparse.Namespace) -> int:
+    print(table(given.rounds, given.seconds, given.agent_python, not given.interpreted))
+    return 0

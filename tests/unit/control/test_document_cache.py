@@ -1,0 +1,55 @@
+"""Documents on disk: whole or not at all."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from agent.control.client import ControlClient
+from agent.control.document_cache import SUFFIX, DocumentCache, pack, unpack
+from agent.runtime.log import Logger
+from tests.harness.control import agent
+
+LOG = Logger("error")
+FILE = pack("shards/web", b"0123456789abcdef", b"who has what")
+
+
+@given(st.integers(0, len(FILE) - 1), st.integers(1, 255), st.booleans())
+def test_no_damaged_file_is_taken(place: int, flip: int, cut: bool) -> None:
+    damaged = FILE[:place] if cut else FILE[:place] + bytes([FILE[place] ^ flip]) + FILE[place + 1 :]
+    with pytest.raises(ValueError, match="damaged"):
+        unpack(damaged)
+
+
+def test_an_agent_begins_with_the_latest_document_that_was_kept(tmp_path: Path) -> None:
+    async def work() -> None:
+        shelf = DocumentCache(tmp_path / "kept", LOG)
+        for body in (b"first", b"second", b"third"):
+            shelf.keep("shards", body[:1], body)
+        await shelf.close()
+        heard: list[bytes] = []
+        control: ControlClient = agent("one", shelf=DocumentCache(tmp_path / "kept", LOG))
+        control.follow("shards", heard.append)
+        control.follow("others", heard.append)
+        assert heard == [b"third"]
+        assert control.shown()["from_disk"] == 1
+        next((tmp_path / "kept").glob(f"*{SUFFIX}")).write_bytes(b"")
+        broken = DocumentCache(tmp_path / "kept", LOG)
+        assert broken.read("shards") is None
+        assert broken.failures == 1
+
+    asyncio.run(work())
+
+
+def test_a_folder_that_cannot_be_written_changes_nothing_else(tmp_path: Path) -> None:
+    async def work() -> None:
+        (tmp_path / "file").write_text("no folder")
+        shelf = DocumentCache(tmp_path / "file" / "kept", LOG)
+        shelf.keep("shards", b"", b"first")
+        await shelf.close()
+        assert shelf.read("shards") is None
+        assert shelf.failures >= 2
+
+    asyncio.run(work())

@@ -1,0 +1,52 @@
+"""The chain of audit records: whatever is done to it is found, and said of the record to which it was done."""
+
+from random import Random
+
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from agent.coordinator.audit_chain import GENESIS, Record, seal, verify
+
+
+def chain(count: int, after: int = 0, previous: str = GENESIS) -> list[Record]:
+    made = []
+    for number in range(after + 1, after + count + 1):
+        record = Record(
+            number=number, at=1.5 * number, by="a", actor="ada", action="x", subject=f"s{number}", after={"n": number}, previous=previous
+        )
+        made.append(seal(record))
+        previous = made[-1].hash
+    return made
+
+
+def found(records: list[Record], after: int = 0, previous: str = GENESIS) -> list[tuple[int, str]]:
+    return [(fault.number, fault.kind) for fault in verify(records, after, previous)[0]]
+
+
+def test_a_good_chain_is_good_and_goes_on_from_where_it_was_cut() -> None:
+    whole = chain(20)
+    assert verify(whole) == ([], 20, whole[-1].hash)
+    assert verify(whole[:7]) == ([], 7, whole[6].hash)
+    assert verify(whole[7:], 7, whole[6].hash) == ([], 20, whole[-1].hash)
+    assert verify([], 7, whole[6].hash) == ([], 7, whole[6].hash)
+
+
+@given(st.integers(3, 12), st.randoms())
+def test_what_was_done_to_a_record_is_said_of_that_record(count: int, chance: Random) -> None:
+    whole = chain(count)
+    at = chance.randrange(1, count - 1)
+    number = at + 1
+    changed = replace(whole[at], reason="another")
+    assert found([*whole[:at], changed, *whole[at + 1 :]]) == [(number, "changed")]
+    assert found([*whole[:at], seal(changed), *whole[at + 1 :]]) == [(number, "changed")]  # with a hash made anew
+    assert found([*whole[:at], *whole[at + 1 :]]) == [(number, "missing")]
+    assert found([*whole[:at], whole[at + 1], whole[at], *whole[at + 2 :]]) == [(number, "reordered")]
+    assert found([*whole, whole[at]]) == [(number, "repeated")]
+
+
+def test_a_chain_of_others_does_not_follow() -> None:
+    ours = chain(5)
+    theirs = chain(5, 5, "1" * 64)
+    assert found(theirs, 5, ours[-1].hash) == [(5, "changed")]
+    assert found(theirs[2:], 5, ours[-1].hash) == [(6, "missing")]

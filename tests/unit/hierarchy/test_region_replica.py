@@ -1,0 +1,159 @@
+"""Who acts for a region: what the region's own group refuses is offered again and counts once; what ends is not known."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
+from typing import Any
+
+from agent.cluster.consensus.interfaces import Job
+from agent.cluster.hierarchy.config import HierarchyTiming
+from agent.cluster.hierarchy.region_replica import BATCH_BYTES_MAX, RegionReplica, batches
+from agent.cluster.hierarchy.stats import GlobalStats
+from agent.core.hierarchy.commands import Found
+from agent.core.hierarchy.part import GlobalPart, global_part
+from agent.core.machine.commands import Put
+from agent.core.machine.envelope import encode_command, seal
+from agent.core.machine.machine import BUILT_IN, Machine
+from agent.core.machine.outcome import Outcome
+from agent.core.machine.registry import Registry
+from agent.core.replica.log import COMMAND, Entry, Members, Peer
+from tests.harness.wait import until
+
+ALONE = Members(voters=(7,), peers=(Peer(7, "eu"),))
+TIMING = HierarchyTiming(heartbeat=0.01, election=0.05)
+
+
+class Region:
+    """A region's group: it decides what is proposed when the test says so."""
+
+    def __init__(self) -> None:
+        self.machine = Machine(Registry((*BUILT_IN, global_part())))
+        self.term = 3
+        self.jobs: list[Job] = []
+        self.decide(encode_command(Found(7, ALONE, 1, 1)))
+
+    @property
+    def part(self) -> GlobalPart:
+        part = self.machine.parts["global"]
+        assert isinstance(part, GlobalPart)
+        return part
+
+    def submit(self, job: Job) -> None:
+        self.jobs.append(job)
+
+    def decide(self, command: bytes) -> Outcome:
+        outcome = self.machine.apply(Entry(self.term, self.machine.index + 1, COMMAND, seal(0, 0, 0, 0, command)))
+        assert outcome is not None
+        return outcome
+
+
+class Asked(Job):
+    __slots__ = ("told",)
+
+    def __init__(self, command: bytes) -> None:
+        super().__init__(command, 0, 0, 0, False, 0.0)
+        self.told: list[object] = []
+
+    def finish(self, outcome: Outcome) -> None:
+        self.told.append(outcome.value)
+
+    def fail(self, reason: str, leader: int) -> None:
+        self.told.append(reason)
+
+
+def run(test: Callable[[Region, RegionReplica], Awaitable[None]]) -> None:
+    async def go() -> None:
+        region = Region()
+        broken: list[str] = []
+        host: Any = SimpleNamespace(term=region.term, submit=region.submit)
+        seat = RegionReplica(host, region.part, TIMING, GlobalStats(), lambda member, message: None, lambda changed: None, broken.append)
+        seat.start()
+        await test(region, seat)
+        seat.end()
+        assert broken == []
+
+    asyncio.run(go())
+
+
+async def elected(region: Region, seat: RegionReplica) -> None:
+    while not seat.leads or region.jobs:
+        await until(lambda: region.jobs or seat.leads)
+        jobs, region.jobs = region.jobs, []
+        for job in jobs:
+            job.finish(region.decide(job.command))
+            seat.progress()
+
+
+def test_a_command_is_answered_when_the_region_has_kept_that_it_is_committed() -> None:
+    async def test(region: Region, seat: RegionReplica) -> None:
+        await elected(region, seat)
+        asked = Asked(encode_command(Put(b"k", b"v")))
+        seat.submit(asked)
+        await elected_after(region, seat, asked)
+        assert asked.told == [1] and region.part.machine.kv.records[b"k"].value == b"v"
+
+    run(test)
+
+
+def test_global_time_goes_on_where_the_last_leader_was_also_if_that_is_applied_later() -> None:
+    async def test(region: Region, seat: RegionReplica) -> None:
+        await elected(region, seat)
+        region.part.machine.shared.time_ms = 3_600_000
+        assert seat.machine_ms() == 3_600_000
+        await until(lambda: seat.machine_ms() > 3_600_000, "the time to go on")
+
+    run(test)
+
+
+async def elected_after(region: Region, seat: RegionReplica, asked: Asked) -> None:
+    """Decide all that is wanted until the command has its answer."""
+    while not asked.told:
+        await until(lambda: region.jobs or asked.told)
+        await elected(region, seat)
+
+
+def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once() -> None:
+    async def test(region: Region, seat: RegionReplica) -> None:
+        await elected(region, seat)
+        asked = Asked(encode_command(Put(b"k", b"v")))
+        seat.submit(asked)
+        await until(lambda: region.jobs)
+        first = region.jobs.pop()
+        first.fail("lost", 0)
+        await until(lambda: region.jobs)
+        again = region.jobs.pop()
+        assert again.command == first.command
+        assert region.decide(first.command).error == ""
+        assert region.decide(again.command).error == "conflict"
+        seat.progress()
+        await elected_after(region, seat, asked)
+        assert region.part.machine.kv.records[b"k"].version == 1
+        # It is kept: nothing is said again.
+        again.fail("lost", 0)
+        await asyncio.sleep(0.05)
+        assert all(job.command != first.command for job in region.jobs)
+
+    run(test)
+
+
+def test_when_the_region_has_another_leader_nobody_knows_what_came_of_commands() -> None:
+    async def test(region: Region, seat: RegionReplica) -> None:
+        await elected(region, seat)
+        asked, late = Asked(encode_command(Put(b"k", b"v"))), Asked(encode_command(Put(b"k", b"v")))
+        seat.submit(asked)
+        await until(lambda: region.jobs)
+        seat.end()
+        assert asked.told == ["unknown"] and not seat.leads
+        seat.submit(late)
+        await until(lambda: late.told)
+        assert late.told == ["not_leader"]
+
+    run(test)
+
+
+def test_commands_go_into_the_log_in_batches_of_bounded_size() -> None:
+    sizes = [100_000, 100_000, 100_000, 250_000, 10]
+    made = batches([(number, b"x" * size) for number, size in enumerate(sizes)])
+    assert [[ticket for ticket, _ in batch] for batch in made] == [[0, 1], [2], [3, 4]]
+    assert all(sum(len(data) for _, data in batch) <= BATCH_BYTES_MAX for batch in made)
+    assert batches([]) == []

@@ -1,0 +1,49 @@
+"""What a leader makes of the agents' counts."""
+
+from typing import Any
+
+from agent.coordinator.fleet import Fleet
+from agent.coordinator.record import AgentRecord
+from agent.coordinator.rollouts.analysis import CanaryAnalysis
+from agent.coordinator.rollouts.model import Rollout, RolloutEvent
+from agent.core.control.lease import Timings
+from agent.core.rollout.steps import Plan, judge
+
+BOUNDS_S = (0.01, 0.1)
+
+
+def figures(requests: int, errors: int) -> dict[str, Any]:
+    return {"requests": requests, "errors": errors, "latency": [requests, 0, 0], "endpoints_up": 1}
+
+
+def test_a_new_leader_does_not_hold_against_a_version_what_came_before_it_led() -> None:
+    """It knows its agents by name before they report."""
+    fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
+    record = fleet.agents["a"] = AgentRecord("a", instance=1)
+    rollout = Rollout(
+        service="web", plan=Plan(to="web-2"), step=4, slow_from=2, old_errors=0.001, history=(RolloutEvent(0.0, 1.0, "step", ""),)
+    )
+    watcher = CanaryAnalysis(rollout, BOUNDS_S)
+    watcher.begin(rollout, 0.0)
+    watcher.look(rollout, fleet, 5.0)
+    for turn in range(1, 20):
+        record.sections["services"] = {"web": figures(90_000, 10), "web-2": figures(1000 + 50 * turn, 500)}
+        look = watcher.look(rollout, fleet, 5.0 + 5.0 * turn)
+    assert look.new_all.requests == 50 * 18 and look.new_all.errors == 0 and look.errors < 0
+
+
+def test_a_version_that_was_sent_everything_by_hand_is_judged_though_nobody_knows_the_old_one() -> None:
+    fleet = Fleet(timings=Timings(), now=lambda: 0.0, name="head")
+    record = fleet.agents["a"] = AgentRecord("a", instance=1)
+    plan = Plan(to="web-2", strategy="blue-green")
+    rollout = Rollout(service="web", plan=plan, old_errors=0.01, old_slow=0.01, history=(RolloutEvent(0.0, 1.0, "step", ""),))
+    watcher = CanaryAnalysis(rollout, BOUNDS_S)
+    watcher.begin(rollout, 0.0)
+    moves = []
+    for turn in range(8):
+        record.sections["services"] = {"web": figures(3, 0), "web-2": figures(20 * turn, 20 * turn)}
+        moves.append(judge(plan, watcher.look(rollout, fleet, 5.0 + 5.0 * turn))[0])
+    assert "back" in moves
+    record.sections["services"]["web"] = figures(500, 0)  # it gets requests after all: what is slow is known, and what was before is not
+    watcher.look(rollout, fleet, 50.0)
+    assert watcher.slow_from >= 0 and watcher.look(rollout, fleet, 55.0).new.slow == 0

@@ -1,0 +1,31 @@
+"""For how long nobody waits on another's request for what would not be shared."""
+
+from agent.proxy.cache.hit_for_pass import FAILED_S, PASS_S, PASSES_MAX, note_pass, passes_now
+
+
+def test_each_response_that_is_not_shared_counts_anew_and_an_error_does_not() -> None:
+    passes: dict[bytes, float] = {}
+    for number in range(5):
+        note_pass(passes, b"private", number * PASS_S / 2, 200)
+        note_pass(passes, b"failing", number * FAILED_S / 5, 503)
+    assert passes_now(passes, b"private", 2.9 * PASS_S)
+    assert not passes_now(passes, b"private", 3.1 * PASS_S)
+    assert not passes_now(passes, b"failing", FAILED_S)
+
+
+def test_an_error_between_ends_nothing_earlier() -> None:
+    passes: dict[bytes, float] = {}
+    note_pass(passes, b"private", 0.0, 200)
+    note_pass(passes, b"private", 1.0, 503)
+    assert passes_now(passes, b"private", PASS_S - 1.0)
+
+
+def test_keys_of_which_nothing_came_for_long_go_first() -> None:
+    passes: dict[bytes, float] = {}
+    note_pass(passes, b"busy", 0.0, 200)
+    for number in range(PASSES_MAX + 10):
+        note_pass(passes, b"%d" % number, 1.0, 200)
+        if number % 1000 == 0:
+            note_pass(passes, b"busy", 1.0, 200)
+    assert passes_now(passes, b"busy", 2.0)
+    assert len(passes) == PASSES_MAX
