@@ -26,7 +26,7 @@ test: test-tools ## run the quick suite on an interpreted install; pass pytest o
 	$(PYTEST) -m "not slow" $(ARGS)
 
 test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
-	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/test_installed_build.py $(ARGS)
+	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/packaging/test_installed_build.py $(ARGS)
 
 test-all: test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
@@ -97,8 +97,8 @@ install-compiled: $(VENV)/.dev ## install an unoptimized compiled build into the
 	PILOTFISH_COMPILE=1 PILOTFISH_OPTIMIZE=0 $(PIP) install --quiet $(LOCKED) --no-deps .
 
 coherence: $(VENV)/.dev ## check object staleness bounds while links and servers fail; RUNS=10
-	COHERENCE_SEEDS=$(or $(RUNS),10) $(BIN)/python -m pytest -q tests/integration/test_objects_coherence.py \
-		tests/integration/test_objects_coherence_far.py -k "links or regions or linearizable"
+	COHERENCE_SEEDS=$(or $(RUNS),10) $(BIN)/python -m pytest -q tests/integration/objects/test_coherence.py \
+		tests/integration/objects/test_coherence_regions.py -k "links or regions or linearizable"
 
 chaos: $(VENV)/.dev ## kill, pause and (as root) partition agents, then check the histories; MINUTES=5 SEED=1
 	$(BIN)/python -m tests.chaos --minutes $(or $(MINUTES),5) --seed $(or $(SEED),1) $(ARGS)

@@ -14,10 +14,10 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.harness.agent import AgentProcess
-from tests.harness.browser import Browser
-from tests.harness.client import RawClient
-from tests.harness.coordinators import CoordinatorProcess, ask
-from tests.harness.upstream import Upstream, response
+from tests.harness.coordinator.processes import CoordinatorProcess, ask
+from tests.harness.process.browser import Browser
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 
 PLACES = [("eu-1", "a"), ("eu-1", "a"), ("eu-1", "b"), ("us-2", "a"), ("us-2", "b")]

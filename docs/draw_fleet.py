@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from tests.harness.browser import Browser
+from tests.harness.process.browser import Browser
 from tests.harness.wait import wait_until
 
 UP = ["up", "--fleet", "--for", "300s"]

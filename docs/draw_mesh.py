@@ -12,11 +12,11 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from tests.harness.agent import AgentProcess
-from tests.harness.browser import Browser
-from tests.harness.client import RawClient
-from tests.harness.mesh import clustered
-from tests.harness.serf import PORT, loopback_address
-from tests.harness.upstream import Upstream, response
+from tests.harness.cluster.mesh import clustered
+from tests.harness.cluster.serf import PORT, loopback_address
+from tests.harness.process.browser import Browser
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 
 PLACES = [("eu-1", "a"), ("eu-1", "a"), ("eu-1", "b"), ("eu-1", "b"), ("us-2", "a"), ("us-2", "a"), ("us-2", "b"), ("eu-1", "c")]

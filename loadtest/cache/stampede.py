@@ -24,8 +24,8 @@ import uvloop
 
 from loadtest.harness import builds, machine
 from loadtest.harness.processes import Process, until
-from tests.harness.addresses import loopback_address
-from tests.harness.redis import RedisServer
+from tests.harness.net.addresses import loopback_address
+from tests.harness.redis.servers import RedisServer
 
 LOAD_S: Final = 0.05
 """What the upstream takes to answer, and an application to load an object."""

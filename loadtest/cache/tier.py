@@ -18,7 +18,7 @@ from agent.core.objects.version import encode, first
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.interfaces import Key
 from agent.runtime.redis.tier import RedisTier
-from tests.harness.redis import RedisServer
+from tests.harness.redis.servers import RedisServer
 
 KEYS = 200
 PAYLOAD_BYTES = 1000

@@ -12,9 +12,9 @@ import uvloop
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.tier import RedisTier
 from agent.runtime.redis.topology import slot_of
-from tests.harness.redis import GROUP, RedisCluster, RedisSentinel, RedisServer
-from tests.harness.slow_link import SlowLink
-from tests.harness.tier_load import Load
+from tests.harness.net.slow_link import SlowLink
+from tests.harness.redis.servers import GROUP, RedisCluster, RedisSentinel, RedisServer
+from tests.harness.redis.tier_load import Load
 
 ROUNDS = 5
 Row = tuple[float, int, float]

@@ -12,7 +12,7 @@ import hiredis
 import uvloop
 
 from loadtest.harness.processes import cpu_s
-from tests.harness.redis import RedisServer
+from tests.harness.redis.servers import RedisServer
 
 CLIENTS: Final = (10, 100, 400)
 WRITES_S: Final = 1_000

@@ -18,7 +18,7 @@ from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
 from loadtest.harness.builds import ROOT, build
-from tests.harness.state import AloneService
+from tests.harness.state.single_node import AloneService
 
 CONNECTIONS: Final = 64
 KEYS: Final = 1_000

@@ -3,8 +3,8 @@ requests all the while; none may fail."""
 
 import time
 
-from tests.harness.coordinators import CoordinatorProcess, ask
-from tests.harness.shards import SET, ShardFleet, Traffic
+from tests.harness.coordinator.processes import CoordinatorProcess, ask
+from tests.harness.coordinator.shards import SET, ShardFleet, Traffic
 from tests.harness.wait import wait_until
 
 OWNERS = 4

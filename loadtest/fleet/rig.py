@@ -12,12 +12,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from tests.harness.addresses import loopback_address
 from tests.harness.agent import ROOT, AgentProcess
-from tests.harness.coordinators import Coordinators, ask, with_ports
-from tests.harness.mesh import clustered
-from tests.harness.serf import PORT
-from tests.harness.shards import Owner
+from tests.harness.cluster.mesh import clustered
+from tests.harness.cluster.serf import PORT
+from tests.harness.coordinator.processes import Coordinators, ask, with_ports
+from tests.harness.coordinator.shards import Owner
+from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
 EXCLUSIVE: Final = "carts"

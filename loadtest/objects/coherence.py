@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from loadtest.harness import machine
 from tests.harness.agent import AgentProcess
-from tests.harness.mesh import Mesh
-from tests.harness.objects_fleet import api_of, l2, objects
-from tests.harness.redis import RedisServer
+from tests.harness.cluster.mesh import Mesh
+from tests.harness.objects.fleet import api_of, l2, objects
+from tests.harness.redis.servers import RedisServer
 
 PATH: Final = "/v1/objects/inv/lag"
 WARM: Final = 20

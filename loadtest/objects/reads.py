@@ -24,7 +24,7 @@ import uvloop
 from loadtest.harness import builds, machine, paced, wrk
 from loadtest.harness.processes import PROXY_CORE, Process, cpu_s, free_port, get, until
 from loadtest.harness.upstream import Upstream
-from tests.harness.redis import RedisServer
+from tests.harness.redis.servers import RedisServer
 
 VALUE_BYTES: Final = 1_000
 L1_KEYS: Final = 200

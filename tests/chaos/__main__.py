@@ -15,8 +15,8 @@ from random import Random
 
 from agent.core.modes.epoch import BYZANTINE_VOTERS
 from tests.chaos import regions
-from tests.harness.chamber import MISSING, Chamber, Storied
-from tests.harness.load import Load
+from tests.harness.consensus.partitioned_group import MISSING, Chamber, Storied
+from tests.harness.consensus.workload import Load
 
 CYCLE_S = 10.0
 """Of faults, then a moment without, then everything that is down is started."""

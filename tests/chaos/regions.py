@@ -7,8 +7,8 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from tests.harness.load import Load
-from tests.harness.regions import Chambers
+from tests.harness.consensus.regions import Chambers
+from tests.harness.consensus.workload import Load
 
 REGIONS: Final = {"eu": ("a", "b", "c"), "us": ("d",), "ap": ("e",)}
 FAULTS_S: Final = 60.0

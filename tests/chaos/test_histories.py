@@ -13,12 +13,12 @@ from typing import Any, TypeVar
 import pytest
 
 from agent.sim.history.operation import load as load_history
-from tests.harness.chamber import MISSING, Chamber, Storied, broken, small_disks
-from tests.harness.consensus import TIMING
-from tests.harness.load import Load
-from tests.harness.store import Refused, StoreClient, Unknown
+from tests.harness.consensus.group import TIMING
+from tests.harness.consensus.partitioned_group import MISSING, Chamber, Storied, broken, small_disks
+from tests.harness.consensus.state_client import Refused, StoreClient, Unknown
+from tests.harness.consensus.workload import Load
+from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.wait import wait_until
-from tests.harness.wallclock import COMPILER, WallClocks
 
 T = TypeVar("T")
 needs_root = pytest.mark.skipif(bool(MISSING), reason=MISSING or "-")

@@ -10,7 +10,7 @@ import pytest
 
 from agent.cli.local.children import hold_address
 from tests.harness.agent import AgentProcess
-from tests.harness.client import RawClient
+from tests.harness.proxy.client import RawClient
 from tests.harness.wait import wait_until
 
 SERVER = """

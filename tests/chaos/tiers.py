@@ -10,9 +10,9 @@ from random import Random
 import uvloop
 from redis.exceptions import RedisError
 
-from tests.harness.redis import SLOTS, RedisCluster, RedisServer
-from tests.harness.tier_load import Load
-from tests.harness.tiers import settings, started
+from tests.harness.redis.servers import SLOTS, RedisCluster, RedisServer
+from tests.harness.redis.tier_load import Load
+from tests.harness.redis.tiers import settings, started
 
 STEPS = 10
 OUTAGE_S_MAX = 3.0

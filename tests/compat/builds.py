@@ -7,8 +7,8 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.harness.addresses import loopback_address
 from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.net.addresses import loopback_address
 
 KEY = base64.b64encode(bytes(range(32))).decode()
 

@@ -14,7 +14,7 @@ from urllib.request import urlopen
 import yaml
 
 from tests.compat.builds import KEY, Agent, group_configs, release_build
-from tests.harness.addresses import loopback_address
+from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
 SNAPSHOT = Path(__file__).with_name("released_interface.txt")

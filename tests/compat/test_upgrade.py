@@ -13,8 +13,8 @@ import pytest
 from pilotfish import OCTETS, Sidecar, SidecarError
 from tests.compat.builds import CURRENT, Agent, group_configs, release_build
 from tests.compat.interface import collect, declared_exports, load_snapshot
-from tests.harness.addresses import loopback_address
-from tests.harness.redis import RedisServer
+from tests.harness.net.addresses import loopback_address
+from tests.harness.redis.servers import RedisServer
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.slow

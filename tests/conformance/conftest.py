@@ -5,8 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.harness.cache_rig import Rig
-from tests.harness.redis import RedisServer
+from tests.harness.proxy.caching_agent import Rig
+from tests.harness.redis.servers import RedisServer
 
 
 @pytest.fixture(scope="module", params=["alone", "before a tier"])

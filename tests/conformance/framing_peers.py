@@ -24,7 +24,7 @@ from agent.core.http.head import parse_request_head
 from loadtest.proxy.proxies import Absent, Place, find
 from tests.conformance.framing_vectors import BODY_BYTES_MAX, VECTORS, Vector
 from tests.harness.agent import AgentProcess
-from tests.harness.client import RawClient
+from tests.harness.proxy.client import RawClient
 from tests.harness.wait import wait_until
 
 NAMES = ("pilotfish", "envoy", "haproxy", "nginx")

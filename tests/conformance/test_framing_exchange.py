@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.harness.agent import AgentProcess
-from tests.harness.client import RawClient
-from tests.harness.upstream import Close, Handler, Received, Upstream, response
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Close, Handler, Received, Upstream, response
 from tests.harness.wait import wait_until
 
 pytestmark = pytest.mark.xdist_group("framing_exchange")

@@ -8,8 +8,8 @@ import pytest
 
 from tests.conformance.framing_vectors import BODY_BYTES_MAX, SMUGGLED, VECTORS, Vector, request
 from tests.harness.agent import AgentProcess
-from tests.harness.client import RawClient
-from tests.harness.upstream import Received, Upstream, response
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Received, Upstream, response
 
 STATUS_LINE = re.compile(rb"HTTP/1\.1 \d{3} ")
 pytestmark = pytest.mark.xdist_group("framing_requests")

@@ -7,8 +7,8 @@ import pytest
 
 from tests.conformance.framing_vectors import RESPONSE_VECTORS, ResponseVector
 from tests.harness.agent import AgentProcess
-from tests.harness.client import RawClient
-from tests.harness.upstream import Close, Received, Upstream, response
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Close, Received, Upstream, response
 
 pytestmark = pytest.mark.xdist_group("framing_responses")
 SECOND = b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\nsmuggled"

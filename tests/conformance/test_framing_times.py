@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.harness.agent import AgentProcess
-from tests.harness.client import RawClient
-from tests.harness.upstream import Upstream, response
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
 
 pytestmark = pytest.mark.xdist_group("framing_times")
 HEAD = b"POST /a HTTP/1.1\r\nHost: test\r\n"

@@ -5,8 +5,8 @@ Nothing here waits for time to pass: responses come aged (Age, Date), so that th
 
 import pytest
 
-from tests.harness.cache_rig import HIT, MISS, VALIDATED, Rig, answer, ask_twice, dated, outcome
-from tests.harness.upstream import Close
+from tests.harness.proxy.caching_agent import HIT, MISS, VALIDATED, Rig, answer, ask_twice, dated, outcome
+from tests.harness.proxy.upstream import Close
 
 FRESHNESS = [
     ("max-age", ["Cache-Control: max-age=60"], HIT),

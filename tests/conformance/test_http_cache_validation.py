@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.harness.cache_rig import HIT, MISS, Rig, answer, date, dated, outcome
-from tests.harness.upstream import Received
+from tests.harness.proxy.caching_agent import HIT, MISS, Rig, answer, date, dated, outcome
+from tests.harness.proxy.upstream import Received
 
 
 def validating(etag: str = '"a"', *after: str) -> tuple[bytes, bytes]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.sidecar import StateThread
+from tests.harness.state.sidecar import StateThread
 
 
 @pytest.fixture

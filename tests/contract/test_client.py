@@ -17,7 +17,7 @@ from agent.client import (
     Written,
 )
 from agent.core.machine.config import Limits
-from tests.harness.sidecar import Lossy, StateThread, client, run
+from tests.harness.state.sidecar import Lossy, StateThread, client, run
 from tests.harness.wait import BOUND_S, until
 
 

@@ -11,7 +11,7 @@ from agent.client import (
     OutcomeUnknown,
     Unavailable,
 )
-from tests.harness.sidecar import Lossy, StateThread, client, run
+from tests.harness.state.sidecar import Lossy, StateThread, client, run
 from tests.harness.wait import until
 
 

@@ -23,9 +23,9 @@ from agent.client import (
 from agent.client.objects import Namespace
 from agent.core.objects.config import NamespaceConfig
 from agent.runtime.redis.interfaces import Key
-from tests.harness.memory_tier import MemoryTier
-from tests.harness.objects_api import ObjectsThread
-from tests.harness.sidecar import Lossy, StateThread, run
+from tests.harness.objects.api import ObjectsThread
+from tests.harness.redis.memory_tier import MemoryTier
+from tests.harness.state.sidecar import Lossy, StateThread, run
 from tests.harness.wait import wait_until
 
 

@@ -13,8 +13,8 @@ from agent.client import (
     SidecarError,
     WaitOver,
 )
-from tests.harness.sidecar import Lossy, StateThread, client, run, waited_for
-from tests.harness.state_rig import state_rig
+from tests.harness.state.sidecar import Lossy, StateThread, client, run, waited_for
+from tests.harness.state.threaded_api import state_rig
 from tests.harness.wait import BOUND_S, until
 
 

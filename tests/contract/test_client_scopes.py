@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from agent.client import AsyncSidecar, Sidecar
-from tests.harness.sidecar import StateThread
+from tests.harness.state.sidecar import StateThread
 
 
 def test_one_is_of_the_region_and_one_of_all_regions() -> None:

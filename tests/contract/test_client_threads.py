@@ -13,7 +13,7 @@ from agent.client import (
     LockLost,
     Sidecar,
 )
-from tests.harness.sidecar import StateThread
+from tests.harness.state.sidecar import StateThread
 from tests.harness.wait import BOUND_S, wait_until
 
 FORKS = """

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agent.coordinator.store.interfaces import COMMIT_KEYS_MAX, VALUE_BYTES_MAX, Change, Compacted, Conflict, Store, TermOver, TooLarge
-from tests.harness.coordinator_store import BACKENDS, Backend
+from tests.harness.coordinator.store import BACKENDS, Backend
 
 WAIT_S = 60
 

@@ -14,7 +14,7 @@ from agent.runtime.discovery.mdns import Mdns
 from agent.runtime.discovery.sources import AddressFile, DnsHost, StaticSeeds
 from agent.runtime.discovery.srv import DnsSrv
 from tests.contract.transports import run
-from tests.harness.dns import NameServer
+from tests.harness.net.dns import NameServer
 
 EXPECTED: Place = ("127.0.0.1", 7946)
 MINE = f"{os.getpid()}"

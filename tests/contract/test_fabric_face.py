@@ -12,9 +12,9 @@ from agent.cluster.node import ClusterNode
 from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Load
 from agent.core.gossip.interfaces import LocalFacts, Reported
 from agent.runtime.log import Logger
-from tests.harness.fabric_pair import FakeNet
-from tests.harness.mesh import KEY
-from tests.harness.serf import PORT, loopback_address
+from tests.harness.cluster.linked_nodes import FakeNet
+from tests.harness.cluster.mesh import KEY
+from tests.harness.cluster.serf import PORT, loopback_address
 from tests.harness.wait import until
 
 WAIT_S = 60

@@ -9,7 +9,7 @@ from agent.cluster.peer_cache.channel import PeerRequestError
 from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS
 from agent.core.peer_cache.messages import FILL, LOOK, OFFER, Ask
-from tests.harness.fleet import SPACE, Fleets, run
+from tests.harness.shared_cache.in_process import SPACE, Fleets, run
 from tests.harness.wait import until
 
 

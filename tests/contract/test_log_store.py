@@ -14,7 +14,7 @@ from agent.core.wal.opening import Beginning
 from agent.runtime.log import Logger
 from agent.runtime.wal.memory import MemoryWal
 from agent.runtime.wal.store import Wal
-from tests.harness.wal import Heard, batch
+from tests.harness.consensus.wal import Heard, batch
 
 Open = Callable[..., tuple[Any, Recovered]]
 MEMBERS = Members(voters=(5,), peers=(Peer(5, "a"),))

@@ -13,8 +13,8 @@ from agent.objects.service import ObjectService
 from agent.runtime.redis.config import TierConfig
 from agent.runtime.redis.interfaces import ABSENT, Key, Tier
 from agent.runtime.redis.tier import RedisTier
-from tests.harness.objects_rig import ObjectsRig
-from tests.harness.redis import RedisServer
+from tests.harness.objects.services import ObjectsRig
+from tests.harness.redis.servers import RedisServer
 
 pytestmark = pytest.mark.xdist_group("objects")
 

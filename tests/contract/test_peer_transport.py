@@ -17,7 +17,7 @@ from agent.runtime.peers import link as links
 from agent.runtime.peers.transport import PeerTransport, no_keys
 from agent.runtime.peers.wire import Frame
 from agent.runtime.transport.tls import MutualTls
-from tests.harness.authority import Authority
+from tests.harness.net.certificate_authority import Authority
 from tests.harness.wait import until
 
 KEY, OTHER = bytes(range(32)), bytes(range(1, 33))

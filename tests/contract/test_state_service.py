@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.harness.client import RawClient, Reply
-from tests.harness.consensus import BOUND_S, Group
-from tests.harness.state_group import state_client
-from tests.harness.state_rig import StateRig, ask, request, state_rig
+from tests.harness.consensus.group import BOUND_S, Group
+from tests.harness.proxy.client import RawClient, Reply
+from tests.harness.state.group import state_client
+from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 from tests.unit.state.test_watch_api import EventReader
 

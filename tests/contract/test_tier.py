@@ -9,9 +9,9 @@ import pytest
 from agent.runtime.redis.interfaces import ABSENT, Found, Key, Leased, Mismatch, Older, Stored, Tier, Void, Wait
 from agent.runtime.redis.layout import split
 from agent.runtime.redis.tier import RedisTier
-from tests.harness.memory_tier import MemoryTier
-from tests.harness.redis import RedisCluster, RedisSentinel, RedisServer
-from tests.harness.tiers import TierRig, new_key, record, settings, started, version
+from tests.harness.redis.memory_tier import MemoryTier
+from tests.harness.redis.servers import RedisCluster, RedisSentinel, RedisServer
+from tests.harness.redis.tiers import TierRig, new_key, record, settings, started, version
 
 pytestmark = pytest.mark.xdist_group("redis tiers")
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from agent.control.client import ControlClient
 from agent.coordinator.fleet import Fleet
 from agent.core.control.messages import Beat, Enter, FromCoordinator, Pulse, Unreadable, encode, from_agent, from_coordinator
-from tests.harness.control import agent
+from tests.harness.coordinator.control import agent
 
 
 def pieces(data: bytes) -> Iterator[bytes]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-from tests.harness.forge import Forged, is_here
+from tests.harness.process.fork_server import ForkedProcess, is_here
 from tests.harness.wait import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -51,7 +51,7 @@ class AgentProcess:
         """What the agent's command line is handed to; must replace itself by it (exec)."""
         self.events: list[dict[str, Any]] = []
         self.stderr: list[str] = []
-        self.process: subprocess.Popen[str] | Forged | None = None
+        self.process: subprocess.Popen[str] | ForkedProcess | None = None
         self.egress = ("", 0)
         self.admin = ("", 0)
         self.addresses: dict[str, Any] = {}
@@ -77,11 +77,11 @@ class AgentProcess:
             self.egress = _place(ready["egress"][0])
         return self
 
-    def _begin(self, arguments: list[str]) -> "subprocess.Popen[str] | Forged":
+    def _begin(self, arguments: list[str]) -> "subprocess.Popen[str] | ForkedProcess":
         """``python -m`` with these arguments: from the forge, unless something is to be in place before Python begins."""
         environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1", **self.environ}
         if is_here() and not self.wrapper and not self.environ and build_directory() == ROOT:
-            return Forged(arguments, ROOT, environ)
+            return ForkedProcess(arguments, ROOT, environ)
         command = [*self.wrapper, sys.executable, "-m", *arguments]
         return subprocess.Popen(command, cwd=build_directory(), env=environ, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
 
@@ -89,7 +89,7 @@ class AgentProcess:
         assert self.process is not None
         return "died" if self.process.poll() is not None else ""
 
-    def _collect(self, process: subprocess.Popen[str] | Forged) -> None:
+    def _collect(self, process: subprocess.Popen[str] | ForkedProcess) -> None:
         assert process.stderr is not None
         for line in process.stderr:
             self.stderr.append(line)

@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from tests.harness.agent import ROOT, build_directory
-from tests.harness.forge import Forged, is_here
+from tests.harness.process.fork_server import ForkedProcess, is_here
 from tests.harness.wait import BOUND_S
 
 
@@ -23,7 +23,7 @@ def pilotfish(
     with tempfile.TemporaryFile("w+", encoding="utf-8") as asked, tempfile.TemporaryFile("w+", encoding="utf-8") as told:
         asked.write(given)
         asked.seek(0)
-        process = Forged(["agent", *words], cwd, environ, os.dup(asked.fileno()), os.dup(told.fileno()))
+        process = ForkedProcess(["agent", *words], cwd, environ, os.dup(asked.fileno()), os.dup(told.fileno()))
         with process.stderr:
             stderr = process.stderr.read()
         code = process.wait(BOUND_S)

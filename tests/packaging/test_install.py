@@ -10,7 +10,7 @@ import pytest
 from agent import __version__
 from tests.compat.builds import CURRENT, Agent, Build
 from tests.harness.agent import ROOT
-from tests.harness.upstream import Upstream, response
+from tests.harness.proxy.upstream import Upstream, response
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from agent.control.client import ControlClient
 from agent.control.document_cache import SUFFIX, DocumentCache, pack, unpack
 from agent.runtime.log import Logger
-from tests.harness.control import agent
+from tests.harness.coordinator.control import agent
 
 LOG = Logger("error")
 FILE = pack("shards/web", b"0123456789abcdef", b"who has what")

@@ -13,7 +13,7 @@ from agent.coordinator.audit import RECORDS
 from agent.coordinator.audit_archive import Archive
 from agent.coordinator.audit_chain import Record, seal
 from agent.coordinator.config import CoordinatorAudit
-from tests.harness.coordinator_api import Replicas
+from tests.harness.coordinator.api import Replicas
 
 COUNT = 130
 Run = Callable[..., tuple[int, str]]

@@ -14,7 +14,7 @@ from agent.coordinator.store.etcd import EtcdStore
 from agent.coordinator.store.interfaces import StoreUnavailable
 from agent.coordinator.store.memory import MemoryStore
 from agent.core.control.messages import VERSION, Enter
-from tests.harness.coordinator_api import Replicas
+from tests.harness.coordinator.api import Replicas
 from tests.harness.wait import wait_until
 
 

@@ -12,7 +12,7 @@ from agent.core.gossip.streams import SHED_HOSTS_MAX, Shed
 from agent.core.swim.broadcasts import Broadcasts
 from agent.core.swim.config import LAN, LOCAL, WAN, SwimConfig
 from agent.core.swim.wire import encoded_size
-from tests.sim.gossip_net import Host, Net
+from tests.sim.cluster.gossip_net import Host, Net
 
 
 def url(request: int = 1, wait_s: float = 0.0, after: tuple[Stream, ...] = ()) -> Invalidate:

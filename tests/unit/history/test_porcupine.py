@@ -8,7 +8,7 @@ import pytest
 from agent.sim.history.linearizable import check, linearizable
 from agent.sim.history.models import Register, Text
 from agent.sim.history.operation import dump, load
-from tests.harness import porcupine
+from tests.harness.consensus import porcupine
 
 ARCHIVE = ZipFile(Path(__file__).resolve().parents[2] / "vectors" / "porcupine" / "histories.zip")
 VERDICTS = dict(line.split() for line in ARCHIVE.read("verdicts.txt").decode().splitlines())

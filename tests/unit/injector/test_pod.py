@@ -12,7 +12,7 @@ from agent.injector.annotations import BadPod
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod import inject
 from agent.injector.quantities import is_guaranteed
-from tests.harness.kubernetes import VERSIONS, problems
+from tests.harness.kubernetes.validation import VERSIONS, problems
 
 GUARANTEED = {"limits": {"cpu": "2", "memory": "1Gi"}, "requests": {"cpu": "2000m", "memory": "1024Mi"}}
 

@@ -20,7 +20,7 @@ from agent.features.cluster.load_probes import PROBES_A_SECOND, LoadProbes
 from agent.features.cluster.mesh import Mesh
 from agent.framework.config import AgentIdentity, Settings
 from agent.proxy.upstream.sources import Sources
-from tests.harness.fabric_pair import FakeFabric, FakeNet
+from tests.harness.cluster.linked_nodes import FakeFabric, FakeNet
 
 PEERS = ("b", "c", "d", "e")
 

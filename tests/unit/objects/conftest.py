@@ -3,7 +3,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.objects_rig import ObjectsRig
+from tests.harness.objects.services import ObjectsRig
 
 
 @pytest.fixture

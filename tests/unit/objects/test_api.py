@@ -1,4 +1,4 @@
-"""The objects over HTTP: every answer is held against the OpenAPI document as well (tests/harness/objects_api.py)."""
+"""The objects over HTTP: every answer is held against the OpenAPI document as well (tests/harness/objects/api.py)."""
 
 import asyncio
 import json
@@ -11,10 +11,10 @@ from openapi_spec_validator import validate
 
 from agent.core.objects.config import NamespaceConfig
 from agent.runtime.redis.interfaces import TierError
-from tests.harness.client import RawClient
-from tests.harness.memory_tier import MemoryTier
-from tests.harness.objects_api import DOCUMENT, ObjectsThread, ask
-from tests.harness.state_rig import request
+from tests.harness.objects.api import DOCUMENT, ObjectsThread, ask
+from tests.harness.proxy.client import RawClient
+from tests.harness.redis.memory_tier import MemoryTier
+from tests.harness.state.threaded_api import request
 from tests.harness.wait import wait_until
 
 

@@ -13,7 +13,7 @@ from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.invalidation import OBJECT, OBJECTS, Invalidation
 from agent.core.objects.version import first
 from agent.objects.coherence import Coherence
-from tests.harness.objects_rig import ObjectsRig
+from tests.harness.objects.services import ObjectsRig
 
 Make = Callable[..., ObjectsRig]
 SPACES = {"ttl": NamespaceConfig(coherence="ttl")}

@@ -9,7 +9,7 @@ import pytest
 from agent.core.objects.config import NamespaceConfig
 from agent.objects.interfaces import Refused
 from agent.objects.service import ObjectService
-from tests.harness.objects_rig import ObjectsRig, PutRequest, space
+from tests.harness.objects.services import ObjectsRig, PutRequest, space
 
 Make = Callable[..., ObjectsRig]
 

@@ -9,7 +9,7 @@ from agent.core.objects.config import HotConfig, NamespaceConfig
 from agent.objects.hot import TOLD_BYTES_MAX, HotObjects
 from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key
-from tests.harness.objects_rig import ObjectsRig
+from tests.harness.objects.services import ObjectsRig
 
 SPACES = {"n": NamespaceConfig(coherence="ttl", ttl=600.0)}
 

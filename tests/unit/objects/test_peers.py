@@ -14,7 +14,7 @@ from agent.objects.peer_store import LOOKED_AT_MAX, PeerObjectStore
 from agent.objects.peers import PeerTier
 from agent.objects.put_request import PutRequest
 from agent.objects.service import ObjectService
-from tests.harness.objects_rig import ObjectsRig
+from tests.harness.objects.services import ObjectsRig
 
 Make = Callable[..., ObjectsRig]
 

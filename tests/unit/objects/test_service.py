@@ -11,7 +11,7 @@ from agent.core.objects.record import ZSTD
 from agent.objects.codec import Zstd
 from agent.objects.interfaces import Refused
 from agent.runtime.redis.interfaces import Key
-from tests.harness.objects_rig import ObjectsRig, space
+from tests.harness.objects.services import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
 

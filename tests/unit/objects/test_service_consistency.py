@@ -12,7 +12,7 @@ from agent.core.objects.guards import PendingRead, TrackingToken
 from agent.core.objects.version import Version, first, succeed
 from agent.objects.interfaces import Refused
 from agent.runtime.redis.interfaces import ABSENT, Key
-from tests.harness.objects_rig import ObjectsRig, space
+from tests.harness.objects.services import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from agent.core.objects.config import NamespaceConfig
 from agent.core.objects.record import NEGATIVE
 from agent.runtime.redis.interfaces import Key
-from tests.harness.objects_rig import ObjectsRig, space
+from tests.harness.objects.services import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
 

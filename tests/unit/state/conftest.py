@@ -2,7 +2,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.state_rig import StateRig, state_rig
+from tests.harness.state.threaded_api import StateRig, state_rig
 
 
 @pytest.fixture

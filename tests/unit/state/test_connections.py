@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.state_rig import StateRig, ask, request, state_rig
+from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
 

@@ -3,7 +3,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.state_rig import StateRig, ask, request, state_rig
+from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
 

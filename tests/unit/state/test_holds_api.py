@@ -4,8 +4,8 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from tests.harness.client import RawClient
-from tests.harness.state_rig import StateRig, request, state_rig
+from tests.harness.proxy.client import RawClient
+from tests.harness.state.threaded_api import StateRig, request, state_rig
 from tests.harness.wait import wait_until
 from tests.unit.state.test_watch_api import Watcher
 

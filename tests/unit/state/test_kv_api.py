@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 
 from agent.core.machine.config import Limits
-from tests.harness.state_rig import StateRig, ask, key_path, request, state_rig
+from tests.harness.state.threaded_api import StateRig, ask, key_path, request, state_rig
 
 
 def test_a_value_is_put_and_got_as_octets_with_its_numbers_in_fields(rig: StateRig) -> None:

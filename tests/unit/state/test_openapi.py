@@ -1,6 +1,6 @@
 from openapi_spec_validator import validate
 
-from tests.harness.state_rig import DOCUMENT, StateRig
+from tests.harness.state.threaded_api import DOCUMENT, StateRig
 
 
 def test_the_document_is_openapi_and_has_every_operation(rig: StateRig) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.router import Router
-from tests.harness.state_rig import StateRig
+from tests.harness.state.threaded_api import StateRig
 
 
 def test_the_two_states_know_nothing_of_each_other(rig: StateRig) -> None:

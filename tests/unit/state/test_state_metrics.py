@@ -2,7 +2,7 @@ from agent.app.reference import CATALOGUE
 from agent.features.api.metrics import api_metrics
 from agent.features.consensus.state_metrics import state_metrics
 from agent.framework.metrics import Families
-from tests.harness.state_rig import StateRig
+from tests.harness.state.threaded_api import StateRig
 
 
 def test_all_figures_are_there_and_are_those_of_the_state(rig: StateRig) -> None:

@@ -9,8 +9,8 @@ from agent.core.machine.config import Limits
 from agent.core.machine.envelope import encode_command, seal
 from agent.core.machine.machine import Machine
 from agent.core.replica.log import COMMAND, Entry
-from tests.harness.client import RawClient
-from tests.harness.state_rig import StateRig, ask, request, state_rig
+from tests.harness.proxy.client import RawClient
+from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
 

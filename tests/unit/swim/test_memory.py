@@ -1,6 +1,6 @@
 """What a member costs in memory: membership's record of it, the gossiped state, and what of it the agent keeps decoded.
 
-A whole agent is measured by ``python -m tests.sim.crowd``.
+A whole agent is measured by ``python -m tests.sim.cluster.member_cost``.
 """
 
 import gc
@@ -25,7 +25,7 @@ from agent.core.swim.io import PacketIn
 from agent.core.swim.messages import ALIVE, VERSIONS, Alive, NodeState
 from agent.core.swim.wire import decode_packet, encode
 from tests.harness.agent import ROOT
-from tests.sim.crowd import facts, name_of
+from tests.sim.cluster.member_cost import facts, name_of
 
 MEMBERS = 2_000
 META_BYTES = 200

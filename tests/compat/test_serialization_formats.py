@@ -1,0 +1,161 @@
+"""Serialization formats of messages, logs, stores and Redis records stay readable in both directions across upgrades and rollbacks.
+
+`tests/vectors/forms/*.json` holds the formats of earlier builds, one file each. With each release, add this build's:
+``python -m tests.compat.test_serialization_formats``.
+"""
+
+import importlib
+import json
+import pkgutil
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import msgspec.inspect
+import pytest
+
+import agent
+
+FORMS = Path(__file__).parents[1] / "vectors" / "forms"
+KEPT = {
+    "agent.cluster.consensus.member_state": ("MemberState",),
+    "agent.cluster.wan_rpc": ("FarKeys", "FarPurge", "RegionKeys", "RegionPurged"),
+    "agent.coordinator.agents": ("Bucket", "Stored"),
+    "agent.coordinator.audit": ("Head",),
+    "agent.coordinator.audit_chain": ("Record",),
+    "agent.coordinator.replicas": ("Replica",),
+    "agent.coordinator.rollouts.model": ("Restart", "Rollout"),
+    "agent.coordinator.scaling.policy": ("ScalingPolicy", "ScalingStatus"),
+    "agent.coordinator.shards.policy": ("OperatorOverrides", "PlacementHistory", "ShardPolicy"),
+    "agent.core.placement.document": ("ShardMap",),
+}
+"""Structures with named fields that are kept or sent; those that are arrays are found."""
+
+RENAMED: dict[str, str] = {
+    "agent.cluster.asks.Answer": "agent.cluster.rpc.RpcResponse",
+    "agent.cluster.asks.Ask": "agent.cluster.rpc.RpcRequest",
+    "agent.cluster.consensus.messages.Told": "agent.cluster.consensus.messages.CommandResult",
+    "agent.cluster.consensus.standing.Standing": "agent.cluster.consensus.member_state.MemberState",
+    "agent.cluster.far.FarKeys": "agent.cluster.wan_rpc.FarKeys",
+    "agent.cluster.far.FarPurge": "agent.cluster.wan_rpc.FarPurge",
+    "agent.cluster.far.RegionKeys": "agent.cluster.wan_rpc.RegionKeys",
+    "agent.cluster.far.RegionPurged": "agent.cluster.wan_rpc.RegionPurged",
+    "agent.cluster.hierarchy.messages.Look": "agent.cluster.hierarchy.messages.StatusRequest",
+    "agent.cluster.hierarchy.messages.Looked": "agent.cluster.hierarchy.messages.StatusResponse",
+    "agent.coordinator.chain.Record": "agent.coordinator.audit_chain.Record",
+    "agent.coordinator.scaling.policy.Standing": "agent.coordinator.scaling.policy.ScalingStatus",
+    "agent.coordinator.shards.policy.Hands": "agent.coordinator.shards.policy.OperatorOverrides",
+    "agent.coordinator.shards.policy.Remembered": "agent.coordinator.shards.policy.PlacementHistory",
+    "agent.core.control.picture.Delta": "agent.core.control.report_delta.Delta",
+    "agent.core.fleet.messages.Answer": "agent.core.peer_cache.messages.Answer",
+    "agent.core.fleet.messages.Ask": "agent.core.peer_cache.messages.Ask",
+    "agent.core.fleet.response.Signpost": "agent.core.peer_cache.response.VaryMarker",
+    "agent.core.fleet.response.Written": "agent.core.peer_cache.response.StoredResponse",
+    "agent.core.gossip.facts.Chair": "agent.core.gossip.facts.CoordinatorEndpoint",
+    "agent.core.gossip.facts.Door": "agent.core.gossip.facts.RegionEndpoint",
+    "agent.core.gossip.facts.Doors": "agent.core.gossip.facts.RegionEndpoints",
+    "agent.core.gossip.facts.Far": "agent.core.gossip.facts.RemoteEndpoints",
+    "agent.core.gossip.facts.FarRegions": "agent.core.gossip.facts.RemoteRegions",
+    "agent.core.gossip.facts.Judgements": "agent.core.gossip.facts.EndpointReports",
+    "agent.core.gossip.facts.Seat": "agent.core.gossip.facts.MemberInfo",
+    "agent.core.placement.deaths.Death": "agent.core.placement.poison_keys.Death",
+    "agent.state.questions.Question": "agent.state.remote_reads.ReadRequest",
+    "agent.state.questions.Told": "agent.state.remote_reads.ReadResponse",
+}
+"""A struct's dotted name in the old vectors -> its name today. Add an entry when a struct moves; never regenerate old vectors."""
+
+
+def structures() -> dict[str, type[msgspec.Struct]]:
+    found: dict[str, type[msgspec.Struct]] = {}
+    for module in pkgutil.walk_packages(agent.__path__, "agent."):
+        if module.name.endswith("__main__") or module.name.startswith(("agent.sim", "agent.ml", "agent.cli.maelstrom")):
+            continue
+        loaded = importlib.import_module(module.name)
+        for name, kind in vars(loaded).items():
+            if not isinstance(kind, type) or not issubclass(kind, msgspec.Struct) or kind.__module__ != module.name:
+                continue
+            if kind.__struct_config__.array_like or name in KEPT.get(module.name, ()):
+                found[f"{module.name}.{name}"] = kind
+    return found
+
+
+def form(kind: type[msgspec.Struct]) -> dict[str, Any]:
+    config = kind.__struct_config__
+    told = msgspec.inspect.type_info(kind)
+    assert isinstance(told, msgspec.inspect.StructType)
+    fields = [[field.name, type(field.type).__name__.removesuffix("Type"), field.required] for field in told.fields]
+    return {"array": config.array_like, "strict": config.forbid_unknown_fields, "tag": config.tag, "fields": fields}
+
+
+def complaint(old: dict[str, Any], new: dict[str, Any]) -> str:
+    """What one of the two builds could not read; empty where each reads the other."""
+    if (old["array"], old["tag"]) != (new["array"], new["tag"]):
+        return "is written in another way"
+    known = {field[0]: field for field in old["fields"]}
+    if old["array"] and [field[0] for field in new["fields"]][: len(known)] != list(known):
+        return "has other fields, or in another order: new ones go to the end"
+    if gone := known.keys() - {field[0] for field in new["fields"]}:
+        return f"has lost {', '.join(sorted(gone))}"
+    changed = [
+        f"{field[0]} ({known[field[0]][1]} before)" for field in new["fields"] if field[0] in known and field[1] != known[field[0]][1]
+    ]
+    if changed:
+        return f"has another type of {', '.join(changed)}"
+    added = [field for field in new["fields"] if field[0] not in known]
+    if added and added[0][2]:
+        return f"{added[0][0]} needs a default: earlier builds do not write it"
+    if added and old["strict"]:
+        return f"earlier builds refuse it with {added[0][0]}"
+    return ""
+
+
+PASSED = {
+    "agent.cluster.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
+}
+"""Where each reads the other all the same, and why."""
+
+
+@pytest.mark.parametrize("file", sorted(FORMS.glob("*.json")), ids=lambda file: str(file.stem))
+def test_earlier_builds_and_this_one_read_each_other(file: Path) -> None:
+    present = structures()
+    wrong = {}
+    for old_name, old in json.loads(file.read_bytes()).items():
+        name = RENAMED.get(old_name, old_name)
+        if name in PASSED:
+            continue
+        why = complaint(old, form(present[name])) if name in present else "is gone, and earlier builds write it"
+        if why:
+            wrong[name] = why
+    assert not wrong
+
+
+def test_what_is_kept_is_there() -> None:
+    assert {f"{module}.{name}" for module, names in KEPT.items() for name in names} <= structures().keys()
+
+
+def test_what_would_not_be_read_is_found() -> None:
+    class Old(msgspec.Struct, array_like=True):
+        a: int
+        b: str = ""
+
+    class Longer(msgspec.Struct, array_like=True):
+        a: int
+        b: str = ""
+        c: int = 0
+
+    class Swapped(msgspec.Struct, array_like=True):
+        b: str
+        a: int
+
+    class Strict(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+        a: int
+        b: str = ""
+
+    assert complaint(form(Old), form(Longer)) == ""
+    assert "order" in complaint(form(Old), form(Swapped))
+    assert "lost b" in complaint({**form(Old), "array": False}, {**form(Old), "array": False, "fields": [["a", "Int", True]]})
+    assert "refuse it with c" in complaint(form(Strict), form(Longer))
+
+
+if __name__ == "__main__":
+    print("{" + ",\n".join(f"{json.dumps(name)}: {json.dumps(form(kind))}" for name, kind in sorted(structures().items())) + "}")

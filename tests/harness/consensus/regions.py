@@ -1,0 +1,105 @@
+"""Regions of agents, each a group and a gossip cluster of its own with a gateway, and the group of the regions: real processes."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from tests.harness.agent import AgentProcess
+from tests.harness.cluster.mesh import PORT
+from tests.harness.consensus.group import BOUND_S, Client
+from tests.harness.consensus.partitioned_group import Chamber, Storied
+from tests.harness.wait import wait_until
+
+GLOBAL_PORT = 17949
+WAN_PORT = PORT + 1
+GLOBAL_TIMING = {"heartbeat": "60ms", "election": "600ms", "sync": "200ms"}
+
+
+class Realm(Storied):
+    """`regions`: their agents' names; the first one of each is its gateway. founders: regions that found the global group; all by default.
+    secured: what an agent's `cluster` has of its own. A context manager, as `Storied`."""
+
+    def __init__(
+        self,
+        regions: dict[str, tuple[str, ...]],
+        founders: tuple[str, ...] = (),
+        secured: Callable[[str], dict[str, Any]] = lambda name: {},
+        **more: Any,
+    ) -> None:
+        self.secured = secured
+        super().__init__(*(name for names in regions.values() for name in names), each=self._cluster, **more)
+        self.regions = regions
+        self.together = founders or tuple(regions)
+        self.home = {name: region for region, names in regions.items() for name in names}
+
+    def section(self, name: str) -> dict[str, Any]:
+        found = super().section(name)
+        region = self.home[name]
+        members = self.regions[region]
+        found.pop("bootstrap", None)
+        wide = {
+            "bind": f"{self.hosts[name]}:{GLOBAL_PORT}",
+            "timing": GLOBAL_TIMING,
+            "regions": list(self.together) if region in self.together else [],
+        }
+        founders = [each for each in members if each not in self.own]
+        if name in founders:
+            found["bootstrap"] = founders
+        return {**found, "voters": 3 if len(founders) > 1 else 1, "hierarchy": wide}
+
+    def _cluster(self, name: str) -> dict[str, Any]:
+        members = self.regions[self.home[name]]
+        found: dict[str, Any] = {"seeds": [f"{self.hosts[members[0]]}:{PORT}"]}
+        if name == members[0]:
+            gateways = [self.hosts[names[0]] for names in self.regions.values()]
+            seeds = [f"{host}:{WAN_PORT}" for host in gateways[:2]]
+            found["wan"] = {"bind": f"{self.hosts[name]}:{WAN_PORT}", "seeds": seeds, "preset": "local"}
+        return {**found, **self.secured(name)}
+
+    def start_with(self, name: str, own: dict[str, Any]) -> AgentProcess:
+        return super().start_with(name, {**own, "agent": {"id": name, "region": self.home[name], "zone": "a"}})
+
+    # -- how it stands
+
+    def globally(self, name: str) -> dict[str, Any]:
+        found: dict[str, Any] = self.agents[name].get("/consensus/regions")
+        return found
+
+    def leading(self, *among: str) -> str:
+        """The region that leads, once all of these agents (or all that run) say the same."""
+        names = among or tuple(self.running)
+
+        def agreed() -> str:
+            found = {self.globally(name)["leader_region"] for name in names}
+            return found.pop() if len(found) == 1 else ""
+
+        return wait_until(agreed, f"a region that leads, as {names} see it: {[self.globally(name) for name in names]}", BOUND_S)
+
+
+class Chambers(Realm, Chamber):
+    """The same, each agent in a network namespace of its own. Needs root (`chamber.MISSING`)."""
+
+    def cut_off(self, region: str) -> None:
+        """Nothing gets into the region, or out of it."""
+        rest = tuple(name for name in self.hosts if self.home[name] != region)
+        self.split(self.regions[region], rest)
+
+
+class GlobalClient(Client):
+    """Of one agent, with global scope."""
+
+    def request(self, method: str, path: str, body: bytes | None = None, query: str = "", **headers: str) -> tuple[int, Any, Any]:
+        joined = f"{path}?scope=global" + (f"&{query}" if query else "")
+        status, octets, fields = self.call(method, joined, body, **headers)
+        try:
+            return status, json.loads(octets), fields
+        except ValueError:
+            return status, octets, fields
+
+    def put(self, key: str, value: str, **headers: str) -> int:
+        return self.request("PUT", f"/v1/kv/{key}", value.encode(), Content_Type="application/octet-stream", **headers)[0]
+
+    def get(self, key: str, query: str = "") -> str | None:
+        joined = f"/v1/kv/{key}?scope=global" + (f"&{query}" if query else "")
+        status, octets, _ = self.call("GET", joined)
+        return octets.decode() if status == 200 else None

@@ -1,0 +1,34 @@
+"""A process that stands for a leadership and, while it has it, writes under its term again and again.
+
+python -m tests.harness.coordinator.candidate NAME KIND PREFIX TTL_S ENDPOINT…
+"""
+
+import asyncio
+import sys
+
+from agent.coordinator.config import CoordinatorStore
+from agent.coordinator.store import etcd, group
+from agent.coordinator.store.interfaces import Store, StoreError, TermOver
+
+CHIEF = "chief"
+KEY = "beat"
+
+
+async def main(name: str, kind: str, prefix: str, ttl_s: str, *endpoints: str) -> None:
+    group.TERM_TTL_S = etcd.TERM_TTL_S = float(ttl_s)
+    config = CoordinatorStore(kind=kind, endpoints=endpoints, prefix=prefix)  # type: ignore[arg-type]
+    store: Store = etcd.EtcdStore(config) if kind == "etcd" else group.GroupStore(endpoints, prefix, 2.0)
+    while True:
+        term = await store.campaign(CHIEF, name)
+        while True:  # also when it should know better: the store has to refuse it
+            try:
+                await store.commit({KEY: f"{term.number} {name}".encode()}, term=term)
+                await asyncio.sleep(0.005)
+            except TermOver:
+                break
+            except StoreError:
+                await asyncio.sleep(0.05)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

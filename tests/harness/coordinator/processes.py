@@ -1,0 +1,69 @@
+"""Replicas of the coordinator as real processes, and a client of their API."""
+
+import http.client
+import json
+import ssl
+from typing import Any
+
+from tests.harness.agent import AgentProcess
+from tests.harness.consensus.group import Group
+from tests.harness.wait import wait_until
+
+FAILOVER_S = 60
+"""Machines under test are busy; what is promised is under 10 s, and a figure of its own (docs/coordinator.md)."""
+
+
+class CoordinatorProcess(AgentProcess):
+    """`pilotfish coordinator`. `section`: what is under `coordinator:`."""
+
+    command = "coordinator"
+
+    def __init__(self, section: dict[str, Any], **more: Any) -> None:
+        super().__init__({"coordinator": with_ports(section), **more})
+
+
+def with_ports(section: dict[str, Any]) -> dict[str, Any]:
+    """A section with ports that the kernel chooses."""
+    agents = {"bind": "127.0.0.1:0", "security": {"plaintext": True}, **section.get("agents", {})}
+    return {"listen": "127.0.0.1:0", "anonymous": "admin", **section, "agents": agents}
+
+
+class Coordinators(Group):
+    """Replicas over a consensus group that they are themselves."""
+
+    def __init__(self, *names: str, section: dict[str, Any] | None = None, **more: Any) -> None:
+        super().__init__(*names, **more)
+        self.coordinator = with_ports({"store": {"kind": "group"}, **(section or {})})
+
+    def start_with(self, name: str, own: dict[str, Any]) -> AgentProcess:
+        return super().start_with(name, {"coordinator": self.coordinator, **own})
+
+    def chief(self, *among: str) -> str:
+        """Which replica leads, once all of these (or all that run) say the same."""
+        names = among or tuple(self.running)
+
+        def agreed() -> str:
+            found = {ask(self.agents[name], "GET", "/readyz")[1]["reason"].partition(" leads")[0] for name in names}
+            one = found.pop() if len(found) == 1 else ""
+            return one if one in names and ask(self.agents[one], "GET", "/healthz")[1]["leads"] else ""
+
+        return wait_until(agreed, f"one of {names} to lead", FAILOVER_S)
+
+
+def ask(
+    replica: AgentProcess | str, method: str, path: str, body: Any = None, context: ssl.SSLContext | None = None, **headers: str
+) -> tuple[int, Any]:
+    """Status and JSON of a call to a process, or to an address. Raises OSError."""
+    address = replica if isinstance(replica, str) else replica.addresses["coordinator"][0]
+    kind = http.client.HTTPConnection(address, timeout=60)
+    connection = http.client.HTTPSConnection(address, timeout=60, context=context) if context is not None else kind
+    try:
+        data = None if body is None else json.dumps(body).encode()
+        connection.request(method, path, data, {name.replace("_", "-"): value for name, value in headers.items()})
+        answer = connection.getresponse()
+        text = answer.read()
+        return answer.status, json.loads(text) if "json" in answer.headers.get("Content-Type", "") else text
+    except http.client.HTTPException as error:
+        raise ConnectionError(repr(error)) from error
+    finally:
+        connection.close()

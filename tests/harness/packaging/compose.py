@@ -1,0 +1,102 @@
+"""Services of a compose file without an engine: a network for each, in which their names and addresses are as Compose makes them, and in it
+the service's own command with its own environment. Needs root."""
+
+import os
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from tests.harness.agent import ROOT
+from tests.harness.net.namespace import run
+
+ENTRYPOINTS = {"pilotfish:local": [sys.executable, "-m", "agent"], "pilotfish-demo:local": [sys.executable, "-m", "agent.app.demo_app"]}
+"""Of images that docker/Dockerfile makes."""
+NETWORK = "10.89.64"
+
+
+class Composed:
+    """`services`: as `docker-compose config` has them. `folder`: for what they write. A context manager: they run until it ends."""
+
+    def __init__(self, services: dict[str, Any], names: list[str], folder: Path) -> None:
+        self._services = {name: services[name] for name in names}
+        self._folder = folder
+        self._stack = ExitStack()
+        self._prefix = f"pf{os.getpid()}"
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def __enter__(self) -> "Composed":
+        try:
+            self._networks()
+            self._stack.callback(self._end)
+            for name in self._services:
+                self._start(name)
+        except BaseException:
+            self._stack.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def _namespace(self, name: str) -> str:
+        run("ip", "netns", "add", namespace := f"{self._prefix}-{name}")
+        self._stack.callback(run, "ip", "netns", "delete", namespace)
+        run("ip", "-n", namespace, "link", "set", "lo", "up")
+        return namespace
+
+    def _networks(self) -> None:
+        """One for each service that has not another's, all at one switch."""
+        switch = self._namespace("switch")
+        run("ip", "-n", switch, "link", "add", "switch", "type", "bridge")
+        run("ip", "-n", switch, "link", "set", "switch", "up")
+        places = {}
+        for number, (name, service) in enumerate(self._services.items()):
+            if "network_mode" not in service:
+                own = (service["networks"]["default"] or {}).get("ipv4_address")
+                places[name] = own or f"{NETWORK}.{100 + number}"
+        hosts = "127.0.0.1 localhost\n" + "".join(f"{address} {name}\n" for name, address in places.items())
+        for number, (name, address) in enumerate(places.items()):
+            space = self._namespace(name)
+            wire = f"wire{number}"
+            run("ip", "link", "add", wire, "netns", switch, "type", "veth", "peer", "name", "eth0", "netns", space)
+            run("ip", "-n", switch, "link", "set", wire, "master", "switch", "up")
+            run("ip", "-n", space, "address", "add", f"{address}/24", "dev", "eth0")
+            run("ip", "-n", space, "link", "set", "eth0", "up")
+            known = Path("/etc/netns") / space  # `ip netns exec` puts what is there over /etc
+            known.mkdir(parents=True)
+            self._stack.callback(shutil.rmtree, known)
+            (known / "hosts").write_text(hosts, encoding="utf-8")
+
+    def inside(self, name: str, *words: str) -> list[str]:
+        """The command line that runs this where the service is."""
+        network = self._services[name].get("network_mode", f"service:{name}").partition(":")[2]
+        return ["ip", "netns", "exec", f"{self._prefix}-{network}", *words]
+
+    def _start(self, name: str) -> None:
+        service = self._services[name]
+        words = [*(service.get("entrypoint") or ENTRYPOINTS.get(service["image"], [])), *service["command"]]
+        for volume in service.get("volumes", ()):
+            source = volume["source"] if volume["type"] == "bind" else str(self._folder / volume["source"])
+            words = [word.replace(volume["target"], source) for word in words]
+        place = self._folder / name
+        place.mkdir()
+        given = {"PYTHONPATH": str(ROOT), **(service.get("environment") or {})}
+        if "coordinator" in words:
+            given["PILOTFISH_CONSENSUS_DATA"] = str(place / "consensus")  # on a volume there
+        with (place / "log").open("wb") as log:
+            process = subprocess.Popen(self.inside(name, *words), cwd=place, env=os.environ | given, stdout=log, stderr=log)
+        self.processes[name] = process
+
+    def _end(self) -> None:
+        for process in self.processes.values():
+            process.terminate()
+        for process in self.processes.values():
+            process.wait(60)
+
+    def said(self, name: str, *words: str) -> str:
+        """What a command prints where the service is; empty where it fails."""
+        done = subprocess.run(self.inside(name, *words), cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+        return done.stdout if done.returncode == 0 else ""

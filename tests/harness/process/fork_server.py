@@ -1,0 +1,191 @@
+"""A fork server that starts agents with their third-party libraries already imported, which saves most of the start-up time.
+
+The server imports `LIBRARIES` and none of our modules. Each fork behaves like a fresh ``python -m agent``: it has its own environment,
+working directory and arguments, loads our modules from disk, and exits through the normal interpreter shutdown.
+"""
+
+import atexit
+import contextlib
+import functools
+import gc
+import importlib
+import json
+import os
+import runpy
+import select
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[3]
+LIBRARIES = ("aiohttp.web", "argparse", "attr", "msgspec.json", "prometheus_client", "psutil", "urllib.request", "uvloop", "yaml", "yarl")
+ORDER_BYTES_MAX = 1 << 17
+
+
+def _network() -> str:
+    """Which network namespace this thread is in; "" where there are none."""
+    try:
+        return os.readlink("/proc/thread-self/ns/net")
+    except OSError:
+        return ""
+
+
+_HOME = _network()
+
+
+def is_here() -> bool:
+    """Whether this thread is where forged processes are: not in a network that a test made."""
+    return bool(_HOME) and _network() == _HOME
+
+
+class ForkedProcess:
+    """A process that a forge made, with what tests use of `subprocess.Popen`."""
+
+    def __init__(
+        self, arguments: list[str], cwd: Path, environ: dict[str, str], stdin: int | None = None, stdout: int | None = None
+    ) -> None:
+        """``python -m`` with these arguments. Its standard error is `stderr`. stdin, stdout: what takes their places, and is closed here;
+        without, they lead nowhere."""
+        said, stderr = os.pipe()
+        self._ended, ended = os.pipe()
+        stdin, stdout = (os.open(os.devnull, os.O_RDWR) if one is None else one for one in (stdin, stdout))
+        self.stderr = os.fdopen(said, encoding="utf-8", errors="replace")
+        self.returncode: int | None = None
+        self.pid = _fork_server().order({"arguments": arguments, "cwd": str(cwd), "environ": environ}, stdin, stdout, stderr, ended)
+
+    def poll(self) -> int | None:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.wait(0)
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        """The exit code; a signal's number, negative. Raises subprocess.TimeoutExpired."""
+        if self.returncode is None:
+            if not select.select([self._ended], [], [], timeout)[0]:
+                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0.0)
+            self.returncode = os.waitstatus_to_exitcode(int(os.read(self._ended, 16)))
+            os.close(self._ended)
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+class _ForkServerClient:
+    """The near end of one."""
+
+    def __init__(self) -> None:
+        self._orders, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with far:
+            self._process = subprocess.Popen(
+                [sys.executable, "-m", "tests.harness.process.fork_server", str(far.fileno())],
+                cwd=ROOT,
+                stdin=subprocess.DEVNULL,
+                pass_fds=[far.fileno()],
+            )
+        self._one_at_a_time = threading.Lock()
+        atexit.register(self._end)
+
+    def order(self, what: dict[str, Any], *streams: int) -> int:
+        """The process id. The streams are the new process's, and closed here."""
+        with self._one_at_a_time:
+            socket.send_fds(self._orders, [json.dumps(what).encode()], streams)
+            for one in streams:
+                os.close(one)
+            return int(self._orders.recv(16))
+
+    def _end(self) -> None:
+        self._orders.close()
+        self._process.wait()
+
+
+@functools.cache
+def _fork_server() -> _ForkServerClient:
+    return _ForkServerClient()
+
+
+class _ForkServer:
+    """The forge itself."""
+
+    def __init__(self, orders: socket.socket) -> None:
+        self._orders = orders
+        self._woken, self._wake = os.pipe()
+        os.set_blocking(self._wake, False)
+        self._ends: dict[int, int] = {}
+        """Process id to where its exit status is written."""
+
+    def serve(self) -> dict[str, Any]:
+        """Returns in each fork, with what is to run there. The forge itself ends with whoever started it, and ends what it made."""
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.set_wakeup_fd(self._wake)
+        while True:
+            ready = select.select([self._orders, self._woken], [], [])[0]
+            if self._woken in ready:
+                os.read(self._woken, 4096)
+                self._reap()
+            if self._orders not in ready:
+                continue
+            text, streams, _, _ = socket.recv_fds(self._orders, ORDER_BYTES_MAX, 4)
+            if not text:
+                for pid in self._ends:
+                    os.kill(pid, signal.SIGKILL)
+                os._exit(0)
+            *standard, ended = streams
+            pid = os.fork()
+            if not pid:
+                for number, stream in enumerate(standard):
+                    os.dup2(stream, number)
+                self._forget(*streams)
+                found: dict[str, Any] = json.loads(text)
+                return found
+            for stream in standard:
+                os.close(stream)
+            self._ends[pid] = ended
+            self._orders.send(b"%d" % pid)
+
+    def _reap(self) -> None:
+        for pid in list(self._ends):
+            found, status = os.waitpid(pid, os.WNOHANG)
+            if found:
+                end = self._ends.pop(pid)
+                with contextlib.suppress(BrokenPipeError):  # nobody asks any more
+                    os.write(end, b"%d" % status)
+                os.close(end)
+
+    def _forget(self, *streams: int) -> None:
+        """A fork has nothing of the forge."""
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        self._orders.close()
+        for one in (*streams, *self._ends.values(), self._woken, self._wake):
+            os.close(one)
+
+
+def _become(order: dict[str, Any]) -> None:
+    """What the interpreter does for ``python -m``."""
+    os.environ.clear()
+    os.environ.update(order["environ"])
+    os.chdir(order["cwd"])
+    module, *words = order["arguments"]
+    sys.path[0] = order["cwd"]
+    sys.argv = [module, *words]
+    runpy.run_module(module, run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    for name in LIBRARIES:
+        importlib.import_module(name)
+    gc.collect()
+    gc.freeze()
+    _become(_ForkServer(socket.socket(fileno=int(sys.argv[1]))).serve())

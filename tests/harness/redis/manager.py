@@ -1,0 +1,66 @@
+"""A manager's parts on a cluster of a test's, and what has to hold when it has done."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+
+from msgspec import structs
+
+from agent.core.rediscluster.plan import Move
+from agent.core.rediscluster.repair import repairs, slots_to_count
+from agent.runtime.redis.manager.fleet import Fleet
+from agent.runtime.redis.manager.mover import Mover
+from agent.runtime.redis.manager.node import Access
+from agent.runtime.redis.manager.sole import own_name
+from agent.runtime.redis.manager.throttle import Pace, Throttle
+from tests.harness.redis.servers import NODE_TIMEOUT_MS, RedisCluster
+
+FLEETS: list[Fleet] = []
+
+
+def run(work: Callable[[], Awaitable[None]]) -> None:
+    """And leave no connection: the next test would take it for another manager's."""
+
+    async def closing() -> None:
+        try:
+            async with asyncio.timeout(60):
+                await work()
+        finally:
+            while FLEETS:
+                await FLEETS.pop().close()
+
+    asyncio.run(closing())
+
+
+def manager(cluster: RedisCluster, pace: Pace | None = None, big_key_bytes: int = 0) -> tuple[Fleet, Mover]:
+    fleet = Fleet([node.address for node in cluster.nodes if node.process.poll() is None], Access(name=own_name()))
+    FLEETS.append(fleet)
+    unhurried = structs.replace(pace or Pace(), latency_ms=1000)  # a busy machine is no reason to wait
+    throttle = Throttle(unhurried, time.monotonic, asyncio.sleep)
+    return fleet, Mover(fleet, throttle, NODE_TIMEOUT_MS / 1000, big_key_bytes)
+
+
+def slots_of(fleet: Fleet, source: int, count: int) -> tuple[list[int], str, str]:
+    """Some slots of a primary, it, and the next one."""
+    serving = sorted((member.id for member in fleet.topology.serving()), key=lambda id_: fleet.topology.slots_of(id_)[0])
+    owner, other = serving[source], serving[(source + 1) % len(serving)]
+    return fleet.topology.slots_of(owner)[10 : 10 + count], owner, other
+
+
+def moves(slots: Sequence[int], source: str, target: str) -> list[Move]:
+    return [Move(slot, source, target, 0.0, 0, 0, 0.0) for slot in slots]
+
+
+async def nothing_is_left_open(fleet: Fleet) -> None:
+    topology = await fleet.refresh()
+    assert not topology.open()
+    assert repairs(topology, await fleet.counts(slots_to_count(topology))) == []
+
+
+async def taken_over(fleet: Fleet, dead: str) -> None:
+    """Until the cluster says that a node failed, and another has its slots."""
+    while True:
+        topology = await fleet.refresh()
+        if topology.members[dead].failed and dead not in topology.owners:
+            return
+        await asyncio.sleep(0.05)

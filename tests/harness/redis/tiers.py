@@ -1,0 +1,79 @@
+"""A tier and the loop that it lives in, for tests that ask it one thing after another; and records for it."""
+
+import asyncio
+import itertools
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+import uvloop
+
+from agent.core.objects.version import Version, encode, first
+from agent.runtime.redis.config import TierConfig
+from agent.runtime.redis.interfaces import Key, Tier
+from agent.runtime.redis.tier import RedisTier
+from tests.harness.redis.servers import GROUP, RedisCluster, RedisSentinel, RedisServer
+
+T = TypeVar("T")
+STAMP = 1_000_000 << 16
+_numbers = itertools.count(1)
+
+
+def record(version: Version, payload: bytes = b"", tombstone: bool = False) -> bytes:
+    """Octets that begin as a record does."""
+    return bytes((0xD0, 1, int(tombstone), 0)) + encode(version) + payload
+
+
+def version(stamp: int, origin: str = "web-1") -> Version:
+    return first("eu", STAMP + stamp, origin)
+
+
+def new_key(namespace: str = "test") -> Key:
+    """One that no other test uses."""
+    return Key(namespace, b"key %d" % next(_numbers))
+
+
+def settings(servers: RedisServer | RedisCluster | RedisSentinel, **changes: Any) -> TierConfig:
+    """Of a tier on them. The timeout is a patient one, for busy machines; tests of trouble give their own."""
+    given: dict[str, Any] = {"timeout": 5.0, "connect_timeout": 5.0}
+    if isinstance(servers, RedisServer):
+        given["nodes"] = (servers.address,)
+    else:
+        given["nodes"] = tuple(servers.addresses)
+        given |= {"mode": "cluster"} if isinstance(servers, RedisCluster) else {"mode": "sentinel", "master": GROUP}
+    return TierConfig(**(given | changes))
+
+
+async def started(config: TierConfig, name: str = "l2") -> RedisTier:
+    """Its leases are given for a minute at a time: between two of a test's questions no loop runs that would renew them."""
+    tier = RedisTier(name, config)
+    tier.holding.step_ms = 60_000
+    tier.start()
+    return tier
+
+
+class TierRig:
+    """`make` is called in the rig's loop. `put_raw`: puts any octets under a key, past the tier."""
+
+    def __init__(self, make: Callable[[], Awaitable[Tier]], put_raw: Callable[[Tier, Key, bytes], Awaitable[Any]]) -> None:
+        self._runner = asyncio.Runner(loop_factory=uvloop.new_event_loop)
+        self._put_raw = put_raw
+
+        async def begin() -> Tier:
+            return await make()
+
+        self.tier = self._runner.run(begin())
+
+    def run(self, work: Awaitable[T]) -> T:
+        async def whole() -> T:
+            return await work
+
+        return self._runner.run(whole())
+
+    def put_raw(self, key: Key, octets: bytes) -> None:
+        self.run(self._put_raw(self.tier, key, octets))
+
+    def close(self) -> None:
+        close = getattr(self.tier, "close", None)
+        if close is not None:
+            self.run(close())
+        self._runner.close()

@@ -1,0 +1,273 @@
+"""Fetching ahead by real agents: what visitors are likely to ask for is there when they do, and nothing else is asked for."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import threading
+import urllib.request
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.core.prefetch.samples import FEATURES
+from agent.ml.needed import missing
+from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.command import pilotfish
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Received, Upstream, response
+from tests.harness.wait import wait_until
+
+# They look at one agent in turn: what one test taught it, the next one finds.
+pytestmark = pytest.mark.xdist_group("prefetch")
+CHEAP = {"fetch_price": "0s", "mib_price": "0s", "visitor": "header:X-Visitor"}
+
+
+def answer(request: Received) -> bytes:
+    fresh = {"/private": "private", "/tenants": "max-age=1", "/soon": "max-age=1"}.get(request.target, "max-age=600")
+    varies = [("Vary", "X-Tenant")] if request.target == "/tenants" else []
+    return response(request.target * 10, headers=[("Cache-Control", fresh), *varies])
+
+
+def service(upstream: Upstream, **prefetch: Any) -> dict[str, Any]:
+    return {"hosts": ["web"], "endpoints": [upstream.address], "cache": {"enabled": True, "prefetch": {**CHEAP, **prefetch}}}
+
+
+@pytest.fixture(scope="module")
+def upstream() -> Iterator[Upstream]:
+    with Upstream(answer) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def agent(upstream: Upstream) -> Iterator[AgentProcess]:
+    services = {"web": service(upstream), "shop": {**service(upstream, visitor="cookie:who"), "hosts": ["shop"]}}
+    with AgentProcess({"services": services}) as found:
+        yield found
+
+
+class Visitor:
+    def __init__(self, agent: AgentProcess, host: str = "web", socket: str = "") -> None:
+        self.client = RawClient(socket or agent.egress)
+        self.host = host
+
+    def get(self, target: str, *fields: str) -> str:
+        """What the cache had to do with the answer."""
+        lines = [f"GET {target} HTTP/1.1", f"Host: {self.host}", *fields]
+        reply = self.client.send("\r\n".join(lines).encode() + b"\r\n\r\n").reply()
+        assert reply.status == 200
+        return reply.header("cache-status") or ""
+
+
+def purge(agent: AgentProcess, host: str, target: str) -> None:
+    body = json.dumps({"url": f"http://{host}{target}"}).encode()
+    wish = urllib.request.Request(f"http://{agent.admin[0]}:{agent.admin[1]}/cache/purge", body, {"Content-Type": "application/json"})
+    with urllib.request.urlopen(wish) as found:
+        assert json.load(found)["purged"] == 1
+
+
+def ahead(upstream: Upstream, target: str) -> list[Received]:
+    """Requests for it that nobody has made yet."""
+    return [one for one in upstream.requests if one.target == target and one.header("sec-purpose") == "prefetch"]
+
+
+def teach(agent: AgentProcess, visitor: Visitor, first: str, then: str, name: str) -> None:
+    for number in range(6):
+        for target in (first, then):
+            visitor.get(target, name.format(number=number))
+
+
+def test_what_follows_is_there_when_it_is_asked_for(agent: AgentProcess, upstream: Upstream) -> None:
+    visitor = Visitor(agent)
+    teach(agent, visitor, "/a", "/b", "X-Visitor: t{number}")
+    purge(agent, "web", "/b")
+    before = agent.get("/prefetch")["web"]
+    visitor.get("/a", "X-Visitor: new", "Accept-Language: fr", "Cookie: secret=1", "Authorization: Basic eDp5")
+    wait_until(lambda: agent.get("/prefetch")["web"]["fetched"] == before["fetched"] + 1, "/b to have been fetched")
+    (request,) = ahead(upstream, "/b")
+    assert request.header("accept-language") == "fr"
+    assert request.header("cookie") is None
+    assert request.header("authorization") is None
+    assert "hit" in visitor.get("/b", "X-Visitor: new")
+    after = agent.get("/prefetch")["web"]
+    assert after["used"] == before["used"] + 1
+    assert after["saved_ms"] > before["saved_ms"]
+    # What is fetched ahead is no visit: nothing follows from it.
+    assert after["visits"] == before["visits"] + 2
+
+
+@pytest.mark.parametrize("site", ["X-Forwarded-Proto: https", "Forwarded: for=192.0.2.1;host=www.web;proto=https"])
+def test_what_is_fetched_is_for_those_who_came_by_the_same_site(agent: AgentProcess, upstream: Upstream, site: str) -> None:
+    visitor = Visitor(agent)
+    name = site[:5]
+    for number in range(6):
+        visitor.get(f"/by/{name}", f"X-Visitor: {name}{number}", site)
+        visitor.get(f"/to/{name}", f"X-Visitor: {name}{number}", site)
+    purge(agent, "web", f"/to/{name}")
+    visitor.get(f"/by/{name}", "X-Visitor: new", site)
+    wait_until(lambda: ahead(upstream, f"/to/{name}"), "it to be fetched")
+    wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "it to have come")
+    assert "hit" in visitor.get(f"/to/{name}", "X-Visitor: new", site)
+
+
+def test_a_request_without_the_visitor_s_mark_says_nothing(agent: AgentProcess) -> None:
+    before = agent.get("/prefetch")["web"]["visits"]
+    Visitor(agent).get("/a")
+    assert agent.get("/prefetch")["web"]["visits"] == before
+
+
+def test_what_was_never_stored_is_never_fetched(agent: AgentProcess, upstream: Upstream) -> None:
+    visitor = Visitor(agent)
+    teach(agent, visitor, "/c", "/private", "X-Visitor: p{number}")
+    visitor.get("/c", "X-Visitor: another")
+    found = agent.get("/prefetch")["web"]
+    assert found["unknown"] > 0
+    assert ahead(upstream, "/private") == []
+
+
+def test_what_a_fetch_would_bring_for_others_is_not_fetched(agent: AgentProcess, upstream: Upstream) -> None:
+    visitor = Visitor(agent)
+    for number in range(6):
+        for target in ("/tenants", "/soon"):
+            visitor.get("/from", f"X-Visitor: {target}{number}", "X-Tenant: one")
+            visitor.get(target, f"X-Visitor: {target}{number}", "X-Tenant: one")
+    names = count()
+
+    def both_are_stale() -> bool:
+        visitor.get("/from", f"X-Visitor: v{next(names)}", "X-Tenant: one")
+        return bool(ahead(upstream, "/soon"))
+
+    wait_until(both_are_stale, "what is as likely, and the same for all, to be fetched ahead")
+    wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "all that is fetched to have come")
+    assert ahead(upstream, "/tenants") == []
+
+
+def test_an_agent_that_listens_at_a_socket_file_fetches_ahead_too(upstream: Upstream, tmp_path: Path) -> None:
+    path = str(tmp_path / "egress")
+    with AgentProcess({"services": {"web": service(upstream)}, "listen": {"egress": f"unix:{path}"}}) as agent:
+        visitor = Visitor(agent, socket=path)
+        teach(agent, visitor, "/file", "/socket", "X-Visitor: t{number}")
+        purge(agent, "web", "/socket")
+        visitor.get("/file", "X-Visitor: new")
+        wait_until(lambda: agent.get("/prefetch")["web"]["fetched"], "/socket to have been fetched")
+        assert "hit" in visitor.get("/socket", "X-Visitor: new")
+
+
+def test_visitors_are_told_apart_by_a_cookie(agent: AgentProcess, upstream: Upstream) -> None:
+    visitor = Visitor(agent, "shop")
+    for number in range(6):  # two visitors whose requests come in turns over one connection
+        for target, who in (("/x", "one"), ("/y", "two"), ("/x2", "one"), ("/y2", "two")):
+            visitor.get(target, f"Cookie: a=b; who={who}{number}; c=d")
+    purge(agent, "shop", "/x2")
+    purge(agent, "shop", "/y2")
+    visitor.get("/x", "Cookie: who=somebody")
+    wait_until(lambda: ahead(upstream, "/x2"), "/x2 to be fetched ahead")
+    assert ahead(upstream, "/y2") == []
+
+
+def test_visitors_are_told_apart_by_their_connections_though_one_takes_the_place_of_another(upstream: Upstream) -> None:
+    visits = 100
+    plain = {**service(upstream), "cache": {"enabled": True, "prefetch": {}}}
+    with AgentProcess({"services": {"web": plain}}) as agent:
+        for number in range(visits):
+            visitor = Visitor(agent)
+            visitor.get(f"/c{number % 2}")
+            visitor.client.close()
+            wait_until(lambda: agent.metric("pilotfish_connections") == 0, "the connection to be gone")
+        found = agent.get("/prefetch")["web"]
+        assert (found["visitors"], found["contexts"]) == (visits, 0)
+
+
+def test_rows_to_train_on_and_metrics(agent: AgentProcess) -> None:
+    rows = agent.get("/prefetch/samples?service=web")
+    assert rows["features"] == list(FEATURES)
+    assert all(len(row) == len(FEATURES) for row, _ in rows["rows"])
+    assert any(came for _, came in rows["rows"])
+    assert agent.call("/prefetch/samples?service=nobody")[0] == 400
+    text = agent.call("/metrics")[1]
+    text = text.decode() if isinstance(text, bytes) else text
+    used = re.search(r'pilotfish_prefetch_fetches_total\{outcome="used",service="web"\} (\S+)', text)
+    assert used is not None
+    assert float(used[1]) >= 1.0
+
+
+def test_what_is_expected_to_save_less_than_its_price_is_not_fetched(upstream: Upstream) -> None:
+    with AgentProcess({"services": {"web": service(upstream, fetch_price="10s")}}) as agent:
+        visitor = Visitor(agent)
+        teach(agent, visitor, "/d", "/e", "X-Visitor: t{number}")
+        purge(agent, "web", "/e")
+        visitor.get("/d", "X-Visitor: new")
+        assert agent.get("/prefetch")["web"]["unworthy"] > 0
+        assert ahead(upstream, "/e") == []
+
+
+def test_a_slow_upstream_gets_no_more_than_may_be_under_way() -> None:
+    held = threading.Event()
+
+    def slow(request: Received) -> Any:
+        whole = answer(request)
+        return (held.wait, whole) if request.header("sec-purpose") else whole
+
+    with Upstream(slow) as upstream, AgentProcess({"services": {"web": service(upstream, at_once=2)}}) as agent:
+        visitor = Visitor(agent)
+        names = [f"/n{number}" for number in range(5)]
+        for name in names:
+            teach(agent, visitor, f"{name}/from", name, "X-Visitor: t{number}")
+        for name in names:
+            purge(agent, "web", name)
+        for name in names:
+            visitor.get(f"{name}/from", "X-Visitor: new" + name)
+        wait_until(lambda: sum(len(ahead(upstream, name)) for name in names) == 2, "two to be under way")
+        found = agent.get("/prefetch")["web"]
+        assert found["under_way"] == 2
+        assert found["over_budget"] >= 3
+        held.set()
+        wait_until(lambda: agent.get("/prefetch")["web"]["under_way"] == 0, "all to have come")
+
+
+def test_a_model_that_is_none_is_refused(upstream: Upstream, tmp_path: Path) -> None:
+    (tmp_path / "model.json").write_text("[3,[-1],[],[],[],[],[0.5]]")
+    config = tmp_path / "agent.json"
+    config.write_text(json.dumps({"services": {"web": service(upstream, model=str(tmp_path / "model.json"))}}))
+    done = pilotfish("check", "--config", str(config))
+    assert done.returncode != 0
+    said = done.stdout + done.stderr
+    assert "services.web.cache.prefetch.model" in said
+    assert "3 features, expected 9" in said
+
+
+def test_a_ranker_is_taken_while_the_agent_runs(upstream: Upstream) -> None:
+    with AgentProcess({"services": {"web": service(upstream)}}) as agent:
+        where = "/prefetch/model?service=web"
+        assert agent.call(where, [1])[0] == 400
+        assert agent.post(where, [len(FEATURES), [-1], [], [], [], [], [0.0]])["ranker"] == "trained"
+        visitor = Visitor(agent)
+        teach(agent, visitor, "/f", "/g", "X-Visitor: r{number}")
+        purge(agent, "web", "/g")
+        visitor.get("/f", "X-Visitor: new")
+        assert ahead(upstream, "/g") == []  # it says that nothing ever follows
+        assert agent.metric("pilotfish_prefetch_ranker", service="web") == 1
+        assert agent.metric("pilotfish_prefetch_trainings_total", service="web", outcome="taken") == 1
+
+
+def test_a_trainer_without_its_library_says_so_at_once(tmp_path: Path) -> None:
+    (tmp_path / "lightgbm.py").write_text("raise OSError('libgomp.so.1: cannot open shared object file')", encoding="utf-8")
+    environ = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    done = subprocess.run([sys.executable, "-m", "agent.ml.prefetch"], cwd=ROOT, env=environ, capture_output=True, text=True, check=False)
+    assert done.returncode == 2 and "libgomp.so.1" in done.stderr and "pip install '.[ml]'" in done.stderr
+
+
+def test_rankers_are_trained_from_the_rows_of_running_agents(upstream: Upstream) -> None:
+    if missing():
+        pytest.skip(missing())
+    with AgentProcess({"services": {"web": service(upstream)}}) as agent:
+        visitor = Visitor(agent)
+        for number in range(700):
+            visitor.get(f"/h{number % 7}", f"X-Visitor: w{number // 10}")
+        command = [sys.executable, "-m", "agent.ml.prefetch", "--watch", f"http://{agent.admin[0]}:{agent.admin[1]}", "--rounds", "1"]
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
+        assert done.stderr.startswith("web: ")

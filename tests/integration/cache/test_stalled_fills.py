@@ -1,0 +1,34 @@
+"""Without default timeouts, a stalled cache fill must still not block other clients."""
+
+import threading
+
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
+
+FRESH = [("Cache-Control", "max-age=600")]
+
+
+@pytest.mark.slow
+def test_stalled_readers_and_hung_revalidations_are_dropped():
+    joined = threading.Event()
+    body = bytes(16_000_000)
+    stale = [("Cache-Control", "max-age=1, stale-while-revalidate=600"), ("Age", "30")]
+    scripts = {
+        "/large": [[lambda: joined.wait(60), response(body, headers=FRESH)]],
+        "/stale": [response("old", headers=stale), None, response("new", headers=FRESH)],
+    }
+    with Upstream(lambda request: scripts[request.target].pop(0)) as upstream:
+        services = {"web": {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}}}
+        config = {"services": services, "cache": {"object_bytes_max": "1MiB"}}
+        with AgentProcess(config) as agent, RawClient(agent.egress) as stalled, RawClient(agent.egress, 120) as reader:
+            assert [reader.get("/stale").body for _ in range(2)] == [b"old"] * 2
+            for client in (stalled, reader):
+                client.send(b"GET /large HTTP/1.1\r\nHost: test\r\n\r\n")
+            wait_until(lambda: agent.metric("pilotfish_cache_collapsed_total") == 1, "both to share the fill")
+            joined.set()
+            assert reader.reply().body == body
+            wait_until(lambda: reader.get("/stale").body == b"new", "a second revalidation")

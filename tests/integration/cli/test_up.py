@@ -1,0 +1,141 @@
+"""`pilotfish up --fleet` as a person has it: in a terminal, with what this machine has, and nothing left of it at the end."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import sys
+import tempfile
+import urllib.request
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.cli.admin_client import Admin
+from tests.harness.process.terminal import Terminal
+from tests.harness.wait import wait_until
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+class Run:
+    """A fleet in a terminal, with a folder for temporary files of its own, that every user may enter as /tmp."""
+
+    def __init__(self, *options: str, **environ: str) -> None:
+        self.mark = uuid.uuid4().hex
+        self.folder = Path(tempfile.mkdtemp(prefix="pilotfish-test-up-"))
+        self.folder.chmod(0o755)
+        given = {"TMPDIR": str(self.folder), "UP_TEST_MARK": self.mark, **environ}
+        words = [
+            "env",
+            *(f"{name}={value}" for name, value in given.items()),
+            sys.executable,
+            "-m",
+            "agent",
+            "up",
+            "--fleet",
+            "--any-ports",
+        ]
+        self.terminal = Terminal([*words, *options], ROOT, columns=200, lines=80)
+
+    def processes(self) -> list[str]:
+        """What runs of it: by the environment, the command line or the folder, since some servers write over the first two."""
+        found = []
+        for process in Path("/proc").glob("[0-9]*"):
+            try:
+                said = process.joinpath("environ").read_bytes() + process.joinpath("cmdline").read_bytes()
+                if self.mark.encode() in said or str(self.folder) in said.decode("utf-8", "replace") + os.readlink(process / "cwd"):
+                    found.append(f"{process.name}: {process.joinpath('cmdline').read_bytes()!r}")
+            except OSError:
+                continue
+        return found
+
+    def nothing_is_left(self) -> None:
+        try:
+            wait_until(lambda: not self.processes(), "every process to end")
+        except AssertionError as error:
+            raise AssertionError(self.processes()) from error
+
+
+@pytest.fixture
+def runs() -> Iterator[list[Run]]:
+    begun: list[Run] = []
+    yield begun
+    for run in begun:
+        run.terminal.close()
+        run.nothing_is_left()
+        shutil.rmtree(run.folder)
+
+
+def ask(address: str, path: str) -> Any:
+    with urllib.request.urlopen(f"http://{address}{path}", timeout=60) as answer:
+        return json.load(answer)
+
+
+def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(runs: list[Run]) -> None:
+    run = Run("--agents", "3")
+    runs.append(run)
+    terminal = run.terminal
+    text = terminal.until(r"3 agents in 3 regions.*Ctrl-C ends all of it", "the screen").group()
+    console = re.search(r"console +http://([^/\s]+)", text)
+    metrics = re.search(r"metrics +http://([^/\s]+)", text)
+    victim = re.search(r"kill -9 (\d+) +# the agent ([\w-]+)", text)
+    assert console and metrics and victim
+    wait_until(lambda: ask(console.group(1), "/v1/overview")["counts"]["alive"] == 3, "all agents to report")
+    status = Admin(metrics.group(1)).get("/status")
+    assert ("l2" in json.dumps(status["tiers"])) == ("Redis  " in text)
+    assert (
+        sum(f"left out     {name}" in text for name in ("Redis", "PostgreSQL", "Prometheus"))
+        + sum(f"  {name}  " in text for name in ("Redis ", "PostgreSQL ", "Prometheus "))
+        == 3
+    )
+    if shown := re.search(r"PostgreSQL +[\d.:]+: curl http://([^/]+)(\S+)", text):
+        first = wait_until(lambda: ask(shown.group(1), shown.group(2))["visits"], "a visit to be counted")
+        assert ask(shown.group(1), shown.group(2))["visits"] > first
+    os.kill(int(victim.group(1)), signal.SIGKILL)
+    terminal.until(rf"{victim.group(2)} has ended \(SIGKILL\)", "the end of an agent")
+    terminal.until(rf"{victim.group(2)} is started again", "its next start")
+    terminal.press("\x03")
+    assert terminal.exit_code() == 0
+    assert "Traceback" not in terminal.text
+    run.nothing_is_left()
+    assert list(run.folder.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_a_program_that_does_not_start_is_left_out_and_not_shown_as_there(runs: list[Run], tmp_path: Path) -> None:
+    for name in ("redis-server", "postgres", "psql", "prometheus"):
+        (tmp_path / name).write_text("#!/bin/sh\necho no room\nexit 1\n")
+        (tmp_path / name).chmod(0o755)
+    run = Run("--agents", "1", PATH=f"{tmp_path}:{os.environ['PATH']}")
+    runs.append(run)
+    text = run.terminal.until(".*Ctrl-C ends all of it", "the screen").group()
+    assert re.search(r"left out +redis-1: has ended: no room", text)
+    assert re.search(r"left out +postgresql: has ended", text)
+    assert not re.search(r"^  (Redis|PostgreSQL|Prometheus) ", text, re.MULTILINE)
+
+
+@pytest.mark.parametrize("how", ["SIGTERM while it starts", "the terminal closes", "SIGKILL"])
+def test_nothing_runs_on_however_it_ends_and_what_is_missing_is_said(runs: list[Run], how: str) -> None:
+    run = Run("--agents", "1", PATH="/nowhere" if how == "the terminal closes" else os.environ["PATH"])
+    runs.append(run)
+    terminal = run.terminal
+    if how == "SIGTERM while it starts":
+        terminal.until("waiting for", "what it waits for")
+        terminal.process.terminate()
+        assert terminal.exit_code() == 0
+        assert "Traceback" not in terminal.text
+    else:
+        text = terminal.until(".*Ctrl-C ends all of it", "the screen").group()
+        if how == "SIGKILL":
+            terminal.process.kill()
+        else:
+            assert re.search(r"left out +PostgreSQL: .*left out +Prometheus: ", text, re.DOTALL)
+            terminal.hang_up()
+            terminal.exit_code()
+    run.nothing_is_left()
+    assert how == "SIGKILL" or list(run.folder.iterdir()) == []

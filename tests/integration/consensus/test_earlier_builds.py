@@ -1,0 +1,29 @@
+"""What agents write by themselves, members of an earlier build must be able to read: an upgrade changes one after the other."""
+
+import asyncio
+import json
+
+import pytest
+
+from agent.core.machine.commands import Tick
+from agent.core.machine.envelope import encode_command, unseal
+from agent.core.replica.log import COMMAND
+from agent.runtime.log import Logger
+from agent.runtime.wal.store import Wal
+from tests.harness.consensus.group import Group
+
+pytestmark = pytest.mark.xdist_group("consensus")
+
+
+def test_a_new_groups_log_begins_with_nothing_that_earlier_builds_do_not_know() -> None:
+    """A command that a member does not know ends its part in the group, and two of them the group."""
+    with Group("a", "b") as group:
+        group.leader()
+        group.agents["a"].stop()
+        folder = group.folders / "a" / "main"
+        standing = json.loads((folder / "standing.json").read_bytes())
+        wal, found = Wal.open(folder / "wal", f"main/{standing['group_id']:x}", lambda: 0, Logger("error"))
+        asyncio.run(wal.close())
+        assert found.snapshot.size, "the group begins from a state that says beyond which number it gives its own"
+        commands = {bytes(unseal(entry.data).command) for entry in found.entries if entry.kind == COMMAND}
+        assert commands <= {encode_command(Tick())}

@@ -1,0 +1,314 @@
+"""Real agents that go from one mode to another: by an operator's word, by configuration, by the rules; under load and kill -9."""
+
+import hashlib
+import json
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.command import pilotfish
+from tests.harness.consensus.group import TIMING, Client, Group
+from tests.harness.consensus.partitioned_group import Storied, broken
+from tests.harness.consensus.workload import Load
+from tests.harness.wait import wait_until
+
+pytestmark = [pytest.mark.xdist_group("consensus"), pytest.mark.timeout(300)]
+
+
+def order(group: Group, name: str, mode: str, *, pinned: bool = True) -> tuple[int, Any]:
+    status, body = group.agents[name].call("/consensus/mode", {"mode": mode, "pinned": pinned})
+    return status, json.loads(body)
+
+
+def everybody_orders(group: Group, mode: str) -> None:
+    """A Byzantine epoch is left by a quorum's word."""
+    answers = [order(group, name, mode) for name in group.running]
+    assert {status for status, _ in answers} == {200}, answers
+    assert answers[0][1]["consent"]["needed"] == 3, answers
+
+
+def keys_are_known(group: Group) -> None:
+    def known() -> bool:
+        rows = [group.agents[name].get("/consensus/mode")["keys"] for name in group.running]
+        return all(row and all(row.values()) for row in rows)
+
+    wait_until(known, "everybody's key in everybody's log")
+
+
+def test_a_group_goes_through_all_modes_under_load_and_nothing_is_lost_or_done_twice(tmp_path: Path) -> None:
+    with Storied("a", "b", "c", "d", consensus={"voters": 4, "snapshots": {"entries": 300}}) as group:
+        group.leader()
+        keys_are_known(group)
+        with Load(group.places, 1) as load:
+            load.more(60)
+            assert order(group, group.leader(), "fast")[0] == 200
+            group.wait_for_mode("fast")
+            load.more(60)
+            # The leader dies in the middle of the switch: whoever leads next ends the epoch, or it has not ended.
+            leader = group.leader()
+            assert order(group, leader, "byzantine")[0] == 200
+            group.kill(leader)
+            others = [name for name in group.hosts if name != leader]
+            group.leader(*others)
+            if any(group.status(name)["mode"] != "byzantine" for name in others):
+                wait_until(lambda: order(group, others[0], "byzantine")[0] in (200, 409), "an answer")
+            group.wait_for_mode("byzantine", *others)
+            load.more(60)
+            group.start(leader)
+            group.wait_for_mode("byzantine")
+            primary = group.leader()
+            group.kill(primary)
+            load.more(60)
+            group.start(primary)
+            wait_until(lambda: group.status(primary)["ready"], "the old primary to be back")
+            load.more(60)
+            # Where the epoch began all took the same state down, octet for octet; the one that was away may have got it from the others.
+            wait_until(lambda: len({snapshot_of_the_epoch(group, name) for name in others}) == 1, "the same snapshot")
+            assert snapshot_of_the_epoch(group, others[0])
+            everybody_orders(group, "ordered")
+            victim = next(name for name in group.hosts if name != group.leader())
+            group.kill(victim)
+            group.wait_for_mode("ordered", *(name for name in group.hosts if name != victim))
+            load.more(60)
+            group.start(victim)
+            group.wait_for_mode("ordered")
+            load.more(60)
+        wrong = load.judge()
+        load.keep(tmp_path / "history")
+        assert not wrong, f"{wrong}\nhistory: {tmp_path / 'history'}"
+        assert load.answered > 400
+        assert {group.status(name)["epoch"] for name in group.hosts} == {3}
+
+
+def snapshot_of_the_epoch(group: Group, name: str) -> str:
+    """The digest of the one that a member took where the epoch began; empty where it has none (yet)."""
+    index = group.agents[name].get("/consensus/mode")["since_index"]
+    found = list((group.folders / name / "main" / "wal").glob(f"{index:016x}-*.snap"))
+    return hashlib.sha256(found[0].read_bytes()).hexdigest() if found else ""
+
+
+@pytest.mark.slow
+def test_a_configured_byzantine_group_and_one_member_s_word_does_not_end_it() -> None:
+    with Storied("a", "b", "c", "d", consensus={"voters": 4, "mode": "byzantine"}) as group:
+        group.wait_for_mode("byzantine")
+        clients = {name: Client(group, name) for name in "abcd"}
+        assert {client.put(f"k-{name}", name) for name, client in clients.items()} == {200}
+        for client in clients.values():
+            assert [client.get(f"k-{name}") for name in "abcd"] == list("abcd")
+        # One voter's operator wants it; the others' configuration does not.
+        status, answer = order(group, "b", "fast")
+        assert (status, answer["consent"]["voters"], answer["consent"]["needed"]) == (200, 1, 3)
+        seen = group.agents["c"].get("/consensus/mode")
+        assert (seen["mode"], seen["consent"], seen["configured"]) == ("byzantine", None, "byzantine")
+        # Members are changed by no one, and snapshots are taken where all take them.
+        for path, body, why in (
+            ("/consensus/remove", {"agent": "d"}, "keeps its members"),
+            ("/consensus/snapshot", {}, "at the same place"),
+        ):
+            status, told = group.agents["a"].call(path, body)
+            assert status == 409 and why in told.decode(), (path, status, told)
+        lines = group.agents["a"].call("/metrics")[1].decode().splitlines()
+        for line in ('pilotfish_consensus_mode{group="main",mode="byzantine"} 1.0', 'pilotfish_consensus_epoch{group="main"} 1.0'):
+            assert line in lines, [one for one in lines if "mode" in one or "epoch" in one]
+        # After an end of all of them the epoch goes on where it was.
+        group.kill(*group.hosts)
+        for name in group.hosts:
+            group.start(name)
+        group.wait_for_mode("byzantine")
+        assert clients["c"].put("after", "all") == 200 and clients["d"].get("after") == "all"
+        assert {group.status(name)["epoch"] for name in group.hosts} == {1}
+
+
+def cli_says(group: Group, name: str, *words: str) -> tuple[int, str]:
+    admin = "{}:{}".format(*group.agents[name].admin)
+    ran = pilotfish("consensus", *words, "--admin", admin)
+    return ran.returncode, ran.stdout + ran.stderr
+
+
+def test_what_cannot_be_is_refused_with_the_reason_and_what_is_pinned_stays() -> None:
+    with Group("a", "b", "c") as group:
+        leader = group.leader()
+        follower = next(name for name in "abc" if name != leader)
+        keys_are_known(group)
+        code, said = cli_says(group, follower, "mode", "byzantine", "--pin")
+        assert code == 1 and "3 voters" in said and "it takes 4" in said
+        code, said = cli_says(group, follower, "mode", "fast")
+        assert code == 1 and "consensus.mode is ordered" in said and "--pin" in said
+        code, said = cli_says(group, follower, "mode", "auto", "--pin")
+        assert code == 1 and "--pin goes with" in said
+        code, said = cli_says(group, follower, "mode", "--unpin")
+        assert code == 1 and "not pinned" in said
+        code, said = cli_says(group, follower, "mode", "fast", "--pin")
+        assert code == 0 and "begun" in said
+        group.wait_for_mode("fast")
+        code, said = cli_says(group, follower, "mode")
+        assert code == 0 and all(word in said for word in ("fast, pinned", "1, after index", "an operator", "ordered"))
+        # Another leads, whose configuration wants another mode: it is pinned.
+        group.agents[leader].kill()
+        group.leader(*(name for name in "abc" if name != leader))
+        group.wait_for_mode("fast")
+        code, said = cli_says(group, group.leader(), "mode", "auto")
+        assert code == 0, said
+        group.wait_for_mode("ordered")
+        assert not group.agents[group.leader()].get("/consensus/mode")["pinned"]
+
+
+@pytest.mark.slow
+def test_who_comes_later_or_has_lost_everything_is_brought_to_the_epoch_that_is() -> None:
+    own = {"d": {"role": "learner", "data": None, "memory": True}}
+    with Group("a", "b", "c", "d", founders=("a", "b", "c"), own=own, consensus={"mode": "fast", "snapshots": {"entries": 50}}) as group:
+        group.agents["d"].stop()
+        group.wait_for_mode("fast", *"abc")
+        client = Client(group, "a")
+        for number in range(120):
+            assert client.put(f"k{number}", "v") == 200
+        group.start("d")
+        group.wait_for_mode("fast")
+        wait_until(lambda: group.status("d")["role"] == "learner", "d to be let in")
+        assert Client(group, "d").get("k119") == "v"
+        lost = next(name for name in "abc" if name != group.leader("a", "b", "c"))
+        group.agents[lost].stop()
+        group.wipe(lost)
+        group.start(lost)
+        wait_until(lambda: group.status(lost)["role"] == "voter", "the one that lost its log to be a voter again")
+        assert group.status(lost)["epoch"] == 1 and Client(group, lost).get("k119") == "v"
+        wait_until(lambda: all(group.agents["a"].get("/consensus/mode")["keys"].values()), "its key to be known")
+
+
+# -- broken on purpose
+
+ENDS_BEFORE_IT_IS_COMMITTED = """
+from agent.core.modes.epochs import Epochs
+right = Epochs._carry
+def carry(self, now, effects):
+    right(self, now, effects)
+    end = self._paper.ends.first()
+    if end and not self.mode:
+        self._deliver(now, self.core.log.between(self._last.index, end))
+Epochs._carry = carry
+"""
+
+
+def wrong_after_an_end_that_nobody_else_has(group: Storied) -> list[str]:
+    """A leader writes the end of the epoch while it is alone, and dies; the others go on; it comes back."""
+    old = group.leader()
+    keys_are_known(group)
+    others = [name for name in group.hosts if name != old]
+    group.kill(*others)
+    assert order(group, old, "fast")[0] == 200, "it has led a moment ago"
+    group.kill(old)
+    for name in others:
+        group.start(name)
+    group.leader(*others)
+    client = Client(group, others[0])
+    wait_until(lambda: client.put("k", "acknowledged") == 200, "a write to be acknowledged")
+    group.start(old)
+
+    def one_again() -> bool:
+        found = [group.status(name) for name in group.hosts]
+        return len({(one["epoch"], one["leader_name"]) for one in found}) == 1 and all(one["role"] in ("voter", "leader") for one in found)
+
+    wait_until(one_again, "all to be one group again")
+    found = {name: wait_until(lambda name=name: Client(group, name).call("GET", "/v1/kv/k"), "an answer", 30.0) for name in group.hosts}  # type: ignore[misc]
+    return [f"{name}: {answer[:2]}" for name, answer in found.items() if answer[:2] != (200, b"acknowledged")]
+
+
+PATIENT = {"timing": {**TIMING, "election": "2s"}}
+"""A leader whose followers are dead leads for so long."""
+
+
+@pytest.mark.slow
+def test_an_end_that_was_never_committed_ends_nothing() -> None:
+    with Storied("a", "b", "c", consensus=PATIENT) as group:
+        assert not wrong_after_an_end_that_nobody_else_has(group)
+
+
+@pytest.mark.slow
+def test_a_build_that_ends_an_epoch_before_the_end_is_committed_is_caught() -> None:
+    group = Storied("a", "b", "c", consensus=PATIENT)
+    group.wrappers = dict.fromkeys(group.hosts, broken(ENDS_BEFORE_IT_IS_COMMITTED))
+    try:
+        with group:
+            assert wrong_after_an_end_that_nobody_else_has(group)
+    except AssertionError:
+        # Its replicas may also have found themselves in a state that they do not understand.
+        assert group.broken
+
+
+# -- the rules
+
+EAGER = """
+from agent.core.modes import controller
+controller.WINDOW_S = 0.4
+rules = controller.Rules(fast_rtt_s=0.0, fast_rtt_leave_s=0.0, agree_windows=2, rest_windows=3)
+controller.Controller.__init__.__defaults__ = (rules,)
+"""
+
+
+@pytest.mark.slow
+def test_rules_choose_by_what_is_measured_where_the_mode_is_left_to_them() -> None:
+    group = Group("a", "b", "c", consensus={"mode": "auto"})
+    group.wrappers = dict.fromkeys(group.hosts, broken(EAGER))
+    with group:
+        group.leader()
+        stop = threading.Event()
+        same = threading.Event()
+
+        def write(name: str) -> None:
+            client, number = Client(group, name), 0
+            while not stop.is_set():
+                number += 1
+                client.put("same" if same.is_set() else f"{name}-{number}", "x")
+
+        writers = [threading.Thread(target=write, args=(name,), daemon=True) for name in "abcabc"]
+        for writer in writers:
+            writer.start()
+        # Nothing conflicts: fast. Then everything does.
+        group.wait_for_mode("fast")
+        same.set()
+        group.wait_for_mode("ordered")
+        found = group.agents[next(name for name in "abc" if name != group.leader())].get("/consensus/mode")
+        stop.set()
+        for writer in writers:
+            writer.join(60)
+        assert "conflicts" in found["why"] and found["configured"] == "auto"
+        assert found["rules"]["figures"]["voters"] in (0, 3), "as the leader says it, before its first window or after"
+
+
+# -- a learnt model
+
+HURRIED = """
+from agent.core.modes import adviser, controller
+controller.WINDOW_S = 0.4
+adviser.REST_WINDOWS = 3
+"""
+
+
+@pytest.mark.slow
+def test_what_a_model_chooses_goes_through_the_log_and_holds_for_all(tmp_path: Path) -> None:
+    # It says that a command takes e^-2 of the time where the timeout is above a second.
+    (tmp_path / "model.json").write_text(json.dumps([5, [0], [4], [6.95], [-1], [-2], [0.0, -2.0]]))
+    group = Group("a", "b", "c", consensus={"model": str(tmp_path / "model.json")})
+    group.wrappers = dict.fromkeys(group.hosts, broken(HURRIED))
+    with group:
+        leader = group.leader()
+
+        def all_have_it() -> bool:
+            return all(group.agents[name].get("/consensus/mode")["election_ms"] == 1200 for name in group.hosts)
+
+        wait_until(all_have_it, "the election timeout in everybody's log")
+        assert "less time a command" in group.agents[leader].get("/consensus/mode")["why"]
+        assert group.agents[leader].metric("pilotfish_consensus_election_seconds") == 1.2
+        assert Client(group, "a").put("k", "v") == 200
+        code, said = cli_says(group, leader, "mode")
+        assert code == 0 and "1200 ms, by the log" in said
+
+
+def test_a_file_without_a_model_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "model.json").write_text("[3,[-1],[],[],[],[],[0.5]]")
+    config = {"cluster": {"plaintext": True}, "consensus": {"memory": True, "model": str(tmp_path / "model.json")}}
+    (tmp_path / "agent.json").write_text(json.dumps(config))
+    done = pilotfish("check", "--config", str(tmp_path / "agent.json"))
+    assert done.returncode != 0 and "3 features, expected 5" in done.stdout + done.stderr

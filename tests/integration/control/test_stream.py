@@ -1,0 +1,97 @@
+"""Agents and a coordinator on real sockets, in one process."""
+
+import time
+
+from agent.core.control.messages import Elsewhere
+from tests.harness.coordinator.control import QUICK, Coordinator, agent, run
+from tests.harness.wait import until
+
+
+def test_an_agent_reports_hears_documents_and_has_a_lease() -> None:
+    async def work() -> None:
+        head = await Coordinator(timings=QUICK).start()
+        head.fleet.lead(1)
+        heard: list[bytes] = []
+        load = {"cpu": 0.5, "services": {"web": {"rps": 10}}}
+        one = agent("one", head.place)
+        one.report("vitals", lambda: load)
+        one.follow("shards", heard.append)
+        head.fleet.publish("shards", b"first")
+        one.start({"admin": "127.0.0.1:1"})
+        await until(lambda: heard == [b"first"], "the document that was there before the agent")
+        await until(lambda: head.fleet.agents["one"].sections == {"vitals": load}, "its report")
+        assert head.happened == [("joined", "one")]
+        load["services"] = {"api": {"rps": 1}}
+        version = head.fleet.publish("shards", b"second")
+        await until(lambda: head.fleet.acked("shards") == {"one": version}, "the second document")
+        await until(lambda: head.fleet.agents["one"].sections["vitals"] == load, "what changed")
+        before = one.lease_until
+        assert before > 0.0
+        await until(lambda: one.lease_until > before, "a longer lease")
+        await one.stop()
+        await until(lambda: head.fleet.agents["one"].state == "dead", "that silence is death")
+        assert head.happened == [("joined", "one"), ("suspect", "one"), ("dead", "one")]
+        await head.stream.stop()
+
+    run(work)
+
+
+def test_an_agent_is_sent_to_who_leads_and_goes_on_there_when_that_one_is_gone() -> None:
+    async def work() -> None:
+        first, second = await Coordinator("first").start(), await Coordinator("second").start()
+        first.fleet.follow("second", f"127.0.0.1:{second.place[1]}")
+        second.fleet.lead(1)
+        one = agent("one", first.place)
+        one.start({"admin": "127.0.0.1:1"})
+        await until(lambda: one.connected, "the one that leads")
+        assert one.coordinator == "second"
+        assert first.fleet.refused == {"not_leader": 1}
+        await second.stream.stop()
+        await until(lambda: first.stream.transport.incoming, "the agent to wait where nobody leads yet")
+        assert first.fleet.refused == {"not_leader": 1}  # it is not sent back to the one that it has lost
+        first.fleet.lead(2)
+        await until(lambda: one.connected and one.coordinator == "first", "the other one")
+        await one.stop()
+        await first.stream.stop()
+
+    run(work)
+    assert Elsewhere("x").places == ()
+
+
+def test_an_agent_goes_back_to_the_leader_that_it_lost_once_that_one_leads_anew() -> None:
+    """It was started again, and won: whoever knows that must not take it for the one that is gone."""
+
+    async def work() -> None:
+        first, second = await Coordinator("first").start(), await Coordinator("second").start()
+        place = f"127.0.0.1:{second.place[1]}"
+        second.fleet.lead(1)
+        first.fleet.follow("second", place, 1)
+        one = agent("one", first.place)
+        one.start({"admin": "127.0.0.1:1"})
+        await until(lambda: one.connected, "the one that leads")
+        await second.stream.stop()
+        await until(lambda: first.stream.transport.incoming, "the agent to wait where nobody leads yet")
+        again = await Coordinator("second").start(second.place[1])
+        again.fleet.lead(2)
+        lost_at = time.monotonic()
+        first.fleet.follow("second", place, 2)
+        await until(lambda: one.connected, "the one that leads again")
+        assert one.coordinator == "second" and time.monotonic() - lost_at < 5.0, "as long as no answer is waited for"
+        await one.stop()
+        await again.stream.stop()
+        await first.stream.stop()
+
+    run(work)
+
+
+def test_a_coordinator_whose_address_is_none_is_passed_over() -> None:
+    async def work() -> None:
+        head = await Coordinator(timings=QUICK).start()
+        head.fleet.lead(1)
+        one = agent("one", ("coordinator..svc", 1), ("x" * 200, 1), head.place)
+        one.start({})
+        await until(lambda: one.connected, "the one that is there")
+        await one.stop()
+        await head.stream.stop()
+
+    run(work)

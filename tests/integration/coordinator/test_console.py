@@ -1,0 +1,71 @@
+"""The coordinator's console, as a headless Chromium shows it."""
+
+import hashlib
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.coordinator.processes import CoordinatorProcess, ask
+from tests.harness.process.browser import Browser, chromium
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
+
+pytestmark = [pytest.mark.xdist_group("browser"), pytest.mark.skipif(chromium() is None, reason="there is no Chromium")]
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with Browser() as browser:
+        yield browser
+        assert browser.problems == []
+
+
+def agent_of(name: str, head: AgentProcess, upstream: Upstream) -> AgentProcess:
+    control = {"coordinators": [head.addresses["agents"][0]], "interval": "300ms", "security": {"plaintext": True}}
+    services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}, "web-2": {"endpoints": [upstream.address]}}
+    return AgentProcess({"agent": {"id": name, "region": "eu", "zone": name}, "control": control, "services": services})
+
+
+def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_acts(browser: Browser) -> None:
+    with ExitStack() as stack:
+        upstream, head = stack.enter_context(Upstream(response("hi"))), stack.enter_context(CoordinatorProcess({}))
+        one, two = (stack.enter_context(agent_of(name, head, upstream)) for name in "ab")
+        browser.open(f"http://{head.addresses['coordinator'][0]}/")
+        browser.shows("#agents", "a", "b", "alive", "eu: a 1, b 1")
+        with RawClient(one.egress) as client:
+            for _ in range(120):
+                assert client.get("/").status == 200
+        browser.shows("#services", "web", "web-2")
+        plan = {"to": "web-2", "step_for": "1h", "step_max": "2h", "window": "300ms"}
+        assert ask(head, "PUT", "/v1/rollouts/web", plan)[0] == 200
+        browser.shows("#rollouts", "web → web-2", "running")
+        browser.shows("#audit", "rollout.begun", "anonymous")
+        browser.evaluate("window.confirm = () => true")
+        browser.evaluate("document.querySelector('button[data-order$=\"/back\"]').click()")
+        browser.shows("#rollouts", "back")
+        two.kill()
+        browser.shows("#troubles", "b has been silent")
+        browser.shows("#events", "dead", "b")
+        browser.evaluate("(box => { box.value = 'zzz'; box.dispatchEvent(new Event('input')); })(document.getElementById('wanted'))")
+        browser.shows("#agents", "No agent that is shown here is like that.")
+        for dark in (False, True):
+            assert browser.screenshot(width=400, height=800, dark=dark)[:4] == b"\x89PNG"
+            assert browser.evaluate("document.documentElement.scrollWidth") <= 400
+        browser.open("about:blank")  # before there is nobody to ask
+
+
+def test_who_has_no_token_is_asked_for_one(browser: Browser) -> None:
+    token = "a-token-that-is-long-enough-to-be-one"
+    tokens = [{"name": "ada", "role": "viewer", "sha256": hashlib.sha256(token.encode()).hexdigest()}]
+    with CoordinatorProcess({"anonymous": "", "tokens": tokens}) as head:
+        browser.open(f"http://{head.addresses['coordinator'][0]}/")
+        browser.shows("#live", "a token is needed")
+        assert browser.evaluate("getComputedStyle(document.querySelector('main')).display") == "none"
+        browser.evaluate(f"document.getElementById('token').value = '{token}'")
+        browser.evaluate("document.querySelector('#login button').click()")
+        browser.shows("#agents", "No agent reports yet.")
+        assert browser.evaluate("getComputedStyle(document.getElementById('login')).display") == "none"
+        browser.open("about:blank")
+        browser.problems[:] = [text for text in browser.problems if "401" not in text]  # Chromium tells of each refused request

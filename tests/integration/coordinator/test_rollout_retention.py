@@ -1,0 +1,24 @@
+"""Rollouts that are over, and room for those to come."""
+
+import pytest
+
+from agent.coordinator.record import AgentRecord
+from agent.coordinator.rollouts import part
+from tests.harness.coordinator.api import Replicas
+from tests.harness.coordinator.processes import ask
+
+ADMIN = {"Authorization": "Bearer admin-1"}
+
+
+def test_the_oldest_that_is_over_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(part, "ROLLOUTS_MAX", 2)
+    with Replicas("a") as head:
+        services = {name: {"requests": 0} for name in ("one", "two", "three", "new")}
+        head.each["a"].context.fleet.agents["shop"] = AgentRecord("shop", sections={"services": services})
+
+        def call(method: str, path: str) -> int:
+            return ask(head.address(), method, f"/v1/rollouts/{path}", {"to": "new"} if method == "PUT" else None, **ADMIN)[0]
+
+        assert [call("PUT", "one"), call("PUT", "two"), call("PUT", "three")] == [200, 200, 409]
+        assert [call("POST", "two/back"), call("POST", "one/back"), call("PUT", "three")] == [200, 200, 200]
+        assert [call("GET", name) for name in ("one", "two", "three")] == [200, 404, 200]

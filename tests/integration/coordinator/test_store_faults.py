@@ -1,0 +1,224 @@
+"""The coordinator's storages in trouble: connections that break, answers that are lost, candidates that are stopped and killed."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.coordinator.config import CoordinatorStore
+from agent.coordinator.store import group
+from agent.coordinator.store.etcd import EtcdStore
+from agent.coordinator.store.interfaces import Change, OutcomeUnknown, Store, StoreError, StoreUnavailable
+from tests.harness.coordinator.candidate import CHIEF, KEY
+from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
+from tests.harness.coordinator.store import Backend, Group, RealEtcd
+from tests.harness.state.sidecar import Lossy
+from tests.harness.wait import until
+
+pytestmark = pytest.mark.xdist_group("coordinator_store")
+
+
+@pytest.fixture(scope="module", params=[Group, RealEtcd], ids=lambda backend: backend.name)
+def running(request: pytest.FixtureRequest) -> Iterator[Backend]:
+    with request.param() as backend:
+        yield backend
+
+
+@pytest.fixture
+def backend(running: Backend) -> Backend:
+    running.fresh()
+    return running
+
+
+async def revision_of(store: Store, key: str) -> int:
+    """Of a key that is there, once the store serves (its own leader may just be gone)."""
+    while True:
+        try:
+            entry = await store.get(key)
+        except StoreUnavailable:
+            await asyncio.sleep(0.01)
+            continue
+        assert entry is not None
+        return entry.revision
+
+
+async def settled(store: Store, key: str, value: bytes, revision: int) -> bool:
+    """Write it where the key is at that revision, however often nobody answers; whether it is there now."""
+    while True:
+        try:
+            await store.commit({key: value}, expect={key: revision})
+            return True
+        except StoreError as error:
+            if isinstance(error, OutcomeUnknown):
+                await asyncio.sleep(0.01)
+            with suppress(StoreUnavailable):
+                entry = await store.get(key)
+                if entry is not None and entry.revision != revision:
+                    return entry.value == value
+
+
+def test_nothing_is_done_twice_and_a_watch_misses_nothing_while_connections_break(backend: Backend) -> None:
+    async def test(wire: Lossy) -> None:
+        store, watcher = backend.store(wire.address), backend.store(wire.address)
+        start = await store.commit({"begin": b""})
+        seen: list[Change] = []
+
+        async def watch() -> None:
+            async for change in watcher.watch("n", start):
+                seen.append(change)
+                if change.value == b"39":
+                    return
+
+        watching = asyncio.create_task(watch())
+        revision = 0
+        for number in range(40):
+            if number % 8 == 3:
+                wire.lose_answers = 1
+            if number % 8 == 5:
+                wire.lose_requests = 1
+            if number % 8 == 7:
+                await asyncio.to_thread(wire.cut)
+            assert await settled(store, "n", b"%d" % number, revision)
+            entry = await store.get("n")
+            assert entry is not None and entry.value == b"%d" % number
+            revision = entry.revision
+        await watching
+        assert [change.value for change in seen] == [b"%d" % number for number in range(40)]
+        assert wire.lost >= 8
+        await asyncio.gather(store.close(), watcher.close())
+
+    with Lossy(backend.place) as wire:
+        asyncio.run(asyncio.wait_for(test(wire), 60))
+
+
+@pytest.mark.slow
+def test_when_one_agent_is_gone_another_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(group, "SILENCE_S", 0.3)
+
+    async def test(state: Group, gone: Lossy) -> None:
+        store = state.stores(gone.address, state.place)
+        assert await settled(store, "x", b"1", 0)
+        revision = await revision_of(store, "x")
+        watching = asyncio.create_task(anext(store.watch("x", revision)))  # type: ignore[arg-type]
+        await asyncio.sleep(0)
+        await asyncio.to_thread(gone.close)
+        assert await settled(store, "x", b"2", revision)
+        assert (await watching).value == b"2"
+        await store.close()
+
+    with Group() as state, Lossy(state.place) as gone:
+        state.fresh()
+        asyncio.run(asyncio.wait_for(test(state, gone), 60))
+
+
+def test_an_etcd_that_asks_who_we_are_is_told(tmp_path: Path) -> None:
+    secret = tmp_path / "password"
+    secret.write_text("open sesame\n")
+    place: dict[str, Any] = {"kind": "etcd", "user": "root", "timeout": 2.0}
+
+    async def test(etcd: Etcd) -> None:
+        wrong = EtcdStore(CoordinatorStore(endpoints=tuple(etcd.urls), **place))
+        with pytest.raises(StoreUnavailable, match="does not know root"):
+            await wrong.get("x")
+        store = EtcdStore(CoordinatorStore(endpoints=tuple(etcd.urls), password_file=str(secret), **place))
+        revision = await store.commit({"x": b"1"})
+        term = await store.campaign("chief", "a")
+        store._gateway._token = "forgotten.1"  # as after a restart of etcd
+        assert await store.commit({"x": b"2"}, expect={"x": revision}, term=term) > revision
+        async for change in store.watch("x", revision):
+            assert change.value == b"2"
+            break
+        await term.resign()
+        await asyncio.gather(store.close(), wrong.close())
+
+    if BINARY is None:
+        pytest.skip(MISSING)
+    with Etcd() as etcd:
+        etcd.post("/v3/auth/user/add", {"name": "root", "password": "open sesame"})
+        etcd.post("/v3/auth/role/add", {"name": "root"})
+        etcd.post("/v3/auth/user/grant", {"user": "root", "role": "root"})
+        etcd.post("/v3/auth/enable", {})
+        asyncio.run(asyncio.wait_for(test(etcd), 60))
+
+
+@pytest.mark.slow
+def test_one_member_of_three_may_stop_at_any_time() -> None:
+    async def test(etcd: Etcd) -> None:
+        store = EtcdStore(CoordinatorStore(kind="etcd", endpoints=tuple(etcd.urls), timeout=6.0))
+        term = await store.campaign("chief", "a")
+        revision = await store.commit({"x": b"0"}, term=term)
+        seen: list[bytes | None] = []
+
+        async def watch() -> None:
+            async for change in store.watch("x", revision):
+                seen.append(change.value)
+
+        watching = asyncio.create_task(watch())
+        for number, kind in ((0, signal.SIGSTOP), (1, signal.SIGKILL)):
+            etcd.signal(number, kind)
+            assert await settled(store, "x", b"%d" % (number + 1), await revision_of(store, "x"))
+            if kind == signal.SIGSTOP:
+                etcd.signal(number, signal.SIGCONT)
+        await until(lambda: len(seen) == 2)
+        assert seen == [b"1", b"2"]
+        watching.cancel()
+        await store.close()
+
+    if BINARY is None:
+        pytest.skip(MISSING)
+    with Etcd(3) as etcd:
+        asyncio.run(asyncio.wait_for(test(etcd), 90))
+
+
+@pytest.mark.slow
+def test_one_leads_whatever_is_stopped_or_killed_and_an_old_leader_writes_nothing(backend: Backend) -> None:
+    processes = {
+        name: subprocess.Popen(
+            [sys.executable, "-m", "tests.harness.coordinator.candidate", name, *backend.words(2.0)], stderr=subprocess.DEVNULL
+        )
+        for name in "abc"
+    }
+
+    async def test() -> None:
+        store = backend.store()
+        start = await store.commit({"begin": b""})
+        beats: list[tuple[int, str]] = []
+
+        async def watch() -> None:
+            async for change in store.watch(KEY, start):
+                assert change.value is not None
+                number, name = change.value.decode().split()
+                beats.append((int(number), name))
+
+        async def another(than: set[str]) -> str:
+            """Somebody else leads, and writes."""
+            await until(lambda: beats and beats[-1][1] not in than)
+            assert (await store.leader(CHIEF))[0] == beats[-1][1]
+            return beats[-1][1]
+
+        watching = asyncio.create_task(watch())
+        first = await another(set())
+        processes[first].send_signal(signal.SIGSTOP)
+        second = await another({first})
+        processes[first].send_signal(signal.SIGCONT)
+        processes[second].kill()
+        third = await another({second})
+        count = len(beats)
+        await until(lambda: len(beats) > count + 50)  # both of those that are left have had their chance
+        watching.cancel()
+        assert [number for number, _ in beats] == sorted(number for number, _ in beats)
+        assert len(set(beats)) == len({number for number, _ in beats}) == 3 and beats[-1][1] == third
+        await store.close()
+
+    try:
+        asyncio.run(asyncio.wait_for(test(), 90))
+    finally:
+        for process in processes.values():
+            process.kill()
+            process.wait(60)

@@ -1,0 +1,317 @@
+"""The chart, rendered by Helm for many values: what comes out is valid, fits together, and is what our own programs take."""
+
+import argparse
+import json
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from agent.app.settings import load
+from agent.cli.commands import check
+from agent.injector.pod import inject
+from charts.document import made
+from tests.harness.kubernetes.chart import CHART, helm, rendered
+from tests.harness.kubernetes.validation import VERSIONS, problems
+
+TOKEN = {"name": "ops", "role": "admin", "sha256": "0" * 64}
+KEY = "A" * 43 + "="
+SETS: dict[str, dict[str, Any]] = {
+    "as it is": {},
+    "with a coordinator": {"coordinator": {"enabled": True, "tokens": [TOKEN]}, "fleet": {"namespaces": ["shop"]}, "region": "eu"},
+    "everything": {
+        "coordinator": {
+            "enabled": True,
+            "store": {"kind": "etcd", "endpoints": ["http://etcd:2379"]},
+            "autoscaling": {"enabled": True},
+            "tls": {"secretName": "api-tls"},
+            "tokens": [TOKEN],
+            "config": {"log": {"level": "debug"}},
+            "nodeSelector": {"disk": "ssd"},
+            "scaling": {"namespaces": ["shop", "cart"], "externalMetrics": {"secretName": "metrics-tls"}, "keda": True},
+            "affinity": {"nodeAffinity": {}},
+        },
+        "injector": {
+            "autoscaling": {"enabled": True},
+            "failurePolicy": "Fail",
+            "defaults": {"mode": "transparent", "cache_size": "128MiB"},
+            "agentConfig": {"services": {"api": {"hosts": ["api"], "endpoints": ["api.shop:80"]}}},
+            "tolerations": [{"operator": "Exists"}],
+            "priorityClassName": "system-cluster-critical",
+            "podAnnotations": {"a": "b"},
+        },
+        "certificates": {"from": "cert-manager"},
+        "monitoring": {"monitors": True, "rules": True, "dashboards": True, "labels": {"release": "prometheus"}},
+        "networkPolicy": {"apiFrom": [{"namespaceSelector": {}}]},
+        "ipFamilies": ["ipv6", "ipv4"],
+        "image": {"repository": "registry.example:5000/pilotfish", "digest": "sha256:" + "a" * 64, "pullPolicy": "Always"},
+        "imagePullSecrets": [{"name": "registry"}],
+    },
+    "a coordinator alone": {
+        "injector": {"enabled": False},
+        "coordinator": {"enabled": True, "replicas": 1, "persistence": {"enabled": False}},
+    },
+    "certificates of one's own": {
+        "certificates": {"from": "existing", "existingSecret": "mine", "caBundle": "YQ=="},
+        "networkPolicy": {"enabled": False},
+    },
+    **{path.stem: yaml.safe_load(path.read_text()) for path in sorted((CHART / "examples").glob("*.yaml"))},
+}
+OPERATORS = {"monitoring.coreos.com/v1", "cert-manager.io/v1"}
+sets = pytest.mark.parametrize("values", SETS.values(), ids=SETS)
+
+
+def pods(objects: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The templates of all pods."""
+    found = []
+    for one in objects:
+        spec = one.get("spec") or {}
+        template = spec.get("template") or ((spec.get("jobTemplate") or {}).get("spec") or {}).get("template")
+        if template:
+            found.append(template)
+    return found
+
+
+def test_values_and_their_table_are_as_the_schema_says() -> None:
+    for path, text in made().items():
+        assert path.read_text(encoding="utf-8") == text, "run `python charts/document.py`"
+
+
+@sets
+def test_helm_has_nothing_against_it(values: dict[str, Any]) -> None:
+    report = helm().lint(str(CHART), values, strict=True)
+    assert [one for one in report["messages"] if one["severity"] > 1] == []
+    assert report["errors"] == []
+
+
+@sets
+def test_every_object_is_valid(values: dict[str, Any]) -> None:
+    objects = rendered(values)
+    names = [(one["kind"], one["metadata"].get("namespace"), one["metadata"]["name"]) for one in objects]
+    assert len(set(names)) == len(names)
+    for one in objects:
+        if one["apiVersion"] not in OPERATORS:
+            for version in VERSIONS:
+                assert problems(one, version) == [], (one["kind"], one["metadata"]["name"], version)
+
+
+def test_the_operators_objects_have_fields_that_their_operators_know() -> None:
+    known = json.loads((CHART.parents[1] / "tests" / "vectors" / "operators.json").read_text())["kinds"]
+    found = [one for one in rendered(SETS["everything"]) if one["apiVersion"] in OPERATORS]
+    assert {one["kind"] for one in found} == set(known)
+    for one in found:
+        assert unknown(one["spec"], known[one["kind"]]["spec"]) == []
+
+
+@pytest.mark.parametrize(("bundle", "is_told"), [("", True), ("YQ==", False)])
+def test_a_certificate_whose_authority_is_missing_is_told_of(bundle: str, is_told: bool) -> None:
+    """The API server would not believe the injector, and pods are made without agents."""
+    values = {"certificates": {"from": "existing", "existingSecret": "mine", "caBundle": bundle}}
+    with helm().Chart.load(str(CHART)) as chart:
+        notes = chart.render(values, name="pilotfish", namespace="pilotfish", is_install=True)["pilotfish/templates/NOTES.txt"]
+    assert ("certificates.caBundle" in notes) is is_told
+
+
+def test_injectors_that_do_not_work_keep_no_node_from_being_drained() -> None:
+    """By default a budget forbids to evict pods that are not ready while fewer are ready than it asks for."""
+    budget = next(one for one in rendered() if one["kind"] == "PodDisruptionBudget")
+    assert budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
+
+
+def test_files_that_the_coordinators_configuration_names_can_be_given_to_it() -> None:
+    """An etcd in production wants a certificate or a password."""
+    store = {"kind": "etcd", "endpoints": ["https://etcd:2379"], "authorities": "/etc/pilotfish/secret/ca.crt"}
+    objects = rendered({"coordinator": {"enabled": True, "store": store, "secretName": "etcd-client"}})
+    spec = next(one for one in objects if one["kind"] == "StatefulSet")["spec"]["template"]["spec"]
+    volume = next(one["name"] for one in spec["volumes"] if one.get("secret", {}).get("secretName") == "etcd-client")
+    mounted = {one["name"]: one["mountPath"] for one in spec["containers"][0]["volumeMounts"]}
+    assert mounted[volume] == "/etc/pilotfish/secret"
+
+
+def test_cert_manager_renews_the_injectors_certificate_under_an_authority_that_stays() -> None:
+    """With a self-signed one the API server would believe the new certificate alone while the injector still has the old one."""
+    objects = [one for one in rendered({"certificates": {"from": "cert-manager"}}) if one["apiVersion"] == "cert-manager.io/v1"]
+    issuers = {one["metadata"]["name"]: one["spec"] for one in objects if one["kind"] == "Issuer"}
+    certificates = {one["spec"]["secretName"]: one["spec"] for one in objects if one["kind"] == "Certificate"}
+    authority = certificates[issuers[certificates["pilotfish-injector-tls"]["issuerRef"]["name"]]["ca"]["secretName"]]
+    assert authority["isCA"] is True and issuers[authority["issuerRef"]["name"]] == {"selfSigned": {}}
+
+
+def unknown(document: Any, fields: Any) -> list[str]:
+    if isinstance(document, list):
+        return [name for one in document for name in unknown(one, fields)]
+    if not isinstance(document, dict) or fields is None:
+        return []
+    return [name for key, value in document.items() for name in ([key] if key not in fields else unknown(value, fields[key]))]
+
+
+@sets
+def test_pods_are_restricted_and_have_requests_and_limits(values: dict[str, Any]) -> None:
+    """The Pod Security Standard "restricted", as far as it is about what is there."""
+    objects = rendered(values)
+    for pod in pods(objects):
+        spec = pod["spec"]
+        assert spec["securityContext"]["runAsNonRoot"] is True
+        assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+        assert {kind for volume in spec.get("volumes", ()) for kind in volume if kind != "name"} <= {"configMap", "secret", "emptyDir"}
+        bound = {one["name"] for each in objects if each["kind"] == "RoleBinding" for one in each["subjects"]}
+        assert spec["automountServiceAccountToken"] is (spec["serviceAccountName"] in bound)  # who has no rights needs no token
+        assert pod["metadata"]["labels"]["pilotfish.io/inject"] == "false"
+        for container in spec["containers"]:
+            context = container["securityContext"]
+            assert (context["allowPrivilegeEscalation"], context["capabilities"]) == (False, {"drop": ["ALL"]})
+            assert context["readOnlyRootFilesystem"] is True
+            for kind in ("requests", "limits"):
+                assert set(container["resources"][kind]) == {"cpu", "memory"}
+
+
+@sets
+def test_names_lead_somewhere(values: dict[str, Any]) -> None:
+    """Selectors, ports, accounts, volumes: what one object says of another."""
+    objects = rendered(values)
+    templates = pods(objects)
+    there = {(one["kind"], one["metadata"]["name"]) for one in objects}
+    for one in objects:
+        spec = one.get("spec") or {}
+        if one["kind"] in ("Service", "NetworkPolicy", "PodDisruptionBudget"):
+            selector = spec.get("selector") or spec["podSelector"]
+            selector = selector.get("matchLabels", selector)
+            chosen = [pod for pod in templates if selector.items() <= pod["metadata"]["labels"].items()]
+            assert len(chosen) == 1, one["metadata"]["name"]
+            ports = {port["name"]: port["containerPort"] for port in chosen[0]["spec"]["containers"][0]["ports"]}
+            if one["kind"] == "Service":
+                assert {port["targetPort"] for port in spec["ports"]} <= set(ports)
+            if one["kind"] == "NetworkPolicy":
+                assert {port["port"] for rule in spec["ingress"] for port in rule.get("ports", ())} <= set(ports.values())
+        if one["kind"] == "HorizontalPodAutoscaler":
+            assert (spec["scaleTargetRef"]["kind"], spec["scaleTargetRef"]["name"]) in there
+            for metric in spec["metrics"]:
+                assert metric["containerResource"]["container"] in {pod["spec"]["containers"][0]["name"] for pod in templates}
+    for pod in templates:
+        assert ("ServiceAccount", pod["spec"]["serviceAccountName"]) in there
+        for volume in pod["spec"].get("volumes", ()):
+            if "configMap" in volume:
+                assert ("ConfigMap", volume["configMap"]["name"]) in there
+
+
+@sets
+def test_our_programs_take_the_files_of_the_config_maps(values: dict[str, Any], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    objects = rendered(values)
+    files = {name: text for one in objects if one["kind"] == "ConfigMap" for name, text in one["data"].items() if name.endswith(".yaml")}
+    assert files
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    for name in files:
+        environ = {"PILOTFISH_AGENT_ID": "pilotfish-coordinator-0"} if name == "coordinator.yaml" else {}
+        with pytest.MonkeyPatch.context() as patched:
+            for variable, value in environ.items():
+                patched.setenv(variable, value)
+            assert check.run(argparse.Namespace(config=tmp_path / name)) == 0, capsys.readouterr().err
+    if "injector.yaml" in files:
+        config = load(tmp_path / "injector.yaml", {}).injector
+        assert config is not None
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}}
+        for name in (config.agent_config, config.alone_config):
+            assert problems(inject(pod, config, files[name]).pod if name else pod, "1.37") == []
+
+
+@pytest.mark.parametrize(
+    ("section", "key"),
+    [
+        ("injector", "defaults"),
+        ("injector", "agentConfig"),
+        ("coordinator", "config"),
+        ("fleet", "namespaces"),
+        ("monitoring", "labels"),
+    ],
+)
+def test_a_key_without_a_value_is_as_none(section: str, key: str) -> None:
+    """As is left in a file where all below the key became a comment: Helm takes the default away for it."""
+    values: dict[str, Any] = {"coordinator": {"enabled": True}, "fleet": {"keyring": [KEY]}, "monitoring": {"rules": True}}
+    assert rendered({**values, section: {**values.get(section, {}), key: None}}) == rendered(values)
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ({"injektor": {}}, "injektor"),
+        ({"injector": None}, "missing property 'injector'"),
+        ({"coordinator": {"persistence": None}}, "missing property 'persistence'"),
+        ({"coordinator": {"enabled": True, "store": None}}, "missing property 'store'"),
+        ({"injector": {"replicas": "two"}}, "replicas"),
+        ({"coordinator": {"enabled": True, "replicas": 2}}, "expected 1, 3 or 5"),
+        ({"coordinator": {"enabled": True, "store": {"kind": "memory"}}}, "memory is for one replica"),
+        ({"coordinator": {"enabled": True, "autoscaling": {"enabled": True}}}, "needs coordinator.store.kind: etcd"),
+        ({"coordinator": {"enabled": True, "store": {"kind": "etcd"}}}, "store.endpoints: expected the URLs"),
+        ({"coordinator": {"enabled": True, "tokens": [{"name": "ops"}]}}, "sha256"),
+        ({"coordinator": {"config": {"logs": {}}}}, "logs"),
+        ({"injector": {"autoscaling": {"enabled": True, "min": 6, "max": 2}}}, "found min 6 and max 2"),
+        ({"injector": {"defaults": {"cache-size": "1GiB"}}}, "cache-size"),
+        ({"injector": {"defaults": {"mode": "proxies"}}}, "transparent"),
+        ({"injector": {"agentConfig": {"egres": {}}}}, "egres"),
+        ({"injector": {"defaults": {"secret": "mine"}}, "coordinator": {"enabled": True}}, "pilotfish.io/secret"),
+        ({"certificates": {"existingSecret": "mine"}}, "written over yours"),
+        ({"certificates": {"schedule": "weekly"}}, "schedule"),
+        ({"coordinator": {"enabled": True}, "fleet": {"keyring": ["c2hvcnQ="]}}, "keyring"),
+        ({"coordinator": {"enabled": True}, "fleet": {"keyring": [KEY], "existingSecret": "mine"}}, "expected one of them"),
+    ],
+)
+def test_wrong_values_are_refused_with_a_reason(values: dict[str, Any], words: str) -> None:
+    with pytest.raises(helm().HelmError, match=words):
+        rendered(values)
+
+
+def test_what_cannot_change_does_not_change_with_the_values() -> None:
+    """Selectors of Deployments and StatefulSets, and volume claims: an upgrade that changed them would be refused."""
+
+    def fixed(values: dict[str, Any]) -> list[Any]:
+        return [
+            [one["spec"][key] for key in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates") if key in one["spec"]]
+            for one in rendered(values)
+            if one["kind"] in ("Deployment", "StatefulSet")
+        ]
+
+    coordinator = {"enabled": True}
+    later = {"coordinator": {**coordinator, "replicas": 5, "podAnnotations": {"a": "b"}}, "image": {"tag": "9.9.9"}, "region": "us"}
+    assert fixed({"coordinator": coordinator}) == fixed(later)
+
+
+def test_monitors_find_ports_and_prometheus_takes_the_rules(tmp_path: Path) -> None:
+    objects = rendered(SETS["everything"])
+    services = [one for one in objects if one["kind"] == "Service"]
+    monitors = [one for one in objects if one["kind"] == "ServiceMonitor"]
+    assert len(monitors) == 2
+    for one in [*monitors, *(one for one in objects if one["kind"] == "PodMonitor")]:
+        for endpoint in one["spec"].get("endpoints") or one["spec"]["podMetricsEndpoints"]:
+            assert endpoint["honorLabels"] is True  # else `endpoint` and `namespace` of our metrics are renamed
+            assert "pilotfish" in endpoint["relabelings"][0]["replacement"]  # PilotfishAgentDown goes by that
+    for monitor in monitors:
+        wanted = monitor["spec"]["selector"]["matchLabels"].items()
+        found = [service for service in services if wanted <= service["metadata"]["labels"].items()]
+        assert len(found) == 1
+        assert {one["port"] for one in monitor["spec"]["endpoints"]} <= {port["name"] for port in found[0]["spec"]["ports"]}
+    rules = [one for one in objects if one["kind"] == "PrometheusRule"]
+    assert rules
+    for rule in rules:
+        assert rule["metadata"]["labels"]["release"] == "prometheus"
+    if shutil.which("promtool") is None:
+        pytest.skip("promtool is not installed")
+    for rule in rules:
+        (tmp_path / "rules.yaml").write_text(json.dumps(rule["spec"]))
+        done = subprocess.run(["promtool", "check", "rules", str(tmp_path / "rules.yaml")], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_dashboard_that_is_put_into_the_chart_arrives_as_it_was(tmp_path: Path) -> None:
+    shutil.copytree(CHART, tmp_path / "chart")
+    dashboard = {"title": "Fleet", "panels": [{"legendFormat": "{{ service }}", "expr": 'rate(a{b="c"}[$__rate_interval])\n'}]}
+    folder = tmp_path / "chart" / "files" / "dashboards"
+    folder.mkdir(exist_ok=True)
+    (folder / "own.json").write_text(json.dumps(dashboard, indent=2))
+    objects = rendered({"monitoring": {"dashboards": True}}, folder=tmp_path / "chart")
+    found = next(one for one in objects if one["metadata"]["name"] == "pilotfish-dashboard-own")
+    assert found["metadata"]["labels"]["grafana_dashboard"] == "1"
+    assert json.loads(found["data"]["own.json"]) == dashboard

@@ -1,0 +1,146 @@
+"""What one agent of a cluster is asked for all the time, the others hold before anybody asks them."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.cluster.mesh import Mesh
+from tests.harness.command import pilotfish
+from tests.harness.proxy.client import RawClient
+from tests.harness.redis.servers import RedisServer
+from tests.harness.wait import wait_until
+
+pytestmark = pytest.mark.xdist_group("objects hot")
+SPACES = {"catalogue": {"coherence": "ttl", "ttl": "10m"}}
+
+
+@pytest.fixture(scope="module")
+def mesh() -> Iterator[Mesh]:
+    with RedisServer() as server:
+        objects = {"namespaces": SPACES, "hot": {"rate": 20, "renew": "500ms"}}
+        tiers = {"l2": {"nodes": [server.address], "timeout": "2s", "connect_timeout": "2s"}}
+        with Mesh("a", "b", "c", objects=objects, tiers=tiers, api={"listen": "127.0.0.1:0"}) as running:
+            running.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
+            for agent in running.agents.values():
+                wait_until(lambda agent=agent: all(row["available"] for row in agent.get("/status")["tiers"]), "its tier")
+            yield running
+
+
+def api(agent: AgentProcess) -> str:
+    return str(agent.addresses["api"][0])
+
+
+def place(agent: AgentProcess) -> tuple[str, int]:
+    host, _, port = api(agent).rpartition(":")
+    return host, int(port)
+
+
+def ask(agent: AgentProcess, method: str, target: str, body: bytes = b"") -> Any:
+    with RawClient(place(agent)) as client:
+        head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n"
+        reply = client.send(head.encode() + body).reply()
+        assert reply.status in (200, 201), reply.body
+        return reply
+
+
+def shown(agent: AgentProcess) -> dict[str, Any]:
+    return dict(json.loads(ask(agent, "GET", "/v1/hot").body))
+
+
+def row(agent: AgentProcess, key: str) -> dict[str, Any]:
+    return next((each for each in shown(agent)["objects"] if each["key"] == key), {})
+
+
+def read_often(agent: AgentProcess, key: str, times: int) -> None:
+    with RawClient(place(agent)) as client:
+        for _ in range(times):
+            reply = client.send(f"GET /v1/objects/catalogue/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()).reply()
+            assert reply.status == 200
+
+
+def test_what_one_is_asked_for_all_the_time_all_come_to_hold(mesh: Mesh) -> None:
+    a, b, c = mesh.agents.values()
+    ask(a, "PUT", "/v1/objects/catalogue/front", b"1")
+    ask(a, "PUT", "/v1/objects/catalogue/cellar", b"1")
+
+    def read_and_look() -> bool:
+        read_often(a, "front", 200)
+        return all(row(each, "front").get("held") for each in (b, c))
+
+    wait_until(read_and_look, "the others to hold what is hot")
+    assert row(b, "front")["here"] == 0.0
+    assert row(b, "front")["agents"] == 1
+    assert row(b, "cellar") == {}
+    assert ask(b, "GET", "/v1/objects/catalogue/front").header("pilotfish-cache") == "l1"
+    assert ask(b, "GET", "/v1/objects/catalogue/cellar").header("pilotfish-cache") == "l2"
+
+
+def test_a_hot_object_is_renewed_though_its_time_is_long(mesh: Mesh) -> None:
+    a, b, _ = mesh.agents.values()
+    ask(a, "PUT", "/v1/objects/catalogue/front", b"2")
+
+    def renewed() -> bool:
+        read_often(a, "front", 100)
+        return bool(ask(b, "GET", "/v1/objects/catalogue/front").body == b"2")
+
+    wait_until(renewed, "the new value, ten minutes before the old one's time is over")
+
+
+def test_people_see_what_is_hot_and_the_planner_of_slots_gets_what_redis_is_asked_for(mesh: Mesh) -> None:
+    a = mesh.agents["a"]
+    done = pilotfish("objects", "hot", "--api", api(a))
+    assert "front" in done.stdout
+    assert "catalogue" in done.stdout
+    for _ in range(30):  # what is nowhere is asked of Redis each time
+        with RawClient(place(a)) as client:
+            assert client.send(b"GET /v1/objects/catalogue/nowhere HTTP/1.1\r\nHost: localhost\r\n\r\n").reply().status == 404
+    keys = shown(a)["keys"]
+    assert max(keys, key=keys.__getitem__) == "pf:o:catalogue:{nowhere}"
+    text = a.call("/metrics")[1]
+    assert b"pilotfish_object_hot 1.0" in (text if isinstance(text, bytes) else text.encode())
+
+
+@pytest.mark.slow
+def test_without_redis_all_hold_it_too_though_its_home_came_later_than_it() -> None:
+    keys = [f"k{number}" for number in range(8)]
+    objects = {"namespaces": SPACES, "hot": {"rate": 20, "renew": "500ms"}}
+
+    def peers(name: str) -> dict[str, Any]:
+        return {"peers": {"bind": f"{mesh.hosts[name]}:0", "timeout": "2s", "warm": {"enabled": False}}}
+
+    mesh = Mesh("a", "b", "c", objects=objects, api={"listen": "127.0.0.1:0"}, each=peers)
+    try:
+        a = mesh.start("a")
+        for key in keys:
+            ask(a, "PUT", f"/v1/objects/catalogue/{key}", b"1")
+        others = [mesh.start(name) for name in ("b", "c")]
+
+        def read_and_look() -> bool:
+            for key in keys:
+                read_often(a, key, 50)
+            return all(row(each, key).get("held") for each in others for key in keys)
+
+        wait_until(read_and_look, "the others to hold what is hot")
+        for key in keys:
+            ask(others[0], "DELETE", f"/v1/objects/catalogue/{key}")
+        kept = [key for key in keys if status(a, key) == 200]
+        assert kept, "those that are at home elsewhere: nobody tells of changes in this mode"
+
+        def renewed() -> float:
+            for key in kept:
+                read_often(a, key, 50)
+            return a.metric("pilotfish_object_hot_fetches_total", outcome="renewed")
+
+        enough = renewed() + 3 * len(kept)
+        wait_until(lambda: renewed() >= enough, "the first to renew what it has, and to tell of it")
+        assert [status(others[0], key) for key in keys] == [404] * len(keys), "what was deleted is not brought back"
+    finally:
+        mesh.__exit__(None, None, None)
+
+
+def status(agent: AgentProcess, key: str) -> int:
+    with RawClient(place(agent)) as client:
+        return client.send(f"GET /v1/objects/catalogue/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()).reply().status

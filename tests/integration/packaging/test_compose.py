@@ -1,0 +1,144 @@
+"""docker/ without an engine: Compose reads the file, what it mounts is there, programs take their configuration."""
+
+import argparse
+import importlib
+import json
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from agent.app.settings import load
+from agent.cli.main import COMMANDS
+from tests.harness.packaging.compose import Composed
+from tests.harness.programs import require_program
+from tests.harness.wait import wait_until
+from tests.integration.cli.test_documented_commands import shell_lines
+
+ROOT = Path(__file__).resolve().parents[3]
+DOCKER = ROOT / "docker"
+SCRIPTS = sorted(DOCKER.glob("*/*.sh"))
+
+
+def said(*words: str) -> str:
+    done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def services() -> dict[str, Any]:
+    """Every service, with what anchors, defaults and profiles make of it."""
+    words = ("--file", "docker/compose.yaml", "--profile", "*", "config", "--format", "json")
+    found: dict[str, Any] = json.loads(said(require_program("docker-compose"), *words))["services"]
+    return found
+
+
+def test_compose_takes_the_file_and_all_that_it_mounts_is_there(services: dict[str, Any]) -> None:
+    assert {"coordinator", "eu-1-agent", "us-2-agent", "ap-1", "redis-3", "postgres-replica-2", "prometheus", "grafana", "kafka"} <= set(
+        services
+    )
+    for name, service in services.items():
+        for volume in service.get("volumes", ()):
+            assert volume["type"] == "volume" or Path(volume["source"]).exists(), (name, volume)
+        for port in service.get("ports", ()):
+            assert port["host_ip"] == "127.0.0.1", name
+
+
+def test_every_agent_and_coordinator_takes_its_configuration(services: dict[str, Any]) -> None:
+    ours = {name: service for name, service in services.items() if service.get("image") == "pilotfish:local"}
+    assert len(ours) == 11
+    seen = set()
+    for name, service in ours.items():
+        kind, option, inside = service["command"]
+        assert (kind, option) in {("agent", "--config"), ("coordinator", "--config")}
+        settings = load(DOCKER / "etc" / Path(inside).name, service.get("environment") or {})
+        seen.add(settings.agent.id)
+        known = {
+            endpoint if isinstance(endpoint, str) else endpoint.address for one in settings.services.values() for endpoint in one.endpoints
+        }
+        assert {address.partition(":")[0] for address in known} <= set(services), name
+        assert service["read_only"] and service["cap_drop"] == ["ALL"]
+    assert len(seen) == 11
+
+
+def test_each_image_of_ours_is_built_once(services: dict[str, Any]) -> None:
+    """Compose builds side by side, and an engine refuses the second image of a name: `image … already exists`."""
+    ours = [one for one in services.values() if one["image"].endswith(":local")]
+    built = [one for one in ours if "build" in one]
+    assert sorted(one["image"] for one in built) == sorted({one["image"] for one in ours})
+    assert not any(one.get("profiles") for one in built)
+    assert {one["pull_policy"] for one in ours} == {"never"}
+
+
+def test_the_image_is_built_from_what_is_there() -> None:
+    said(require_program("hadolint"), "docker/Dockerfile")
+    ignored = (ROOT / ".dockerignore").read_text(encoding="utf-8").split()
+    for line in (DOCKER / "Dockerfile").read_text(encoding="utf-8").splitlines():
+        if line.startswith("COPY ") and "--from" not in line:
+            for name in line.split()[1:-1]:
+                assert (ROOT / name).exists() and name not in ignored, name
+
+
+def test_prometheus_takes_its_file_and_scrapes_every_agent(services: dict[str, Any], tmp_path: Path) -> None:
+    config = (DOCKER / "prometheus.yaml").read_text(encoding="utf-8")
+    rules = next(one for one in services["prometheus"]["volumes"] if one["target"] == "/etc/prometheus/rules")
+    (tmp_path / "prometheus.yaml").write_text(config.replace(rules["target"], rules["source"]), encoding="utf-8")
+    scraped = yaml.safe_load(config)["scrape_configs"][0]
+    hosts = [target.partition(":")[0] for target in scraped["static_configs"][0]["targets"]] + scraped["dns_sd_configs"][0]["names"]
+    agents = {(one.get("network_mode") or f"service:{name}")[8:] for name, one in services.items() if one.get("image") == "pilotfish:local"}
+    assert set(hosts) == agents
+    said(require_program("promtool"), "check", "config", str(tmp_path / "prometheus.yaml"))
+
+
+def test_grafana_finds_its_dashboards_and_prometheus(services: dict[str, Any]) -> None:
+    provider = yaml.safe_load((DOCKER / "grafana" / "dashboards.yaml").read_text(encoding="utf-8"))["providers"][0]
+    mounted = {one["target"]: Path(one["source"]) for one in services["grafana"]["volumes"]}
+    assert len(list(mounted[provider["options"]["path"]].glob("*.json"))) >= 5
+    source = yaml.safe_load((DOCKER / "grafana" / "datasources.yaml").read_text(encoding="utf-8"))["datasources"][0]
+    assert source["url"] == "http://prometheus:9090"
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
+def test_scripts_are_sound(script: Path) -> None:
+    said(require_program("shellcheck"), str(script))
+
+
+def test_the_commands_of_the_page_name_services_and_options_that_there_are(services: dict[str, Any]) -> None:
+    lines = [shlex.split(line) for line in shell_lines(ROOT / "docs" / "laptop.md")]
+    for words in lines:
+        if words[0] == "docker":
+            assert words[1:4] == ["compose", "--file", "docker/compose.yaml"]
+            assert words[4] == "up" or words[5] in services
+        if "pilotfish" in words:
+            command, *options = words[words.index("pilotfish") + 1 :]
+            parser = argparse.ArgumentParser()
+            importlib.import_module(COMMANDS[command][0]).add_arguments(parser)
+            parser.parse_args(options)
+    assert len(lines) == 5
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.getuid() != 0, reason="networks of its own need root")
+def test_services_find_each_other_when_their_commands_run_in_such_networks(services: dict[str, Any], tmp_path: Path) -> None:
+    """Two agents with their applications, the coordinator, and Redis, which becomes a cluster."""
+    require_program("redis-cli")
+    names = ["redis-1", "redis-2", "redis-3", "redis-cluster", "coordinator", "eu-1", "eu-1-agent", "eu-2", "eu-2-agent"]
+    with Composed(services, names, tmp_path) as composed:
+
+        def asked(url: str) -> Any:
+            return json.loads(composed.said("redis-1", "curl", "--silent", "--fail", url) or "{}")
+
+        wait_until(lambda: asked("http://coordinator:15040/v1/overview").get("counts", {}).get("alive") == 2, "both agents to report")
+        assert wait_until(lambda: asked("http://eu-1:15001/chat/now"), "an answer")["instance"] in {"eu-1", "eu-2"}
+        assert composed.processes["redis-cluster"].wait(60) == 0
+        status = [sys.executable, "-m", "agent", "status", "--once"]
+        wait_until(lambda: "3 of 3 nodes well" in composed.said("eu-1-agent", *status), "the agents' L2")
+        healthy = [sys.executable, "-m", "agent", "pod", "await", "--timeout", "0s"]
+        for name in ("coordinator", "eu-1-agent"):
+            assert subprocess.run(composed.inside(name, *healthy), cwd=ROOT, check=False).returncode == 0, name

@@ -1,0 +1,85 @@
+"""The probe listener runs the probes that a pod declares, and nothing else."""
+
+import asyncio
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+from aiohttp import ClientSession
+from msgspec.structs import replace
+
+from agent.core.probes import probe_config
+from agent.runtime.probes import ProbeServer
+from tests.harness.net.certificate_authority import Authority
+from tests.harness.proxy.upstream import Upstream, response
+from tests.unit.injector.test_pod import agent_of, injected, pod
+
+
+def status(handler, declared, port, method="GET", path=None, headers=None):
+    """Inject a pod with this probe, and send its listener a request: by default the kubelet's."""
+    probe = {handler: {"port": 8080, **declared}, "timeoutSeconds": 30}
+    spec = injected(pod({"mode": "transparent", "inbound-port": "8080"}, {"readinessProbe": probe}))
+    path = path or spec["containers"][0]["readinessProbe"]["httpGet"]["path"]
+    config = replace(probe_config(agent_of(spec)["command"][-1]), hosts=("127.0.0.1",), port=0, application_port=port)
+
+    async def send():
+        server = ProbeServer(config)
+        url = f"http://127.0.0.1:{await server.start()}{path}"
+        try:
+            async with ClientSession() as session, session.request(method, url, headers=headers) as reply:
+                return reply.status
+        finally:
+            await server.stop()
+
+    return asyncio.run(send())
+
+
+def test_only_the_declared_request_reaches_the_application():
+    declared, key = {"path": "/ok?full=1", "httpHeaders": [{"name": "X-Key", "value": "$(k)"}]}, {"X-Key": "$(k)"}
+    with Upstream(response("ok")) as app:
+        for method, path, headers in (("POST", None, key), ("GET", "/orders", key), ("GET", "/ok?full=2", key), ("GET", None, {})):
+            assert status("httpGet", declared, app.port, method, path, headers) == 403
+        assert status("httpGet", declared, app.port, headers={**key, "X-User": "ann"}) == 200
+        (request,) = app.requests
+        assert (request.target, request.header("X-Key"), request.header("X-User")) == ("/ok?full=1", "$(k)", None)
+
+
+def test_a_local_redirect_is_followed():
+    with Upstream(lambda request: response("", 302, [("Location", "/b")]) if request.target == "/a" else response("", 500)) as app:
+        assert status("httpGet", {"path": "/a"}, app.port) == 500
+
+
+def test_a_tcp_probe_fails_until_the_application_listens():
+    with socket.socket() as app:
+        app.bind(("127.0.0.1", 0))
+        assert status("tcpSocket", {}, app.getsockname()[1]) == 503
+        app.listen()
+        assert status("tcpSocket", {}, app.getsockname()[1]) == 200
+
+
+@pytest.mark.parametrize(("service", "expected"), [("up", 200), ("down", 503)])
+def test_a_grpc_probe_reports_the_serving_status(service, expected):
+    check = grpc.unary_unary_rpc_method_handler(lambda request, _: b"\x08\1" if request == b"\n\2up" else b"\x08\2")
+    with ThreadPoolExecutor(1) as pool:
+        app = grpc.server(pool, [grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": check})])
+        port = app.add_insecure_port("127.0.0.1:0")
+        app.start()
+        try:
+            assert status("grpc", {"service": service}, port) == expected
+        finally:
+            app.stop(0).wait()
+
+
+def test_an_https_probe_accepts_any_certificate(tmp_path):
+    files = Authority().write(tmp_path, "spiffe://test/app")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    with socket.create_server(("127.0.0.1", 0)) as app, ThreadPoolExecutor(1) as pool:
+        app.settimeout(30)
+        result = pool.submit(status, "httpGet", {"scheme": "HTTPS", "path": "ok"}, app.getsockname()[1])
+        with context.wrap_socket(app.accept()[0], server_side=True) as connection:
+            assert connection.recv(4096).startswith(b"GET /ok ")
+            connection.sendall(response("ok"))
+        assert result.result() == 200

@@ -1,0 +1,211 @@
+"""Getting to a Redis that asks for something: TLS, a user, passwords of Sentinels; and to something that is no Redis."""
+
+import asyncio
+import re
+import socket
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+import uvloop
+
+from agent.runtime.redis.config import TierConfig, TierTls
+from agent.runtime.redis.connect import connect
+from agent.runtime.redis.connection import Connection
+from agent.runtime.redis.interfaces import Leased, Stored, TierError
+from tests.harness.agent import ROOT
+from tests.harness.net.certificate_authority import Authority
+from tests.harness.redis.program import binary
+from tests.harness.redis.servers import RedisSentinel, RedisServer
+from tests.harness.redis.tiers import new_key, record, settings, started, version
+
+pytestmark = pytest.mark.xdist_group("redis trouble")
+
+TLS_PORT = 6380
+LONG_MS = 60_000
+
+
+async def round_trip(config: TierConfig) -> None:
+    tier = await started(config)
+    key = new_key()
+    assert await tier.put(key, record(version(1)), LONG_MS) == Stored()
+    assert await tier.get(key) == record(version(1))
+    await tier.close()
+
+
+async def refusal(config: TierConfig, host: str, port: int) -> TierError:
+    with pytest.raises(TierError) as refused:
+        await connect(config, host, port)
+    return refused.value
+
+
+def test_tls_with_certificates_on_both_sides(tmp_path: Path) -> None:
+    if "tls-cert-file" not in subprocess.run([binary(), "--tls-port", "1", "--port", "0"], capture_output=True, text=True).stdout:
+        pytest.skip("this redis-server was built without TLS")
+    authority = Authority()
+    theirs, ours, strangers = (
+        authority.write(tmp_path / "redis"),
+        authority.write(tmp_path / "agent"),
+        Authority().write(tmp_path / "other"),
+    )
+    files = {"tls_cert_file": theirs.certificate, "tls_key_file": theirs.key, "tls_ca_cert_file": theirs.authorities}
+
+    async def scenario() -> None:
+        with RedisServer(tls_port=TLS_PORT, **files) as server:
+            place = f"{server.host}:{TLS_PORT}"
+
+            def with_tls(tls: TierTls) -> TierConfig:
+                return TierConfig(nodes=(place,), tls=tls, timeout=5.0, connect_timeout=5.0)
+
+            good = TierTls(authorities=str(ours.authorities), certificate=str(ours.certificate), key=str(ours.key), server_name="nobody")
+            await round_trip(with_tls(good))
+            for wrong, words in (
+                (TierTls(authorities=str(ours.authorities), certificate=str(ours.certificate), key=str(ours.key)), "TLS"),
+                (TierTls(authorities=str(strangers.authorities), server_name="nobody"), "CERTIFICATE_VERIFY_FAILED"),
+                (TierTls(authorities=str(tmp_path / "none"), server_name="nobody"), "TLS files cannot be used"),
+            ):
+                error = await refusal(with_tls(wrong), server.host, TLS_PORT)
+                assert error.reason == "refused" and words in str(error)
+
+    uvloop.run(scenario())
+
+
+def test_a_user_with_few_rights(tmp_path: Path) -> None:
+    secret = tmp_path / "password"
+    secret.write_text("only-this\n")
+
+    async def scenario() -> None:
+        with RedisServer() as server:
+            rights = re.search(r"`~<prefix>:\* ([^`]+)`", (ROOT / "docs" / "tiers.md").read_text())
+            assert rights is not None
+            server.cli("ACL", "SETUSER", "web", "on", ">only-this", "~pf:*", *rights[1].split())
+            config = settings(server, username="web", password_file=str(secret))
+            await round_trip(config)
+            tier = await started(config)
+            assert isinstance(await tier.get_or_lease(new_key(), 7, 60_000), Leased)
+            await tier.close()
+            tier = await started(settings(server, username="web", password_file=str(secret), prefix="other"))
+            with pytest.raises(TierError) as refused:
+                await tier.get(new_key())
+            assert refused.value.reason == "refused"
+            await tier.close()
+            error = await refusal(settings(server, username="web", password_file=str(tmp_path / "none")), server.host, server.port)
+            assert error.reason == "refused" and "cannot be read" in str(error)
+
+    uvloop.run(scenario())
+
+
+def test_sentinels_with_a_password_of_their_own(tmp_path: Path) -> None:
+    for name in ("of-redis", "of-sentinels"):
+        (tmp_path / name).write_text(name)
+
+    async def scenario() -> None:
+        with RedisSentinel(replicas=0, sentinels=1, password="of-redis", sentinel_password="of-sentinels") as sentinels:
+            files = {"password_file": str(tmp_path / "of-redis"), "sentinel_password_file": str(tmp_path / "of-sentinels")}
+            await round_trip(settings(sentinels, **files))
+
+    uvloop.run(scenario())
+
+
+def test_another_database(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        with RedisServer() as server:
+            await round_trip(settings(server, database=3))
+            assert "db3" in server.info("keyspace") and "db0" not in server.info("keyspace")
+            assert (await refusal(settings(server, database=99), server.host, server.port)).reason == "protocol"
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("said", "reason"),
+    [
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "gone"),
+        (b"+OK\r\n+OK\r\n+nobody asked for this\r\n", "gone"),
+        (b"-ERR unknown command 'HELLO', with args beginning with: '3' 'AUTH' 'default' 'the-password'\r\n", "refused"),
+        (b"-ERR max number of clients reached\r\n", "protocol"),
+        (b"-LOADING Redis is loading the dataset in memory\r\n", "loading"),
+        (b"", "gone"),
+    ],
+)
+def test_what_is_no_redis_or_not_ready_is_told_apart(said: bytes, reason: str) -> None:
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(100)
+        writer.write(said)
+        writer.close()
+
+    async def scenario() -> None:
+        server = await asyncio.start_server(answer, "127.0.0.1", 0)
+        port = server.sockets[0].getsockname()[1]
+
+        async def ask() -> None:
+            lane = await connect(TierConfig(nodes=(f"127.0.0.1:{port}",)), "127.0.0.1", port)
+            await lane.call("PING")
+
+        with pytest.raises(TierError) as failed:
+            await ask()
+        assert failed.value.reason == reason and "the-password" not in str(failed.value)
+        server.close()
+
+    uvloop.run(scenario())
+
+
+def test_a_process_that_was_held_up_does_not_blame_redis() -> None:
+    """What holds it up is another connection's data: timers are due, then, before anything is sent or read."""
+
+    async def scenario() -> None:
+        ours, theirs = socket.socketpair()
+        with RedisServer() as server, ours, theirs:
+            lane = await connect(settings(server, timeout=0.5), server.host, server.port)
+            asyncio.get_running_loop().add_reader(ours, lambda: time.sleep(0.8) if ours.recv(1) else None)
+            for _ in range(2):
+                answers = [lane.call("PING") for _ in range(3)]
+                theirs.send(b"x")
+                assert await asyncio.gather(*answers) == [b"PONG"] * 3
+            asyncio.get_running_loop().remove_reader(ours)
+            lane.close()
+
+    uvloop.run(scenario())
+
+
+def test_calls_wait_in_line_and_too_much_to_send_is_refused() -> None:
+    """A server that reads nothing: what waits to be sent has a bound."""
+
+    async def scenario() -> None:
+        async def swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await asyncio.sleep(60)
+
+        server = await asyncio.start_server(swallow, "127.0.0.1", 0, limit=1024)
+        loop = asyncio.get_running_loop()
+        ended: asyncio.Future[str] = loop.create_future()
+        lane = Connection(loop, 0.3, lambda lane, why: ended.set_result(why))
+        await loop.create_connection(lambda: lane, *server.sockets[0].getsockname()[:2])
+        block = b"x" * 4_000_000
+        calls = [lane.call("SET", "key", block) for _ in range(20)]
+        reasons = [error.reason for error in await asyncio.gather(*calls, return_exceptions=True) if isinstance(error, TierError)]
+        assert len(reasons) == 20 and 5 < reasons.count("busy") < 15 and set(reasons) == {"busy", "timeout"}
+        assert "nothing was answered" in await asyncio.wait_for(ended, 60) and lane.in_flight == 0
+        server.close()
+
+    uvloop.run(scenario())
+
+
+def test_a_late_answer_is_nobody_elses() -> None:
+    async def answer_the_third(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        for _ in range(3):
+            await reader.readuntil(b"PING\r\n")
+        writer.write(b"+first\r\n+second\r\n+third\r\n")
+
+    async def scenario() -> None:
+        server = await asyncio.start_server(answer_the_third, "127.0.0.1", 0)
+        loop = asyncio.get_running_loop()
+        lane = Connection(loop, 20.0, lambda lane, why: None)
+        await loop.create_connection(lambda: lane, *server.sockets[0].getsockname()[:2])
+        with pytest.raises(TierError, match="timeout"):
+            await lane.call("PING", timeout_s=0.02)
+        assert await asyncio.gather(lane.call("PING"), lane.call("PING")) == [b"second", b"third"]
+        lane.close()
+        server.close()
+
+    uvloop.run(scenario())

@@ -1,0 +1,244 @@
+"""A tier on a real cluster whose primary dies and whose slots move, and on one that Sentinels fail over, under load all the while."""
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+import uvloop
+
+from agent.core.rediscluster.slots import key_slot
+from agent.runtime.redis.interfaces import Leased, Stored, TierError
+from agent.runtime.redis.topology import parse_slots
+from tests.harness.redis.servers import RedisCluster, RedisSentinel
+from tests.harness.redis.tier_load import Load
+from tests.harness.redis.tiers import new_key, record, settings, started, version
+
+pytestmark = pytest.mark.xdist_group("redis failover")
+
+TIMEOUT_S = 0.1
+PATIENT_S = 5.0
+LONG_MS = 60_000
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[RedisCluster]:
+    with RedisCluster() as one:
+        yield one
+
+
+@pytest.mark.slow
+def test_slots_that_move_under_load_lose_nothing_and_fail_no_call(cluster: RedisCluster) -> None:
+    """Slots go from each primary to the next, key by key: MOVED and ASK, and no TRYAGAIN, as a record and its lease have one key."""
+
+    async def scenario() -> None:
+        tier = await started(settings(cluster, timeout=PATIENT_S))
+        async with Load(tier, batches=True) as load:
+            leased, refreshed = new_key(), new_key()
+            await tier.put(refreshed, record(version(1)), LONG_MS)
+            assert await tier.get_or_lease(leased, 7, LONG_MS) == Leased(7, None)
+            assert await tier.get_or_lease(refreshed, 8, LONG_MS, seen=version(1)) == Leased(8, record(version(1)))
+            names = [tier.names.record(*key) for key in [leased, refreshed, *[key for keys in load.keys for key in keys[:1]]]]
+            assert [key_slot(name) for name in names] == [cluster.slot(name.decode()) for name in names]
+            moved = 0
+            for slot in sorted({key_slot(name) for name in names}):
+                owner = cluster.nodes.index(cluster.primary_of(slot))
+                moved += await asyncio.to_thread(cluster.move, slot, cluster.nodes[(owner + 1) % 3], 1, 0.1)
+            await load.until_more()
+            assert moved >= 2 and tier.client.redirected > 0
+            assert not load.wrong and not load.errors
+            assert await tier.put(leased, record(version(2)), LONG_MS, token=7) == Stored(), "a lease moves with its key"
+            assert await tier.put(refreshed, record(version(2)), LONG_MS, token=8) == Stored()
+        await tier.close()
+
+    uvloop.run(scenario())
+
+
+def test_two_keys_of_a_slot_on_the_move_are_asked_for_until_it_has_arrived(cluster: RedisCluster) -> None:
+    """What a tier never asks, as a record has one key; but whoever did would not be told TRYAGAIN, or a half."""
+
+    async def scenario() -> None:
+        tier = await started(settings(cluster, timeout=PATIENT_S))
+        slot = cluster.slot("{both}")
+        source = cluster.primary_of(slot)
+        target = next(cluster.primary_of(other) for other in (0, 8000, 16000) if cluster.primary_of(other) is not source)
+        words = ("MGET", "{both}1", "{both}2")
+        assert await tier.client.call(b"{both}", ("SET", "{both}1", "value"), True) == b"OK"
+        target.cli("CLUSTER", "SETSLOT", slot, "IMPORTING", cluster.id_of(source))
+        source.cli("CLUSTER", "SETSLOT", slot, "MIGRATING", cluster.id_of(target))
+        brief = await started(settings(cluster, timeout=1.0))
+        with pytest.raises(TierError, match="moved: no answer but TRYAGAIN"):
+            await brief.client.call(b"{both}", words, False)
+        await brief.close()
+        asked = asyncio.ensure_future(tier.client.call(b"{both}", words, False))
+        await asyncio.to_thread(cluster.move, slot, target)
+        assert await asked == [b"value", None]
+        await tier.close()
+
+    uvloop.run(scenario())
+
+
+def test_a_new_client_reads_what_was_moved_and_asks_for_the_slots_once(cluster: RedisCluster) -> None:
+    async def scenario() -> None:
+        tier = await started(settings(cluster, timeout=PATIENT_S))
+        keys = [new_key() for _ in range(50)]
+        assert await tier.put_many([(key, record(version(1)), LONG_MS) for key in keys]) == [Stored()] * 50
+        assert await tier.get_many(keys) == [record(version(1))] * 50
+        assert tier.client.redirected == 0 and tier.client.roster.refreshed == 1
+        assert {node.name for node in tier.client.roster.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
+        await tier.close()
+
+    uvloop.run(scenario())
+
+
+def test_a_planned_failover_loses_nothing_and_fails_no_call() -> None:
+    """CLUSTER FAILOVER: the primary holds its clients up until its replica has everything, and then sends them there. The nodes are patient
+    with each other: on a busy machine they would take one another for dead, and what they then answer is no planned failover's."""
+
+    async def scenario(cluster: RedisCluster) -> None:
+        tier = await started(settings(cluster, timeout=3 * PATIENT_S))
+        async with Load(tier, batches=True) as load:
+            for slot in (0, 16000):
+                primary = cluster.primary_of(slot)
+                (replica,) = cluster.replicas_of(primary)
+                await asyncio.to_thread(replica.cli, "CLUSTER", "FAILOVER")
+                await load.until(lambda replica=replica, slot=slot: cluster.primary_of(slot) is replica, "the replica to take over")  # type: ignore[misc]
+                await load.until_more()
+            assert not load.wrong and not load.errors, (load.wrong, tier.figures.errors)
+            assert {node.name for node in tier.client.roster.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
+        await tier.close()
+        await asyncio.to_thread(cluster.wait_ok)
+
+    with RedisCluster(cluster_node_timeout=15_000) as cluster:
+        uvloop.run(scenario(cluster))
+
+
+@pytest.mark.slow
+def test_one_node_that_is_slow_or_full_is_no_trouble_for_the_others(cluster: RedisCluster) -> None:
+    async def scenario() -> None:
+        tier = await started(settings(cluster, timeout=3 * TIMEOUT_S))
+        async with Load(tier) as load:
+            ill = cluster.primary_of(0)
+            (node,) = [node for node in tier.client.roster.serving if node.name == ill.address]
+            others = [other for other in tier.client.roster.serving if other is not node]
+            ill.lag(2000)  # while it answers other nodes, so that none takes over
+            assert await load.until(lambda: node.reads.why == "timeout", "the node's breaker to open") <= 1.0 + load.lag_s
+            await load.until_more()
+            await load.until(lambda: node.reads.why is node.writes.why is None, "the node to be back")
+            ill.fill()
+            try:
+                await load.until(lambda: node.writes.why == "full", "the node's breaker of writes to open")
+                await load.until_more()
+                assert node.reads.why is None
+            finally:
+                ill.empty_out()
+            await load.until(lambda: node.writes.why is None, "the node to be back")
+            assert not load.wrong and sum(other.reads.opened + other.writes.opened for other in others) == 0
+        await tier.close()
+
+    uvloop.run(scenario())
+
+
+def test_a_primary_that_dies_is_replaced_and_the_others_serve_on(cluster: RedisCluster) -> None:
+    async def scenario() -> None:
+        tier = await started(settings(cluster, timeout=TIMEOUT_S))
+        for node in cluster.nodes:
+            node.cli("CONFIG", "SET", "cluster-require-full-coverage", "no")
+        async with Load(tier, lossy=True) as load:
+            slot = key_slot(tier.names.record(*load.keys[0][0]))
+            killed = cluster.primary_of(slot)
+            (node,) = [node for node in tier.client.roster.serving if node.name == killed.address]
+            killed.kill()
+            assert await load.until(lambda: node.reads.why == "gone", "the node's breaker to open") <= 1.0 + load.lag_s
+            assert tier.available, "the other nodes are asked"
+            with pytest.raises(TierError) as refused:
+                await tier.get(load.keys[0][0])
+            assert (refused.value.reason, refused.value.why) == ("open", "gone")
+            await load.until_more()
+            promoted = await asyncio.to_thread(cluster.wait_taken_over, killed, slot)
+            await load.until(lambda: promoted.address in {one.name for one in tier.client.roster.serving}, "the new primary to be known")
+            await load.until(lambda: node not in tier.client.roster.serving, "the dead one to be forgotten")
+            key = load.keys[0][0]
+            assert await tier.put(key, record(version(1 << 20), key.key + b"=%d" % (1 << 20)), LONG_MS) == Stored()
+            await load.until_more()
+            assert not load.wrong
+            assert {reason for _, reason in load.errors} <= {"open", "gone", "timeout", "cluster_down", "moved", "loading"}
+            killed.restart()
+            await asyncio.to_thread(cluster.wait_ok)
+            before = sum(load.errors.values())
+            await load.until_more(100)
+            assert sum(load.errors.values()) == before and not load.wrong
+        await tier.close()
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.slow
+def test_a_cluster_that_is_down_says_so_and_comes_back(cluster: RedisCluster) -> None:
+    """A primary stalls; without full coverage nobody answers until its replica has taken over."""
+
+    async def scenario() -> None:
+        tier = await started(settings(cluster, timeout=TIMEOUT_S))
+        for node in cluster.nodes:
+            node.cli("CONFIG", "SET", "cluster-require-full-coverage", "yes")
+        async with Load(tier, lossy=True) as load:
+            stalled = cluster.primary_of(key_slot(tier.names.record(*load.keys[0][0])))
+            (node,) = [node for node in tier.client.roster.serving if node.name == stalled.address]
+            stalled.pause()
+            try:
+                assert await load.until(lambda: node.reads.why is not None, "the node's breaker to open") <= 1.0 + load.lag_s
+                await load.until(lambda: node not in tier.client.roster.serving, "another to take over")
+                await load.until_more()
+            finally:
+                stalled.resume()
+            await load.until_more(100)
+            assert not load.wrong and "cluster_down" in {reason for _, reason in load.errors}
+        await tier.close()
+        await asyncio.to_thread(cluster.wait_ok)
+
+    uvloop.run(scenario())
+
+
+def test_sentinels_fail_a_primary_over() -> None:
+    async def scenario() -> None:
+        with RedisSentinel() as sentinels:
+            tier = await started(settings(sentinels, timeout=TIMEOUT_S))
+            async with Load(tier, lossy=True) as load:
+                first = sentinels.primary
+                assert [node.name for node in tier.client.roster.serving] == [first.address]
+                first.kill()
+                assert await load.until(lambda: not tier.available, "the breaker to open") <= 1.0 + load.lag_s
+                await load.until(lambda: [node.name for node in tier.client.roster.serving] != [first.address], "the new primary")
+                await load.until_more()
+                await load.until(lambda: [node.name for node in tier.client.roster.serving] == [sentinels.primary.address], "one view")
+                assert not load.wrong
+                sentinels.sentinels[0].kill()
+                before = sum(load.errors.values())
+                await load.until_more(100)
+                assert sum(load.errors.values()) == before, "a Sentinel's death is nobody's trouble"
+            await tier.close()
+
+    uvloop.run(scenario())
+
+
+def test_sentinels_that_do_not_know_the_primary() -> None:
+    async def scenario() -> None:
+        with RedisSentinel() as sentinels:
+            tier = await started(settings(sentinels, master="another", timeout=TIMEOUT_S))
+            async with asyncio.timeout(60):
+                while tier.available:  # noqa: ASYNC110 (nothing tells)
+                    await asyncio.sleep(0.01)
+            with pytest.raises(TierError, match="knows no 'another'"):
+                await tier.get(new_key())
+            await tier.close()
+
+    uvloop.run(scenario())
+
+
+@pytest.mark.parametrize("answer", [None, 5, [[0]], [[0, 16384, [b"a", 1]]], [[5, 4, [b"a", 1]]], [[0, 1, []]], [[0, 1, [b"\xff", 1]]]])
+def test_slots_that_make_no_sense_are_an_error(answer: object) -> None:
+    with pytest.raises(TierError, match="protocol"):
+        parse_slots(answer, ("a", 1))
+
+
+def test_a_node_that_does_not_know_its_own_address_is_the_one_that_was_asked() -> None:
+    assert parse_slots([[0, 5, [b"", 7, b"id"]], [6, 9, [None, 0]]], ("a", 1)) == [(0, 5, ("a", 7)), (6, 9, ("a", 1))]

@@ -1,0 +1,44 @@
+"""Exclusive shards of real processes, while an owner is stopped and goes on, and the leader of the coordinators is killed."""
+
+import signal
+
+import pytest
+
+from tests.harness.coordinator.processes import Coordinators
+from tests.harness.coordinator.shards import ShardFleet, Traffic, overlaps
+from tests.harness.wait import wait_until
+
+pytestmark = pytest.mark.xdist_group("shards_faults")
+
+
+@pytest.mark.slow
+def test_no_key_has_two_owners_when_one_hangs_and_the_leader_is_killed() -> None:
+    names = ("web-1", "web-2", "web-3")
+    with Coordinators("a", "b", "c") as heads:
+        chief = heads.chief()
+        with ShardFleet(list(heads.agents.values()), "exclusive", interval="600s", hold="60s") as fleet:
+            fleet.start(*names, "front-1")
+            fleet.settled(*names)
+            with Traffic([fleet.agents["front-1"].egress], clients=6, post_share=0.0, takes_s=0.02) as traffic:
+                wait_until(lambda: len(traffic.answered) > 100, "traffic")
+                fleet.agents["web-2"].signal(signal.SIGSTOP)
+                try:
+                    fleet.settled("web-1", "web-3")
+                finally:
+                    fleet.agents["web-2"].signal(signal.SIGCONT)
+                fleet.settled(*names)
+                heads.agents[chief].kill()
+                heads.chief()
+                fleet.agents["web-1"].kill()  # nobody but the new leader can give its shards to others
+                fleet.settled("web-2", "web-3")
+                seen = len(traffic.answered)
+                wait_until(lambda: len(traffic.answered) > seen + 100, "traffic after it")
+            assert traffic.failed == []
+            assert overlaps(fleet.owners.values()) == []
+            generations: dict[str, int] = {}
+            for _, path, shard in sorted(
+                (began, path, shard) for owner in fleet.owners.values() for path, began, _, shard in owner.answered()
+            ):
+                generation = int(shard.rpartition("=")[2])
+                assert generation >= generations.get(path, 0), path
+                generations[path] = generation

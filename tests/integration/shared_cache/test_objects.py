@@ -1,0 +1,155 @@
+"""Agents without Redis have their applications' objects together: the key's home has what was put, and says who loads what is missing."""
+
+import itertools
+import threading
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.harness.proxy.client import RawClient, Reply
+from tests.harness.proxy.upstream import Upstream
+from tests.harness.redis.servers import RedisServer
+from tests.harness.shared_cache.agents import Sharing, with_tiers
+from tests.harness.wait import wait_until
+
+NAMES = ("a", "b", "c")
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def fleet() -> Iterator[Sharing]:
+    spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}, "kept": {"ttl": "10m", "coherence": "invalidate"}}
+    with Upstream() as upstream, Sharing(upstream, *NAMES, api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces}) as fleet:
+        fleet.wait_for_all()
+        yield fleet
+
+
+def call(fleet: Sharing, name: str, method: str, target: str, body: bytes = b"", *fields: str) -> Reply:
+    host, _, port = fleet.agents[name].addresses["api"][0].rpartition(":")
+    with RawClient((host, int(port))) as client:
+        lines = [f"{method} /v1/objects/{target} HTTP/1.1", "Host: 127.0.0.1", "Connection: close", f"Content-Length: {len(body)}", *fields]
+        return client.send("\r\n".join(lines).encode() + b"\r\n\r\n" + body).reply(method)
+
+
+def fresh(space: str = "plain") -> str:
+    return f"{space}/key-{next(_numbers)}"
+
+
+def layer(reply: Reply) -> str:
+    return reply.header("Pilotfish-Cache") or ""
+
+
+def met(fleet: Sharing, name: str, target: str) -> bool:
+    return call(fleet, name, "GET", target).status == 200
+
+
+@pytest.mark.parametrize("space", ["plain", "kept"])
+def test_what_was_put_at_one_agent_is_read_at_the_others(fleet: Sharing, space: str) -> None:
+    for _ in range(4):  # at home at one or another
+        target = fresh(space)
+        assert call(fleet, "a", "PUT", target, b"value").status in (200, 201, 204)
+        for name in NAMES:
+            wait_until(lambda name=name, target=target: met(fleet, name, target), "it to be there")
+            assert call(fleet, name, "GET", target).body == b"value"
+            assert layer(call(fleet, name, "GET", target)) == "l1"
+
+
+def test_a_deleted_object_does_not_come_back_from_its_home(fleet: Sharing) -> None:
+    for _ in range(4):
+        target = fresh("kept")
+        call(fleet, "a", "PUT", target, b"value")
+        wait_until(lambda target=target: met(fleet, "b", target), "it to be there")
+        call(fleet, "b", "DELETE", target)
+        wait_until(lambda target=target: not any(met(fleet, name, target) for name in NAMES), "it to be gone everywhere")
+
+
+def test_a_newer_value_takes_the_place_of_what_others_have(fleet: Sharing) -> None:
+    target = fresh("kept")
+    call(fleet, "a", "PUT", target, b"old")
+    for name in NAMES:
+        wait_until(lambda name=name: met(fleet, name, target), "it to be there")
+    call(fleet, "c", "PUT", target, b"new")
+    wait_until(lambda: {call(fleet, name, "GET", target).body for name in NAMES} == {b"new"}, "all to have the new one")
+
+
+def test_what_all_want_is_loaded_by_one(fleet: Sharing) -> None:
+    for _ in range(3):
+        loaded_once(fleet, fresh())
+
+
+def loaded_once(fleet: Sharing, target: str) -> None:
+    found: list[Reply] = []
+    asking = [
+        threading.Thread(target=lambda name=name: found.append(call(fleet, name, "GET", f"{target}?lease=10s&wait=10s")))
+        for name in NAMES
+        for _ in range(5)
+    ]
+    for thread in asking:
+        thread.start()
+    wait_until(lambda: found, "one of them to be told to load it")
+    token = found[0].header("Pilotfish-Fill")
+    assert found[0].status == 404 and token, "the one that is to load it"
+    loader = next(name for name in NAMES if call(fleet, name, "PUT", target, b"loaded", f"Pilotfish-Fill: {token}").status < 300)
+    for thread in asking:
+        thread.join(60)
+    assert sorted((reply.status, reply.body) for reply in found[1:]) == [(200, b"loaded")] * 14, loader
+
+
+def test_a_loader_that_cannot_lets_the_next_try(fleet: Sharing) -> None:
+    target = fresh()
+    first = call(fleet, "a", "GET", f"{target}?lease=10s")
+    token = first.header("Pilotfish-Fill")
+    assert first.status == 404 and token
+    assert not call(fleet, "b", "GET", f"{target}?lease=10s&wait=0s").header("Pilotfish-Fill")
+    call(fleet, "a", "DELETE", f"{target}?fill={token}")
+    wait_until(lambda: call(fleet, "b", "GET", f"{target}?lease=10s").header("Pilotfish-Fill"), "b to be given leave")
+
+
+def test_who_waited_for_what_another_loaded_may_load_it_the_next_time(fleet: Sharing) -> None:
+    host, _, port = fleet.agents["c"].addresses["api"][0].rpartition(":")
+    for _ in range(6):  # at home at one or another
+        target = fresh()
+        token = call(fleet, "a", "GET", f"{target}?lease=60s").header("Pilotfish-Fill")
+        with RawClient((host, int(port))) as waits:
+            waits.send(f"GET /v1/objects/{target}?lease=60s&wait=30s HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
+            wait_until(lambda: fleet.agents["c"].metric("pilotfish_object_waiting") == 1, "it to wait")
+            call(fleet, "a", "PUT", f"{target}?ttl=1s", b"value", f"Pilotfish-Fill: {token}")
+            assert waits.reply().body == b"value"
+        wait_until(lambda target=target: not met(fleet, "c", target), "its time to be over")
+        assert call(fleet, "c", "GET", f"{target}?lease=60s&wait=5s").header("Pilotfish-Fill")
+
+
+def test_a_loader_whose_agent_is_killed_lets_the_next_try(fleet: Sharing) -> None:
+    """Last: it kills an agent."""
+    targets = [fresh() for _ in range(6)]
+    for target in targets:
+        assert call(fleet, "c", "GET", f"{target}?lease=60s").header("Pilotfish-Fill")
+    fleet.agents["c"].kill()
+    for target in targets:
+        wait_until(lambda target=target: leave(fleet, target), "somebody else to be given leave")
+
+
+def leave(fleet: Sharing, target: str) -> Any:
+    return call(fleet, "a", "GET", f"{target}?lease=10s").header("Pilotfish-Fill")
+
+
+def l2(redis: RedisServer) -> dict[str, Any]:
+    return {"l2": {"nodes": [redis.address], "timeout": "2s"}}
+
+
+def test_what_a_peer_still_has_and_redis_has_lost_leaves_no_lease_behind() -> None:
+    more: dict[str, Any] = {"api": {"listen": "127.0.0.1:0"}, "objects": {"namespaces": {"plain": {"coherence": "ttl"}}}}
+    with RedisServer() as redis, Upstream() as upstream, Sharing(upstream, "a", "b", tiers=l2(redis), **more) as fleet:
+        fleet.wait_for_all()
+        for agent in fleet.agents.values():
+            with_tiers(agent)
+        targets = [fresh() for _ in range(8)]
+        for target in targets:
+            call(fleet, "a", "PUT", f"{target}?ttl=3s", b"value")
+        redis.cli("FLUSHALL")
+        found = [target for target in targets if layer(call(fleet, "b", "GET", f"{target}?lease=60s")) == "peer"]
+        assert found, "those that are at home where they were put"
+        for target in found:
+            wait_until(lambda target=target: not met(fleet, "b", target), "its time to be over")
+            assert call(fleet, "b", "GET", f"{target}?lease=60s&wait=5s").header("Pilotfish-Fill")

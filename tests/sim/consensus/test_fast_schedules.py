@@ -1,0 +1,143 @@
+"""The fast path through schedules of misfortunes: histories stay linearizable and exactly-once, and nothing that was answered is lost."""
+
+from random import Random
+from statistics import median
+
+import pytest
+
+from agent.core.machine.outcome import Outcome
+from agent.core.raft.config import RaftConfig
+from agent.core.raft.core import Raft
+from agent.sim.consensus import machine
+from agent.sim.consensus.clients import ClientsConfig
+from agent.sim.consensus.fast import Ambush, FastService, FastSwarm, fast
+from agent.sim.consensus.host import Answer, Host
+from agent.sim.consensus.machine import Command
+from agent.sim.consensus.oracle import Violation
+from agent.sim.consensus.run import Plan, Run
+from agent.sim.consensus.service import Service
+from agent.sim.consensus.settings import Settings
+from agent.sim.consensus.swarm import ConsensusSwarm
+from agent.sim.disk import DiskConfig
+from agent.sim.engine import Engine
+from agent.sim.network import NetworkConfig
+from tests.harness.budget import sampled
+from tests.sim.consensus.fast_mutants import MUTANTS
+
+CHUNK = 50
+WRITERS = ClientsConfig(count=6, keys=2, counters=0, think_s=0.006, read_shares=(0.1, 0.3, 0.6))
+
+
+def played(plan: Plan, swarm: type[FastSwarm], kind: type[Raft] = Raft) -> int:
+    """How many commands were answered before they were committed."""
+    run = Run(plan, fast(swarm, kind))
+    run.go()
+    service = run.swarm.service
+    assert isinstance(service, FastService)
+    return service.fast
+
+
+@pytest.mark.parametrize("chunk", sampled(range(2)))
+def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int) -> None:
+    plans = [Plan(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]
+    assert sum(played(plan, FastSwarm) for plan in plans) > 4 * CHUNK
+
+
+@pytest.mark.slow
+def test_every_promise_holds_when_the_power_goes_at_the_moment_of_a_decision() -> None:
+    """The leader's, whose log alone may have the command; or everybody's, and the leader stays away."""
+    assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), Ambush) for seed in range(40)) > 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", MUTANTS, ids=lambda kind: kind.__name__)
+def test_a_broken_one_is_caught(kind: type[Raft]) -> None:
+    for seed in range(200):
+        try:
+            played(Plan(seed=seed, features=(), clients=WRITERS), Ambush, kind)
+        except Violation as error:
+            if "linearizable" in str(error):
+                return
+            raise
+    raise AssertionError("not caught in 200 schedules")
+
+
+def test_a_put_at_a_member_that_has_yet_to_hear_that_its_session_ended_is_not_taken_for_done() -> None:
+    """It was away for longer than the session lives, and knows who leads before it has what it missed."""
+    swarm = FastSwarm(Engine(1), fast().factory, Settings(voters=3, zones=1))
+    swarm.start()
+    leader = elected(swarm)
+    away = next(host for host in swarm.hosts if host is not leader)
+    short, long = (ask(swarm, leader, Command(0, 0, 0, machine.open_session(ttl_ms))) for ttl_ms in (700, 60_000))
+    assert isinstance(short.value, int) and isinstance(long.value, int)
+    assert not ask(swarm, away, Command(short.value, 1, 0, machine.put("k", "before"))).error
+    swarm.crash(away, power=False)
+    assert leader.machine is not None
+    request = 0
+    while short.value in leader.machine.sessions.table:
+        request += 1
+        ask(swarm, leader, Command(long.value, request, 0, machine.put("other", "v")))
+        swarm.engine.run(swarm.engine.now + 0.05)
+    swarm.restart(away)
+    while away.core is None or not away.core.leader:
+        swarm.engine.run(swarm.engine.now + 0.0002)
+    assert away.machine is not None and short.value in away.machine.sessions.table
+    assert ask(swarm, away, Command(short.value, 2, 0, machine.put("k", "after"))).error == "session_not_found"
+
+
+def elected(swarm: ConsensusSwarm) -> Host:
+    while (leader := swarm.leader()) is None:
+        swarm.engine.run(swarm.engine.now + 0.1)
+    swarm.engine.run(swarm.engine.now + 1.0)
+    return leader
+
+
+def ask(swarm: ConsensusSwarm, home: Host, command: Command) -> Outcome:
+    answers: list[Answer] = []
+    swarm.service.propose(home, command, answers.append)
+    while not answers:
+        swarm.engine.run(swarm.engine.now + 0.0005)
+    assert answers[0].status == "ok" and isinstance(answers[0].value, Outcome)
+    return answers[0].value
+
+
+class OneWriter:
+    """At a replica that does not lead, 10 ms from the others: one blind write after the other, to keys of their own."""
+
+    def __init__(self, swarm: type[ConsensusSwarm]) -> None:
+        settings = Settings(
+            voters=3,
+            zones=1,
+            network=NetworkConfig(same_zone_s=0.01, same_region_s=0.01, spread=0.0),
+            disk=DiskConfig(fsync_s=0.0002),
+        )
+        core = fast(FastSwarm, config=RaftConfig())
+        self.swarm = swarm(Engine(5), core.factory, settings)
+        self.swarm.network = type(self.swarm.network)(settings.network, [(0, 0)] * 3, Random(1), [1.0] * 4096)
+        if isinstance(self.swarm, FastSwarm):
+            self.swarm.entries_late_s = 0.0
+        self.swarm.start()
+        self.took_s: list[float] = []
+
+    def measure(self, count: int) -> float:
+        swarm = self.swarm
+        leader = elected(swarm)
+        home = next(host for host in swarm.hosts if host is not leader)
+        session = ask(swarm, home, Command(0, 0, 0, machine.open_session(60_000))).value
+        assert isinstance(session, int)
+        for request in range(1, count + 1):
+            began = swarm.engine.now
+            assert not ask(swarm, home, Command(session, request, 0, machine.put(f"k{request}", "v"))).error
+            self.took_s.append(swarm.engine.now - began)
+        return median(self.took_s)
+
+
+def test_a_decision_takes_one_round_trip_and_the_ordered_path_two() -> None:
+    """At 20 ms from replica to replica and back. What is asked for is at most 0.7 of the ordered path's median."""
+    quick = OneWriter(FastSwarm).measure(40)
+    ordered = OneWriter(ConsensusSwarm).measure(40)
+    print(f"fast {quick * 1e3:.1f} ms, ordered {ordered * 1e3:.1f} ms")
+    assert 0.020 <= quick < 0.023
+    assert 0.040 <= ordered < 0.045
+    assert quick <= 0.7 * ordered
+    assert Service.propose is not FastService.propose

@@ -1,0 +1,35 @@
+"""An agent's lease has always ended before a coordinator takes the agent for dead, whoever leads, sleeps, is slow or cut off."""
+
+import pytest
+
+from agent.core.control import lease
+from tests.harness.budget import sampled
+from tests.sim.control.world import World
+
+
+@pytest.mark.parametrize("first", sampled(range(0, 60, 20)))
+def test_no_lease_outlives_its_agents_death(first: int) -> None:
+    deaths = 0
+    for seed in range(first, first + 20):
+        world = World(seed)
+        world.run(300.0)
+        assert not world.wrong, f"seed {seed}"
+        deaths += world.deaths
+    assert deaths > 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("broken", ["lease", "pause"])
+def test_the_simulation_finds_what_it_is_to_find(monkeypatch: pytest.MonkeyPatch, broken: str) -> None:
+    if broken == "lease":
+        monkeypatch.setattr(lease.Timings, "lease_s", 4.5)
+    else:
+        monkeypatch.setattr(lease.LivenessDetector, "extends", lambda judge, now: True)
+    wrong: list[str] = []
+    for seed in range(200):
+        world = World(seed)
+        world.run(300.0)
+        wrong += world.wrong
+        if wrong:
+            return
+    raise AssertionError(f"no lease outlived its agent's death with a broken {broken}")

@@ -1,0 +1,89 @@
+"""One schedule of the simulation, judged: exclusive shards under cuts, pauses, failovers and clocks that do not agree."""
+
+from agent.coordinator.shards.policy import ShardPolicy
+from tests.sim.shards.machines import Agent, Replica, Ticket
+from tests.sim.shards.world import Store, World
+
+AGENTS = 4
+REPLICAS = 2
+SLOTS = (0, 3000, 6000, 9000, 12_000, 16_000)
+
+
+class TwoOwners(AssertionError):
+    """What must never be."""
+
+
+class Judge:
+    """Sees every request that an agent takes on, and every end of one."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.under_way: dict[int, dict[Ticket, None]] = {slot: {} for slot in SLOTS}
+        self.latest: dict[int, tuple[int, str]] = {}
+        self.served = 0
+        self.owners: dict[int, set[str]] = {slot: set() for slot in SLOTS}
+
+    def asks(self, agent: Agent, slot: int) -> None:
+        """A request has come to the agent."""
+        table = agent.shards.table
+        if table is None or not agent.shards.may_serve(table.of_slot[slot], agent.clock()):
+            return
+        generation = table.of_slot[slot].generation
+        before, who = self.latest.get(slot, (0, agent.name))
+        # An application that fences its storage by generation refuses what comes late from whoever was paused while it answered.
+        if generation < before or (generation == before and who != agent.name):
+            raise TwoOwners(f"{self.world.now:.2f} s: {agent.name} took slot {slot} on by generation {generation}, {who} by {before}")
+        for other in self.under_way[slot]:
+            if other.agent is not agent and other.pauses == other.agent.pauses:
+                raise TwoOwners(f"{self.world.now:.2f} s: {agent.name} took slot {slot} on, {other.agent.name} at {other.began_at:.2f}")
+        self.latest[slot] = (generation, agent.name)
+        self.served += 1
+        self.owners[slot].add(agent.name)
+        ticket = Ticket(agent, slot, self.under_way[slot])
+        agent.after(self.world.random.expovariate(2.0), ticket.end)
+
+
+def play(seed: int, seconds: float = 60.0, broken: str = "", drift: float = 0.02, keep: bool = False) -> Judge:
+    """Raises TwoOwners. drift: how far clocks may be from the right speed."""
+    world = World(seed)
+    chance = world.random
+    store = Store(world)
+    policy = ShardPolicy(mode="exclusive", silent_owners="keep" if keep else "replace")
+    replicas = [Replica(world, f"replica-{number}", chance.uniform(-drift, drift), store, policy, broken) for number in range(REPLICAS)]
+    agents = [Agent(world, f"agent-{number}", chance.uniform(-drift, drift), replicas, broken) for number in range(AGENTS)]
+    judge = Judge(world)
+    for agent in agents:
+        agent.revived = lambda agent=agent: [judge.asks(agent, slot) for slot in SLOTS]  # type: ignore[misc]
+    names = [machine.name for machine in (*replicas, *agents)] + ["store"]
+
+    def ask() -> None:
+        world.at(world.now + 0.03 * chance.random(), ask)
+        agent, slot = chance.choice(agents), chance.choice(SLOTS)
+        agent.hear(lambda: judge.asks(agent, slot))
+
+    def part(one: set[str], length_s: float) -> None:
+        """These machines hear each other, and nobody else."""
+        links = {frozenset((name, other)) for name in one for other in names if other not in one}
+        world.cut |= links
+        world.at(world.now + length_s, lambda: world.cut.difference_update(links))
+
+    def trouble() -> None:
+        world.at(world.now + chance.expovariate(0.3), trouble)
+        length_s = chance.choice((chance.uniform(0.3, 3.0), chance.uniform(4.0, 6.5), 12.0))
+        leader = next((replica for replica in replicas if replica.term), replicas[0])
+        agent = chance.choice(agents)
+        kind = chance.random()
+        if kind < 0.3:
+            chance.choice([*replicas, *agents, *agents]).pause(length_s)
+        elif kind < 0.6:
+            part({agent.name} if kind < 0.45 else set(chance.sample(names, 2)), length_s)
+        elif kind < 0.8:  # an agent is taken for dead, and back when another replica has just begun to lead
+            part({agent.name}, 8.0)
+            world.at(world.now + 6.0, lambda: leader.pause(12.0))
+        else:  # a leader with an agent of its own, while the others go on
+            part({leader.name, agent.name}, 15.0)
+
+    world.at(0.0, ask)
+    world.at(8.0, trouble)
+    world.run(seconds)
+    return judge

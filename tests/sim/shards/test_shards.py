@@ -1,0 +1,55 @@
+"""No two owners of an exclusive shard at once, whatever is cut, paused or late; and the simulation finds each rule that is left out."""
+
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from tests.sim.shards.shards import TwoOwners, play
+
+SEEDS = 15
+SEEDS_MAX = 200
+"""For what takes a rare coincidence to go wrong."""
+
+
+def play_all(seeds: Iterable[int], **how: Any) -> None:
+    for seed in seeds:
+        play(seed, **how)
+
+
+def test_an_exclusive_shard_has_one_owner_at_a_time() -> None:
+    moved = 0
+    for seed in range(SEEDS):
+        judge = play(seed)
+        assert judge.served > 100, seed
+        moved += sum(len(owners) > 1 for owners in judge.owners.values())
+    assert moved > SEEDS * 3
+
+
+@pytest.mark.slow
+def test_owners_that_are_kept_serve_on_while_nobody_hears_them() -> None:
+    kept = sum(play(seed, keep=True).served for seed in range(5))
+    assert kept > 1.1 * sum(play(seed).served for seed in range(5))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("broken", "seed"),
+    [
+        ("no lease", 0),
+        ("nobody lets go", 1),
+        ("lease before documents", 3),
+        ("no guard", 1),
+        ("two leaders", 4),
+    ],
+)
+def test_without_one_of_its_rules_it_has_two(broken: str, seed: int) -> None:
+    """seed: a schedule that shows it, as the rules are now; others are tried after it."""
+    with pytest.raises(TwoOwners):
+        play_all((seed, *range(SEEDS_MAX)), broken=broken)
+
+
+@pytest.mark.slow
+def test_clocks_that_differ_by_more_than_a_lease_allows_make_two() -> None:
+    with pytest.raises(TwoOwners):
+        play_all(range(107, SEEDS_MAX), drift=0.2)
