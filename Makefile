@@ -65,20 +65,20 @@ static: $(VENV)/.dev ## check lint rules, formatting, types and import layering
 
 docs: $(VENV)/.dev ## regenerate the reference pages, schema, alert rules and dashboards
 	$(BIN)/python -m agent config schema > config/pilotfish.schema.json
-	$(BIN)/python -m agent config reference > docs/configuration.md
-	$(BIN)/python -m agent config plugins > docs/plugins-configuration.md
-	$(BIN)/python -m agent config metrics > docs/metrics.md
-	$(BIN)/python -m agent monitoring runbook > docs/alerts.md
+	$(BIN)/python -m agent config reference > docs/reference/configuration.md
+	$(BIN)/python -m agent config plugins > docs/reference/plugins-configuration.md
+	$(BIN)/python -m agent config metrics > docs/reference/metrics.md
+	$(BIN)/python -m agent monitoring runbook > docs/operations/alerts.md
 	$(BIN)/python -m agent monitoring rules > charts/pilotfish/files/rules/pilotfish.yaml
 	$(BIN)/python -m agent monitoring dashboards --out charts/pilotfish/files/dashboards
 	$(BIN)/python charts/document.py
-	$(BIN)/python -m agent config endpoints > docs/coordinator-api.md
+	$(BIN)/python -m agent config endpoints > docs/reference/coordinator-api.md
 
-picture: $(VENV)/.run ## redraw docs/demo.svg from a running demo
-	$(BIN)/python docs/draw_demo.py docs/demo.svg
+picture: $(VENV)/.run ## redraw docs/images/demo.svg from a running demo
+	$(BIN)/python docs/images/draw_demo.py docs/images/demo.svg
 
-mesh-picture: $(VENV)/.dev ## redraw docs/mesh-page.png from eight running agents (needs Chromium)
-	$(BIN)/python docs/draw_mesh.py docs/mesh-page.png
+mesh-picture: $(VENV)/.dev ## redraw docs/images/mesh-page.png from eight running agents (needs Chromium)
+	$(BIN)/python docs/images/draw_mesh.py docs/images/mesh-page.png
 
 SEEDS ?= 2000
 SEED ?= 1

@@ -1,4 +1,4 @@
-# A coordinator for a fleet, alone and forgetful, for trying it out. docs/coordinator.md has three replicas that last.
+# A coordinator for a fleet, alone and forgetful, for trying it out. docs/operations/coordinator.md has three replicas that last.
 agent: { id: coordinator-1 }
 listen: { admin: "127.0.0.1:15021" }
 coordinator:

@@ -1,6 +1,6 @@
 # Three regions of agents with an application each, a coordinator, Redis Cluster, PostgreSQL with two replicas, Prometheus, Grafana:
 #   docker compose --file docker/compose.yaml up --build
-# and with --profile kafka, rabbitmq, elasticsearch or qdrant those, each behind an agent. docs/laptop.md has the rest.
+# and with --profile kafka, rabbitmq, elasticsearch or qdrant those, each behind an agent. docs/getting-started/laptop.md has the rest.
 name: pilotfish
 
 x-safe: &safe

@@ -152,7 +152,7 @@ def _compare(options: argparse.Namespace) -> int:
             print(plot.HOW_TO_GET, file=sys.stderr)
     if options.docs:
         root = Path(__file__).resolve().parents[1]
-        for problem in page.write(results, root / "docs", root / "README.md"):
+        for problem in page.write(results, root / "docs" / "benchmarks", root / "README.md"):
             print(problem, file=sys.stderr)
     return 1 if any(sample.faults for sample in results.samples) else 0
 

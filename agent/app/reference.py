@@ -46,12 +46,12 @@ _FOOT: Final = """
 `outcome`: `pass` the cache was not asked, `hit` fresh from the store, `stale` from the store past its freshness, `revalidated`
 confirmed by the upstream, `miss` not there, `bypass` not allowed to, `local` made by the agent, `shared` from another agent or a tier.
 `flag`: see
-[troubleshooting](troubleshooting.md).
+[troubleshooting](../operations/troubleshooting.md).
 """
 
 
 def page() -> str:
-    """`docs/metrics.md`."""
+    """`docs/reference/metrics.md`."""
     lines = [_HEAD]
     for name, (kind, labels, meaning) in CATALOGUE.items():
         shown = ", ".join(f"`{label}`" for label in labels)

@@ -37,7 +37,7 @@ def status(found: dict[str, Any]) -> RenderableType:
     if not found["writable"] and found["state"] == "member":
         lines.append(("disk", "takes nothing: this agent is read-only until there is space"))
     if found["groups_seen"] > 1:
-        lines.append(("groups", f"{found['groups_seen']} of this name are there: one must go (docs/consensus.md)"))
+        lines.append(("groups", f"{found['groups_seen']} of this name are there: one must go (docs/operations/consensus.md)"))
     if found["last_change"]:
         lines.append(("last change", found["last_change"]))
     table = Table(box=None, show_header=False, pad_edge=False)

@@ -1,7 +1,7 @@
 """The plugin API: the hooks, their arguments and their return types.
 
 A plugin subclasses `Plugin` and overrides the hooks it needs; the others cost nothing. Hooks are synchronous and must not block. Pass
-slow work to `Context.background`. See docs/plugins.md.
+slow work to `Context.background`. See docs/guides/plugins.md.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,1 +1,1 @@
-"""The Kubernetes admission webhook that injects agents into pods. See docs/kubernetes.md."""
+"""The Kubernetes admission webhook that injects agents into pods. See docs/getting-started/kubernetes.md."""

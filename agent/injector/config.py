@@ -14,7 +14,7 @@ Name = Annotated[str, Meta(pattern=r"^$|^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$")
 """Of an object in Kubernetes."""
 
 MEMORY_BESIDE_CACHE: Final = 160 * 1024 * 1024
-"""What an agent may take beside its cache, connections and all (docs/performance.md has what it takes)."""
+"""What an agent may take beside its cache, connections and all (docs/benchmarks/performance.md has what it takes)."""
 
 
 class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

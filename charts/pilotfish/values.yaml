@@ -35,10 +35,11 @@ injector:
   # Never asked for, whatever their labels say; the release's own is not either.
   excludedNamespaces: ["kube-system", "kube-public", "kube-node-lease"]
   # What holds where a pod's annotations say nothing: fields of
-  # [SidecarConfig](../../docs/configuration.md#sidecarconfig), such as `{mode: transparent, cache_size: 128MiB}`.
+  # [SidecarConfig](../../docs/reference/configuration.md#sidecarconfig), such as `{mode: transparent, cache_size:
+  # 128MiB}`.
   defaults: {}
-  # The [configuration](../../docs/configuration.md) of agents whose pods name no ConfigMap. No secrets: it goes into an
-  # annotation.
+  # The [configuration](../../docs/reference/configuration.md) of agents whose pods name no ConfigMap. No secrets: it goes
+  # into an annotation.
   agentConfig: {"egress": {"unmatched": "pass"}}
   # Of its container.
   resources: {"requests": {"cpu": "50m", "memory": "96Mi"}, "limits": {"cpu": "1", "memory": "256Mi"}}
@@ -82,8 +83,8 @@ coordinator:
   enabled: false
   # How many: 1, 3 or 5 where they keep the state themselves.
   replicas: 3
-  # What it keeps, and where: [CoordinatorStore](../../docs/configuration.md#coordinatorstore). `group`: on the replicas'
-  # own volumes. `etcd`: `{kind: etcd, endpoints: ["http://etcd:2379"]}`.
+  # What it keeps, and where: [CoordinatorStore](../../docs/reference/configuration.md#coordinatorstore). `group`: on the
+  # replicas' own volumes. `etcd`: `{kind: etcd, endpoints: ["http://etcd:2379"]}`.
   store: {"kind": "group"}
   # A volume for each replica.
   persistence:
@@ -123,7 +124,7 @@ coordinator:
     # Whether it is an external scaler for KEDA, at port 15444 of its Service. The image has to be built with `--build-arg
     # EXTRAS=[keda]`.
     keda: false
-  # Put over what the chart writes into its [configuration](../../docs/configuration.md).
+  # Put over what the chart writes into its [configuration](../../docs/reference/configuration.md).
   config: {}
   # Of its container.
   resources: {"requests": {"cpu": "100m", "memory": "192Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}

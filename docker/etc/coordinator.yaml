@@ -1,4 +1,4 @@
-# One replica that keeps what it knows on a volume. docs/coordinator.md has three.
+# One replica that keeps what it knows on a volume. docs/operations/coordinator.md has three.
 agent: { id: coordinator }
 listen: { health: "0.0.0.0:15021" }
 cluster: { name: coordinators, seeds: ["coordinator:7946"], plaintext: true }

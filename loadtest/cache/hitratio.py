@@ -1,4 +1,4 @@
-"""Hit ratios of every policy on the public traces and on seeded synthetic ones, beside Belady: the table of docs/eviction.md.
+"""Hit ratios of every policy on the public traces and on seeded synthetic ones, beside Belady: the table of docs/concepts/eviction.md.
 
 Replaying all of it takes minutes with the policies compiled and an hour without.
 """
@@ -202,15 +202,15 @@ def _costs_table(rows: list[dict[str, object]]) -> list[str]:
 def add(commands: Any) -> None:
     """The command and its options."""
     ratio = commands.add_parser("hitratio", help="hit ratios of the eviction policies on public and synthetic traces, beside Belady")
-    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/eviction.md")
-    ratio.add_argument("--only", default="", help="replay these policies, and take what docs/eviction.md says of the others")
+    ratio.add_argument("--docs", action="store_true", help="also write the tables into docs/concepts/eviction.md")
+    ratio.add_argument("--only", default="", help="replay these policies, and take what docs/concepts/eviction.md says of the others")
     ratio.set_defaults(run=lambda given: main(given.docs, tuple(given.only.split(",")) if given.only else ()))
 
 
 def main(docs: bool, only: tuple[str, ...] = ()) -> int:
-    """``python -m loadtest hitratio``. only: replay these, and take what docs/eviction.md says of the others."""
+    """``python -m loadtest hitratio``. only: replay these, and take what docs/concepts/eviction.md says of the others."""
     folder = Path(os.environ.get("CACHE_TRACES") or ROOT.parent / "shared" / "data")
-    page = ROOT / "docs" / "eviction.md"
+    page = ROOT / "docs" / "concepts" / "eviction.md"
     try:
         where = build(True)
     except RuntimeError as error:

@@ -30,10 +30,10 @@ def test_links_lead_somewhere(page: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "page"),
     [
-        (("config", "reference"), "docs/configuration.md"),
-        (("config", "plugins"), "docs/plugins-configuration.md"),
-        (("config", "metrics"), "docs/metrics.md"),
-        (("config", "endpoints"), "docs/coordinator-api.md"),
+        (("config", "reference"), "docs/reference/configuration.md"),
+        (("config", "plugins"), "docs/reference/plugins-configuration.md"),
+        (("config", "metrics"), "docs/reference/metrics.md"),
+        (("config", "endpoints"), "docs/reference/coordinator-api.md"),
         (("config", "schema"), "config/pilotfish.schema.json"),
     ],
 )

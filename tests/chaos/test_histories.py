@@ -1,5 +1,5 @@
 """Histories of a group of real agents, asked by concurrent clients at all of them, while processes are killed and stopped, links are cut,
-disks fill up and clocks jump: linearizable by key, counted once, and nothing acknowledged is lost (docs/consensus-testing.md)."""
+disks fill up and clocks jump: linearizable by key, counted once, and nothing acknowledged is lost (docs/internals/consensus-testing.md)."""
 
 import contextlib
 import http.client

@@ -2,7 +2,7 @@
 
 Pilotfish, Envoy, HAProxy and nginx get the same octets, one connection each, before an upstream that records all that reaches it.
 What that refuses when it is read by the strict parser has passed unsound. The peers' configurations are those of the load test.
-``--page`` prints docs/framing.md.
+``--page`` prints docs/internals/framing.md.
 """
 
 import argparse
@@ -212,7 +212,7 @@ HEAD = f"""\
 
 {len(VECTORS)} requests that two recipients could read in two ways, or that are no HTTP/1 at all (`tests/conformance/framing_vectors.py`),
 sent octet for octet through each proxy to an upstream that records what reaches it. Made by
-`python -m tests.conformance.framing_peers --page > docs/framing.md`; the peers' configurations are in `loadtest/peers`.
+`python -m tests.conformance.framing_peers --page > docs/internals/framing.md`; the peers' configurations are in `loadtest/peers`.
 
 - **refused**: nothing reached the upstream.
 - **rewritten**: what reached it was sound by RFC 9112, or sound as far as it went: the proxy decided how to read the vector. Whether a
@@ -228,7 +228,7 @@ there are two statuses, what came behind the vector was answered as a request of
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.conformance.framing_peers", description=__doc__)
-    parser.add_argument("--page", action="store_true", help="with the page's head, as docs/framing.md has it")
+    parser.add_argument("--page", action="store_true", help="with the page's head, as docs/internals/framing.md has it")
     parser.add_argument("--only", action="append", choices=NAMES, help="this proxy; may be repeated")
     parser.add_argument("--explain", action="store_true", help="also what the strict parser has against what reached the upstreams")
     args = parser.parse_args()

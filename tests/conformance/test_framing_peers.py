@@ -9,7 +9,7 @@ from loadtest.proxy.proxies import Absent
 from tests.conformance.framing_peers import NAMES, compare, faults_of, tables
 from tests.conformance.framing_vectors import VECTORS
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "framing.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "internals" / "framing.md"
 SAMPLE = [vector for vector in VECTORS if len(vector.raw) < 2000][::12]
 
 

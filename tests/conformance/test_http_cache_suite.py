@@ -17,7 +17,7 @@ NOT_PASSED = {
     "conditional-lm-fresh-no-lm": "RFC 9111 section 4.3.2: without Last-Modified, Date is compared, and is later",
     "partial-store-partial-complete": "a part without a validator can be joined to nothing (RFC 9110 section 15.3.7.3)",
 }
-"""Required and optimal tests of the public suite that are known not to pass; docs/caching.md says more."""
+"""Required and optimal tests of the public suite that are known not to pass; docs/guides/caching.md says more."""
 
 
 @pytest.mark.slow
@@ -27,4 +27,6 @@ def test_the_public_suite_passes_but_for_what_is_documented() -> None:
     failed = {row["id"]: (row["verdict"], row["detail"]) for row in report if row["verdict"] != "pass" and row["kind"] != "check"}
     assert (tally(report, "required")[1], tally(report, "optimal")[1]) == (157, 86), "the whole suite ran"
     assert {name: why for name, why in failed.items() if name not in NOT_PASSED} == {}
-    assert [name for name in NOT_PASSED if name not in failed] == [], "passes by now: take it off the list, here and in docs/caching.md"
+    assert [name for name in NOT_PASSED if name not in failed] == [], (
+        "passes by now: take it off the list, here and in docs/guides/caching.md"
+    )

@@ -28,7 +28,7 @@ def test_a_304_renews_the_stored_response(rig: Rig) -> None:
 
 
 def test_a_304_with_another_tag_is_about_the_one_that_was_asked_about(rig: Rig) -> None:
-    """docs/caching.md, deviations: only one tag was sent, and it matches, says the origin. The stored one stays."""
+    """docs/guides/caching.md, deviations: only one tag was sent, and it matches, says the origin. The stored one stays."""
     stale, _ = validating()
     _, other = validating('"b"', "X-New: 2")
     target = rig.script(stale, other)

@@ -108,7 +108,7 @@ def _answers(found: Found) -> Iterator[Finding]:
         for flag, count in sorted(row["flags"].items(), key=lambda item: -item[1]):
             if flag not in OF_CLIENTS and count > FLAGGED_SHARE * row["requests"]:
                 text = f"{name}: the agent itself answered {count} of {row['requests']} requests with {flag}: {flags.MEANING.get(flag, '')}"
-                yield Finding(False, text, f"docs/troubleshooting.md, {flag}; `pilotfish why URL` tells of one request")
+                yield Finding(False, text, f"docs/operations/troubleshooting.md, {flag}; `pilotfish why URL` tells of one request")
         outcomes = row["outcomes"]
         hits = outcomes.get("hit", 0) + outcomes.get("stale", 0)
         asked = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
@@ -149,10 +149,12 @@ def _parts(found: Found) -> Iterator[Finding]:
     for tier in status.get("tiers", ()):
         for node in tier["nodes"]:
             if node["why"]:
-                yield Finding(True, f"{tier['name']}: {node['address']}: {node['why']}", "`pilotfish redis check`; docs/troubleshooting.md")
+                yield Finding(
+                    True, f"{tier['name']}: {node['address']}: {node['why']}", "`pilotfish redis check`; docs/operations/troubleshooting.md"
+                )
     lost = (status.get("objects") or {}).get("writes_lost", 0)
     if lost:
-        yield Finding(True, f"{lost} writes of objects never reached their tier", "docs/tiers.md: what is lost when")
+        yield Finding(True, f"{lost} writes of objects never reached their tier", "docs/guides/tiers.md: what is lost when")
     for name, row in status.get("plugins", {}).items():
         if row["faults"]:
             off = "is switched off" if not row["enabled"] else "fails"
@@ -165,7 +167,7 @@ def _parts(found: Found) -> Iterator[Finding]:
 def _others(found: Found) -> Iterator[Finding]:
     trouble = found.get("/cluster/health", {}).get("trouble")
     if trouble:
-        yield Finding(True, trouble, "docs/cluster.md: every member needs the same name and key, and an id of its own")
+        yield Finding(True, trouble, "docs/operations/cluster.md: every member needs the same name and key, and an id of its own")
     for each in found.get("/cluster/health", {}).get("withheld", ()):
         yield Finding(
             True, f"{each} is not announced, since its check fails", "does it listen there, and answer the `health` of `announce`?"
@@ -195,7 +197,7 @@ def _others(found: Found) -> Iterator[Finding]:
 
 def _group(group: dict[str, Any]) -> Iterator[Finding]:
     if group["state"] == "off":
-        yield Finding(True, f"this agent takes no part in its group: {group['reason']}", "docs/consensus.md: what goes wrong")
+        yield Finding(True, f"this agent takes no part in its group: {group['reason']}", "docs/operations/consensus.md: what goes wrong")
     elif not group["leader_name"]:
         yield Finding(
             True, "the group has no leader: nothing is decided", "`pilotfish consensus members`: a majority of its voters has to be there"
@@ -204,7 +206,7 @@ def _group(group: dict[str, Any]) -> Iterator[Finding]:
         yield Finding(True, "the disk with the group's log takes nothing: this agent decides nothing", "make space; it goes on by itself")
     if group["groups_seen"] > 1:
         what = f"{group['groups_seen']} groups are called {group['group']}: each tells another state"
-        yield Finding(True, what, "stop the agents of one, move their folders away, and start them again (docs/consensus.md)")
+        yield Finding(True, what, "stop the agents of one, move their folders away, and start them again (docs/operations/consensus.md)")
 
 
 RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (

@@ -1,4 +1,4 @@
-"""Alert definitions and their runbook entries: the source of `docs/alerts.md` and the Prometheus rules."""
+"""Alert definitions and their runbook entries: the source of `docs/operations/alerts.md` and the Prometheus rules."""
 
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -153,7 +153,7 @@ _FAILURES: Final = (
         "No majority of its voters is there: writes, locks and leases wait or fail. Stale reads and the proxy go on.",
         (
             "`pilotfish consensus members`: who is missing?",
-            "Bring a majority back; where its disks are lost: docs/consensus.md, the way out.",
+            "Bring a majority back; where its disks are lost: docs/operations/consensus.md, the way out.",
         ),
     ),
     Alert(

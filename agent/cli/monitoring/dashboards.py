@@ -133,7 +133,7 @@ SERVICES: Final = Dashboard(
                     rate("pilotfish_local_responses_total", "flag", _SERVICE),
                     "{{flag}}",
                     "reqps",
-                    "Reasons: docs/troubleshooting.md",
+                    "Reasons: docs/operations/troubleshooting.md",
                 ),
             ),
         ),

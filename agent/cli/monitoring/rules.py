@@ -40,7 +40,7 @@ def _duration(seconds: float) -> str:
 
 
 def rules(objective: Objective, runbooks: str = "", faster: float = 1.0) -> dict[str, Any]:
-    """The whole document. runbooks: URL of `docs/alerts.md` where it is published. faster: for trying it out in seconds."""
+    """The whole document. runbooks: URL of `docs/operations/alerts.md` where it is published. faster: for trying it out in seconds."""
     recorded = [{"record": name, "expr": timed(expr, faster)} for name, expr in RECORDED.items()]
     recorded.insert(0, {"record": "pilotfish:objective", "expr": f"vector({objective.good:.6g})"})
     groups: list[dict[str, Any]] = [{"name": "pilotfish-recorded", "rules": recorded}]
@@ -68,7 +68,7 @@ def _alert(alert: Alert, runbooks: str, faster: float) -> dict[str, Any]:
 
 
 def runbook(objective: Objective) -> str:
-    """docs/alerts.md."""
+    """docs/operations/alerts.md."""
     lines = [
         "# Alerts and what to do",
         "",

@@ -67,7 +67,7 @@ class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     that lie, one of four. auto: as rules over measured figures choose among them. The leader's setting counts (in a Byzantine epoch, that
     of a quorum); what an operator has pinned (`pilotfish consensus mode`) goes before it."""
     model: str = ""
-    """A file with a learnt model (docs/consensus-modes.md), which chooses the election timeout and, where `mode` is ``auto``, between
+    """A trained model file (docs/concepts/consensus-modes.md), which chooses the election timeout and, where `mode` is ``auto``, between
     ordered and fast. What it chooses goes through the log. Empty: none does. The leader's counts."""
     timing: ConsensusTiming = ConsensusTiming()
     snapshots: ConsensusSnapshots = ConsensusSnapshots()

@@ -195,7 +195,7 @@ class Lifecycle:
     async def _join(self, groups: dict[int, list[str]]) -> None:
         if len(groups) > 1:
             listed = "; ".join(f"{group:x}: {', '.join(sorted(names))}" for group, names in sorted(groups.items()))
-            self.why = f"{len(groups)} groups of this name are there ({listed}): one of them must go (docs/consensus.md)"
+            self.why = f"{len(groups)} groups of this name are there ({listed}): one of them must go (docs/operations/consensus.md)"
             return
         group_id = next(iter(groups))
         await self._keep(replace(self.standing, state="joining", group_id=group_id, voters=(), floor=0))

@@ -19,7 +19,7 @@ class HierarchyTiming(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 
 class HierarchyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Groups by region and one group of the regions (docs/hierarchy.md). The agents of a region (`agent.region`) are a group of their
+    """Regional groups and one global group (docs/concepts/hierarchy.md). The agents of a region (`agent.region`) are a group of their
     own, which is called after it: `<group>-<region>`; local commands are its. Each region is one member of the global group, for which
     whoever leads the region acts."""
 

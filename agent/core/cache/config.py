@@ -14,7 +14,7 @@ class CacheStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     size: Size = 64 * 1024 * 1024
     """Bytes that entries may take, counted with Python's overhead."""
     policy: Literal["adaptive", "s3fifo", "wtinylfu", "lru", "sieve"] = "adaptive"
-    """Which entry goes when room is needed (docs/eviction.md). ``adaptive`` finds by samples what suits the traffic, and weighs size and
+    """Eviction policy (docs/concepts/eviction.md). ``adaptive`` finds by samples what suits the traffic, and weighs size and
     fetch time."""
     object_bytes_max: Size = 8 * 1024 * 1024
     """A response larger than this is passed on and not stored."""
@@ -50,7 +50,7 @@ class PrefetchPolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=T
     gap: Duration = 300.0
     """A visitor that was silent for so long begins anew."""
     model: str = ""
-    """A file with a ranker (docs/prefetch.md), whose word then stands in place of the chains'."""
+    """A file with a ranker (docs/guides/prefetch.md), whose word then stands in place of the chains'."""
 
 
 class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -12,7 +12,7 @@ Coherence = Literal["ttl", "invalidate", "read_your_writes", "linearizable"]
 
 
 class NamespaceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A namespace of objects. What is not said here is as its data type says (docs/objects.md has the table)."""
+    """A namespace of objects. What is not said here is as its data type says (docs/guides/objects.md has the table)."""
 
     data_type: DataType = "generic"
     """What the objects are: sets of defaults for all below."""
@@ -43,7 +43,7 @@ class NamespaceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 
 class CoherenceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What bounds how far behind a read can be (docs/coherence.md has the formulas)."""
+    """What bounds how far behind a read can be (docs/concepts/coherence.md has the formulas)."""
 
     horizon: Duration = 2.0
     """What was read from a tier counts as fresh in the agent's memory for so long after the last sign that the tier's changes still come
@@ -103,7 +103,7 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     size: Size = 64 * 1024 * 1024
     """Bytes of the agent's memory for objects (L1), counted with Python's overhead."""
     policy: Literal["adaptive", "s3fifo", "wtinylfu", "lru", "sieve"] = "adaptive"
-    """Which object goes when room is needed (docs/eviction.md). ``adaptive`` weighs what it took to load, too."""
+    """Which object goes when room is needed (docs/concepts/eviction.md). ``adaptive`` weighs what it took to load, too."""
     coherence: CoherenceConfig = CoherenceConfig()
     value_bytes_max: Size = 1024 * 1024
     """A greater value is refused (413)."""
@@ -133,4 +133,4 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """An object that is found in L3 is put into L2 when this agent has asked L3 for it so often of late."""
     hot: HotConfig = HotConfig()
     ahead: AheadConfig | None = None
-    """Absent: nothing is fetched before it is asked for (docs/prefetch.md)."""
+    """Absent: nothing is fetched before it is asked for (docs/guides/prefetch.md)."""

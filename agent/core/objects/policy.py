@@ -75,7 +75,7 @@ DATA_TYPES: Final[dict[str, NamespacePolicy]] = {
         _type("configuration", 3600.0, 86_400.0, 30.0, "through", "invalidate", 4096, BOTH, 2.0),
     )
 }
-"""Defaults by data type; docs/objects.md shows them, held to this by a test."""
+"""Defaults by data type; docs/guides/objects.md shows them, held to this by a test."""
 
 
 def resolve(config: NamespaceConfig) -> NamespacePolicy:

@@ -5,7 +5,7 @@ from typing import Final
 
 SLOTS: Final = 16_384
 """Fine enough that a slot is a fiftieth of a percent of a table of 32 members, small enough that the table is one list
-(docs/decisions, on placement)."""
+(docs/design/control-plane.md, on placement)."""
 
 
 def slot_of(key: bytes) -> int:

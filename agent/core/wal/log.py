@@ -36,7 +36,7 @@ MIB: Final = 1 << 20
 class WalConfig(Struct, frozen=True):
     """`segment_bytes`: a segment is ended by the first write that finds it so long; what is deleted is whole segments.
     `fill_bytes`: so far ahead zeros are written. A write within what is there changes nothing but octets, and needs no journal
-    commit of the file system's (docs/decisions: a third less of each fdatasync). `snapshots_kept`: newest ones that are kept; the log
+    commit of the file system's (docs/design/consensus.md: fdatasync is faster). `snapshots_kept`: newest ones that are kept; the log
     back to the oldest of them is kept too, so that each can be used."""
 
     segment_bytes: int = 16 * MIB

@@ -12,7 +12,7 @@ CLUSTER: "ServiceKey[ClusterNode]" = ServiceKey("cluster")
 MESH: "ServiceKey[Mesh]" = ServiceKey("mesh")
 """Both are published in `setup`."""
 NO_CLUSTER = (
-    "no cluster is configured: set cluster.bind and cluster.seeds (docs/configuration.md) and start the agent again; "
+    "no cluster is configured: set cluster.bind and cluster.seeds (docs/reference/configuration.md) and start the agent again; "
     "one agent alone needs none"
 )
 

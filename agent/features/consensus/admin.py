@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from agent.cluster.consensus.service import Consensus
     from agent.cluster.hierarchy.service import Hierarchy
 
-NO_CONSENSUS: Final = "no consensus is configured: set consensus (docs/consensus.md) and start the agent again"
-NO_HIERARCHY: Final = "no global group is configured: set consensus.hierarchy (docs/hierarchy.md) and start the agent again"
+NO_CONSENSUS: Final = "no consensus is configured: set consensus (docs/operations/consensus.md) and start the agent again"
+NO_HIERARCHY: Final = "no global group is configured: set consensus.hierarchy (docs/concepts/hierarchy.md) and start the agent again"
 MODES: Final = ("ordered", "fast", "byzantine", "auto")
 
 

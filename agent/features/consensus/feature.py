@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 SWITCH_S: Final = 0.0005
 """The log's writer gets the interpreter's lock back from a busy loop within this, where Python's own 5 ms would be most of a commit:
-64 clients' writes a second rose by a third (docs/decisions/0024-consensus-host.md)."""
+64 clients' writes a second rose by a third (docs/design/consensus.md)."""
 
 
 class ConsensusFeature(Feature):

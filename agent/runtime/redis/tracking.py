@@ -3,7 +3,7 @@
 Each connection asks for it when it is made; a read whose value is to be kept is preceded by CLIENT CACHING YES, so that the server
 remembers the key for that connection, and says on it, once, when the key changes, expires, is evicted or moves away. Default mode
 rather than broadcast: a server then says no more than was read, where broadcast says every write to every agent
-(docs/decisions on coherence has the measurement). The rules of what may be trusted are `core.objects.guards`.
+(docs/design/caching.md on coherence has the measurement). The rules of what may be trusted are `core.objects.guards`.
 """
 
 import asyncio

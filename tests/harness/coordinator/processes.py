@@ -10,7 +10,7 @@ from tests.harness.consensus.group import Group
 from tests.harness.wait import wait_until
 
 FAILOVER_S = 60
-"""Machines under test are busy; what is promised is under 10 s, and a figure of its own (docs/coordinator.md)."""
+"""Machines under test are busy; what is promised is under 10 s, and a figure of its own (docs/operations/coordinator.md)."""
 
 
 class CoordinatorProcess(AgentProcess):

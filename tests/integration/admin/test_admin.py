@@ -78,7 +78,7 @@ def test_every_route_is_documented_and_every_documented_one_exists() -> None:
 
 
 def test_the_page_names_every_endpoint() -> None:
-    page = (ROOT / "docs" / "api.md").read_text()
+    page = (ROOT / "docs" / "reference" / "api.md").read_text()
     for path, methods in DOCUMENT["paths"].items():
         for method, operation in methods.items():
             assert f"| `{method.upper()}` | `{path}` | {operation['summary']} |" in page
@@ -230,7 +230,7 @@ def test_every_metric_is_described_and_every_described_one_is_there(agent: Agent
     # Features that this agent does not enable have their own tests.
     enabled = definitions(spec for spec in FEATURES if spec.name == "prefetch")
     assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}
-    page = (ROOT / "docs" / "metrics.md").read_text()
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     assert set(re.findall(r"`((?:pilotfish|process)_\w+)`", page)) == described
 
 

@@ -24,7 +24,7 @@ from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.state.threaded_api import StateRig, state_rig
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 # Not to be run here: they install, run for long, need root, or stand for the reader's own program.
 ELSEWHERE = re.compile(
     r"make (up|test)\b|(PILOTFISH_COMPILE=0 )?pip install|python -m agent\.ml\.|pilotfish (agent|coordinator|up)\b|"

@@ -17,7 +17,7 @@ from tests.harness.agent import AgentProcess
 from tests.harness.state.sidecar import StateThread
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = (ROOT / "docs" / "client.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "guides" / "sdk.md").read_text(encoding="utf-8")
 EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 

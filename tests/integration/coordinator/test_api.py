@@ -80,7 +80,7 @@ def test_a_route_without_a_role_is_none() -> None:
 
 
 def test_the_pages_configurations_are_good() -> None:
-    blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "coordinator.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "operations" / "coordinator.md").read_text(), re.DOTALL)
     assert [parse(block, {}).coordinator is not None for block in blocks] == [True, True]
 
 

@@ -1,4 +1,4 @@
-"""The commands of docs/kubernetes.md, as far as a machine without a cluster can tell, and the example that they install."""
+"""The commands of docs/getting-started/kubernetes.md, as far as a machine without a cluster can tell, and the example that they install."""
 
 import argparse
 import importlib
@@ -24,7 +24,7 @@ from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 from tests.integration.cli.test_documented_commands import shell_lines
 
-COMMAND_LINES = shell_lines(ROOT / "docs" / "kubernetes.md")
+COMMAND_LINES = shell_lines(ROOT / "docs" / "getting-started" / "kubernetes.md")
 SHOP = list(yaml.safe_load_all((ROOT / "charts" / "shop.yaml").read_text()))
 SERVICE = "10.99.0.1"
 

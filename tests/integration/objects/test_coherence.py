@@ -23,7 +23,7 @@ DURABLE = {"appendonly": "yes", "appendfsync": "always"}
 
 
 def bound_s(read: Operation) -> float:
-    """What is promised of a read (docs/coherence.md)."""
+    """What is promised of a read (docs/concepts/coherence.md)."""
     space, _ = read.key
     if space == "ttl":
         return TTL_S

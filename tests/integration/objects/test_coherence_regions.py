@@ -28,7 +28,7 @@ REGION_HORIZON_S = 2.0
 
 @pytest.mark.slow
 def test_a_failover_leaves_every_mode_within_its_bound() -> None:
-    """Writes are held while the primary dies: what it acknowledges and has not passed on, it loses (docs/coherence.md)."""
+    """Writes are held while the primary dies: what it acknowledges and has not passed on, it loses (docs/concepts/coherence.md)."""
     with RedisSentinel() as sentinel, ExitStack() as stack:
         tier = l2(*sentinel.addresses, mode="sentinel", master=GROUP)
         agents = [

@@ -110,7 +110,7 @@ def test_scripts_are_sound(script: Path) -> None:
 
 
 def test_the_commands_of_the_page_name_services_and_options_that_there_are(services: dict[str, Any]) -> None:
-    lines = [shlex.split(line) for line in shell_lines(ROOT / "docs" / "laptop.md")]
+    lines = [shlex.split(line) for line in shell_lines(ROOT / "docs" / "getting-started" / "laptop.md")]
     for words in lines:
         if words[0] == "docker":
             assert words[1:4] == ["compose", "--file", "docker/compose.yaml"]

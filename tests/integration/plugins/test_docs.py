@@ -1,4 +1,4 @@
-"""What docs/plugins.md shows is true: its recipes run, its configurations load, its tables name every hook, setting and metric."""
+"""What docs/guides/plugins.md shows is true: its recipes run, its configurations load, its tables name every hook, setting and metric."""
 
 import json
 import re
@@ -18,7 +18,7 @@ from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Received, Upstream, response
 from tests.harness.wait import wait_until
 
-PAGE = (ROOT / "docs" / "plugins.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "guides" / "plugins.md").read_text(encoding="utf-8")
 RECIPES = {
     name: (code, yaml.safe_load(config))
     for name, code, config in re.findall(r"<!-- recipe: (\w+) -->\n```python\n(.*?)```\n\n```yaml\n(.*?)```", PAGE, re.DOTALL)
@@ -26,8 +26,8 @@ RECIPES = {
 
 
 def test_the_reference_of_the_bundled_plugins_is_up_to_date() -> None:
-    assert (ROOT / "docs" / "plugins-configuration.md").read_text() == plugins_reference(), (
-        "pilotfish config plugins > docs/plugins-configuration.md"
+    assert (ROOT / "docs" / "reference" / "plugins-configuration.md").read_text() == plugins_reference(), (
+        "pilotfish config plugins > docs/reference/plugins-configuration.md"
     )
 
 
@@ -35,7 +35,7 @@ def test_the_page_names_every_hook_plugin_metric_and_context_method() -> None:
     for hook in (*HOOKS, "start", "stop"):
         assert f"| `{hook}(" in PAGE
     for name in bundled_names():
-        assert f"(plugins-configuration.md#{name})" in PAGE
+        assert f"(../reference/plugins-configuration.md#{name})" in PAGE
     for name in (name for name in vars(Context) if not name.startswith("_")):
         assert f"| `{name}(" in PAGE
     source = (ROOT / "agent" / "admin" / "metrics.py").read_text()
@@ -46,7 +46,7 @@ def test_the_page_names_every_hook_plugin_metric_and_context_method() -> None:
 def test_the_links_of_the_page_lead_somewhere() -> None:
     for target in re.findall(r"\]\(([^)]+)\)", PAGE):
         file, _, anchor = target.partition("#")
-        text = (ROOT / "docs" / file).read_text() if file else PAGE
+        text = (ROOT / "docs" / "guides" / file).read_text() if file else PAGE
         anchors = {
             re.sub(r"[^\w -]", "", line.lstrip("# ").lower()).replace(" ", "-") for line in text.splitlines() if line.startswith("#")
         }

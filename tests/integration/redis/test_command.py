@@ -127,7 +127,7 @@ def test_rebalance_carries_the_plan_out_and_check_is_content_before_and_after(
 def test_a_user_with_the_permissions_of_the_page_may_do_it_all_and_one_without_is_told(
     cluster: RedisCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    page = (ROOT / "docs" / "redis.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "operations" / "redis.md").read_text(encoding="utf-8")
     rules = " ".join(re.findall(r"^ACL SETUSER manager (.*)$", page, re.MULTILINE)).replace(">…", ">secret").split()
     for node in cluster.nodes:
         node.cli("ACL", "SETUSER", "manager", *rules)

@@ -77,7 +77,7 @@ def test_a_user_with_few_rights(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         with RedisServer() as server:
-            rights = re.search(r"`~<prefix>:\* ([^`]+)`", (ROOT / "docs" / "tiers.md").read_text())
+            rights = re.search(r"`~<prefix>:\* ([^`]+)`", (ROOT / "docs" / "guides" / "tiers.md").read_text())
             assert rights is not None
             server.cli("ACL", "SETUSER", "web", "on", ">only-this", "~pf:*", *rights[1].split())
             config = settings(server, username="web", password_file=str(secret))

@@ -1,4 +1,4 @@
-"""What the membership promises, in swarms small enough to be quick; larger ones are run by the command (docs/membership.md)."""
+"""What the membership promises, in swarms small enough to be quick; larger ones are run by the command (docs/internals/membership.md)."""
 
 import os
 import subprocess

@@ -25,7 +25,7 @@ services:
 def test_the_page_names_every_variable() -> None:
     rows = [
         line
-        for line in (ROOT / "docs" / "operations.md").read_text(encoding="utf-8").splitlines()
+        for line in (ROOT / "docs" / "operations" / "agent.md").read_text(encoding="utf-8").splitlines()
         if "`PILOTFISH_AGENT_ID`" in line or "`_TRACING" in line
     ]
     named = {f"PILOTFISH{name.removeprefix('PILOTFISH')}" for row in rows for name in re.findall(r"`([A-Z_]+)`", row)}

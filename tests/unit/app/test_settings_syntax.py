@@ -32,7 +32,7 @@ def service(**fields):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_documented_example(loaded, encoding):
-    text = (ROOT / "docs/configuration-syntax.md").read_text().split("```")[1].removeprefix("yaml")
+    text = (ROOT / "docs/reference/configuration-syntax.md").read_text().split("```")[1].removeprefix("yaml")
     result = loaded(text, encoding, API_TOKEN="t0ken")
     api = result.settings.services["api"]
     assert (api.cache.enabled, api.timeouts.idle, api.endpoints) == (True, 90, ("api:8080",))

@@ -41,7 +41,7 @@ def mixed(key: int) -> int:
     ],
 )
 def test_beginnings_of_public_traces(name: str, limit: int, size: int) -> None:
-    """docs/eviction.md has the whole table; this holds cells of it that take seconds."""
+    """docs/concepts/eviction.md has the whole table; this holds cells of it that take seconds."""
     path = DATA / name
     if not path.exists():
         pytest.skip(f"{path.name} is not in {DATA.name}/ (CACHE_TRACES names the folder)")

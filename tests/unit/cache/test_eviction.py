@@ -25,7 +25,7 @@ TRACES = [
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "limit", "size", "published"), TRACES)
 def test_s3fifo_on_public_traces(name: str, limit: int, size: int, published: float | None) -> None:
-    """docs/eviction.md has the whole table. Where a beginning of a trace is all that is run, LRU is what to beat."""
+    """docs/concepts/eviction.md has the whole table. Where a beginning of a trace is all that is run, LRU is what to beat."""
     path = DATA / name
     if not path.exists():
         pytest.skip(f"{path.name} is not in {DATA.name}/ (CACHE_TRACES names the folder)")

@@ -6,7 +6,7 @@ from pathlib import Path
 from agent.injector.annotations import FIELDS, parse_annotations
 from agent.injector.config import SidecarConfig
 
-PAGE = (Path(__file__).resolve().parents[3] / "docs" / "kubernetes.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).resolve().parents[3] / "docs" / "getting-started" / "kubernetes.md").read_text(encoding="utf-8")
 
 
 def test_every_annotation_is_documented_with_its_default() -> None:

@@ -70,7 +70,7 @@ def test_panels_lie_beside_each_other_and_files_are_as_the_source_is(dashboard: 
 
 def test_rules_and_runbook_are_as_the_source_is_and_every_alert_says_what_to_do() -> None:
     assert yaml.safe_load((FILES / "rules" / "pilotfish.yaml").read_text(encoding="utf-8")) == rules(Objective()), "run `make docs`"
-    page = (ROOT / "docs" / "alerts.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "operations" / "alerts.md").read_text(encoding="utf-8")
     commands = subprocess.run([sys.executable, "-m", "agent", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     for alert in ALERTS:
         assert f"### {alert.name}\n" in page, "run `make docs`"

@@ -6,7 +6,7 @@ from pathlib import Path
 from agent.core.objects.policy import DATA_TYPES
 from agent.core.units import quantity
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "objects.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "objects.md"
 
 
 def test_the_table_says_what_a_data_type_means() -> None:

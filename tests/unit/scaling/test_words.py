@@ -12,7 +12,7 @@ from agent.coordinator.scaling.policy import ScalingPolicy, contradictions
 from agent.coordinator.scaling.webhook import secret_of, signature
 from agent.core.units import with_numbers
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "scaling.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "guides" / "scaling.md"
 
 
 def test_policies_of_the_documentation_are_taken() -> None:

@@ -2,7 +2,7 @@
 
 Shadows (`agent.core.cache.eviction.shadow`) try ten shapes on a sample of the keys. When one has saved more than the shape in
 use, by more than chance and by more than the change costs, the cache takes it; nothing is flushed, the queues take their new
-proportions as entries come and go. docs/eviction.md has the figures, also where it loses; docs/decisions what else was tried.
+proportions as entries come and go. docs/concepts/eviction.md has hit ratios, and docs/design/caching.md the alternatives.
 """
 
 from typing import Final
