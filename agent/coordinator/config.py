@@ -85,6 +85,15 @@ class CoordinatorAgents(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     security: StreamSecurity = StreamSecurity()
 
 
+class CoordinatorModels(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Models trained on the fleet's own data. Training needs the `ml` extra; without it the rules decide."""
+
+    mode: Literal["auto", "shadow", "disabled"] = "auto"
+    """``auto`` uses a model while it beats the best rule, ``shadow`` only scores it, and ``disabled`` trains nothing."""
+    train_interval: Duration = 600.0
+    """The minimum time between training runs of one model."""
+
+
 class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A replica of the coordinator, beside this agent, which has no egress listener where it has no services. Changing it needs a restart,
     except for `tokens`."""
@@ -104,5 +113,6 @@ class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     audit: CoordinatorAudit = CoordinatorAudit()
     agents: CoordinatorAgents = CoordinatorAgents()
     scaling: CoordinatorScaling = CoordinatorScaling()
+    models: CoordinatorModels = CoordinatorModels()
     agents_max: Positive = 20_000
     """Agents that this coordinator knows; one more is refused."""

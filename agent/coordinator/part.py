@@ -1,7 +1,7 @@
 """The base class and context for coordinator components such as shards, scaling and rollouts."""
 
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from aiohttp import web
@@ -11,6 +11,7 @@ from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.store.interfaces import Store, Term, TermOver
+from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import Schema
 from agent.runtime.log import Logger
 
@@ -47,6 +48,8 @@ class Context:
     identity: str
     now: Callable[[], float]
     wall: Callable[[], float]
+    models: dict[str, Lifecycle] = field(default_factory=dict)
+    """Learned models by name. `ModelsPart` trains and publishes every model that a part adds here."""
 
 
 class Part:

@@ -3,9 +3,9 @@
 from msgspec import Struct
 
 
-class Forest(Struct, frozen=True, array_like=True):
+class Forest(Struct, frozen=True, array_like=True, omit_defaults=True):
     """The trees' nodes one after the other. From node i on to `left[i]` where feature `feature[i]` is at most `threshold[i]`, else to
-    `right[i]`. What is below 0 is a leaf: ~it in `values`. `roots`: where each tree begins. Features are finite numbers."""
+    `right[i]`. What is below 0 is a leaf: ~it in `values`. `roots`: where each tree begins. A missing feature is NaN."""
 
     features: int
     roots: tuple[int, ...]
@@ -14,6 +14,8 @@ class Forest(Struct, frozen=True, array_like=True):
     left: tuple[int, ...]
     right: tuple[int, ...]
     values: tuple[float, ...]
+    missing_left: tuple[bool, ...] = ()
+    """Whether each node sends NaN to the left. If empty, NaN always goes right."""
 
     def predict(self, row: tuple[float, ...]) -> float:
         """The sum over the trees. Raises ValueError for a row of another length."""
@@ -23,7 +25,9 @@ class Forest(Struct, frozen=True, array_like=True):
         feature, threshold, left, right = self.feature, self.threshold, self.left, self.right
         for at in self.roots:
             while at >= 0:
-                at = left[at] if row[feature[at]] <= threshold[at] else right[at]
+                value = row[feature[at]]
+                goes_left = value <= threshold[at] or (value != value and len(self.missing_left) > 0 and self.missing_left[at])
+                at = left[at] if goes_left else right[at]
             total += self.values[~at]
         return total
 
@@ -31,7 +35,7 @@ class Forest(Struct, frozen=True, array_like=True):
 def problem_with(forest: Forest) -> str:
     """What is wrong with one that came from elsewhere; empty: it ends for any row, and reads nothing beyond its arrays."""
     nodes, leaves = len(forest.feature), len(forest.values)
-    if not len(forest.threshold) == len(forest.left) == len(forest.right) == nodes:
+    if not len(forest.threshold) == len(forest.left) == len(forest.right) == nodes or len(forest.missing_left) not in (0, nodes):
         return "arrays of different lengths"
     if any(not 0 <= one < forest.features for one in forest.feature):
         return "a feature that is none"

@@ -11,6 +11,7 @@ from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.console.part import ConsolePart
 from agent.coordinator.fleet import Fleet
+from agent.coordinator.models import ModelsPart
 from agent.coordinator.part import Context, Part
 from agent.coordinator.rollouts.part import RolloutsPart
 from agent.coordinator.scaling.part import ScalingPart
@@ -114,6 +115,7 @@ def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
         AgentsPart,
         ShardsPart,
         ScalingPart,
+        ModelsPart,
         lambda context: RolloutsPart(context, LATENCY_BOUNDS_S),
         lambda context: ConsolePart(context, LATENCY_BOUNDS_S),
     ]

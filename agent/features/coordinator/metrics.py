@@ -29,6 +29,7 @@ REPLICA_METRICS: Final[MetricDefinitions] = {
     ),
     "pilotfish_scaling_decisions": ("counter", ("service",), "Changes that this replica decided on, carried out or only said"),
     "pilotfish_scaling_failures": ("counter", ("service",), "Times that replicas could not be read or set, or a webhook took nothing"),
+    "pilotfish_model_version": ("gauge", ("model", "role"), "Version of a learned model in the role active or shadow; 0 if there is none"),
 }
 STREAM_METRICS: Final[MetricDefinitions] = {
     PREFIX + "leads": ("gauge", (), "1 while the replica that runs here leads"),

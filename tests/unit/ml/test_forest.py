@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.modes.forest import Forest, problem_with
+from agent.ml.export import flat
 from agent.ml.needed import missing
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -31,16 +32,43 @@ def test_the_flat_model_is_lightgbm_s_to_the_last_bit(seed: int) -> None:
     import lightgbm
     import numpy
 
-    from agent.ml.export import flat
-
     random = Random(seed)
     rows = [[random.gauss(0, 1) for _ in range(5)] for _ in range(400)]
     costs = [row[0] * row[1] + abs(row[2]) + random.gauss(0, 0.1) for row in rows]
     data = lightgbm.Dataset(numpy.array(rows), numpy.array(costs))
-    booster = lightgbm.train({"num_leaves": 15, "verbose": -1, "seed": seed}, data, num_boost_round=30)
+    booster = lightgbm.train({"num_leaves": 15, "verbose": -1, "seed": seed, "num_threads": 1}, data, num_boost_round=30)
     forest = flat(booster)
     asked = [tuple(random.gauss(0, 2) for _ in range(5)) for _ in range(300)] + [tuple(row) for row in rows[:100]]
     assert [forest.predict(row) for row in asked] == list(booster.predict(numpy.array(asked)))
+
+
+def trained_with_gaps(**parameters):
+    lightgbm, numpy = pytest.importorskip("lightgbm"), pytest.importorskip("numpy")
+    rows = numpy.random.default_rng(1).normal(size=(400, 3))
+    labels = rows.sum(axis=1) > 0
+    rows[rows[:, 0] < -0.5, 0] = numpy.nan
+    return lightgbm.train({"verbose": -1, "num_threads": 1, **parameters}, lightgbm.Dataset(rows, labels), 10), rows
+
+
+def test_missing_values_take_lightgbm_s_branch():
+    booster, rows = trained_with_gaps()
+    rows[::3, 1] = float("nan")  # never missing in training
+    forest = msgspec.json.decode(msgspec.json.encode(flat(booster)), type=Forest)
+    assert [forest.predict(tuple(row)) for row in rows.tolist()] == list(booster.predict(rows, num_threads=1))
+
+
+@pytest.mark.parametrize(
+    "parameters",
+    [
+        {"zero_as_missing": True},
+        {"linear_tree": True},
+        {"objective": "multiclass", "num_class": 2},
+        {"boosting": "rf", "bagging_freq": 1, "bagging_fraction": 0.5},
+    ],
+)
+def test_unsupported_models_are_refused(parameters):
+    with pytest.raises(ValueError, match="not supported"):
+        flat(trained_with_gaps(**parameters)[0])
 
 
 @given(

@@ -1,0 +1,1 @@
+"""Learned models: their definitions, and the rules for shadow mode, takeover and fallback."""
