@@ -24,6 +24,8 @@ REQUESTS = (
     "agent/core/swim/lzw.py",
     "agent/core/placement/slots.py",
     "agent/core/placement/table.py",
+    "agent/proxy/http2/*.py",
+    "agent/runtime/http2/*.py",
     "agent/runtime/wheel.py",
     "agent/runtime/otlp/wire.py",
     *(f"agent/runtime/api/{name}.py" for name in ("call", "connection", "plan", "router", "wire")),

@@ -18,6 +18,7 @@ METRICS: Final[MetricDefinitions] = {
         "Requests by service (none: no service matched), code class (0xx: the client left before an answer) and cache outcome",
     ),
     "pilotfish_requests_in_flight": (GAUGE, _SERVICE, "Requests under way"),
+    "pilotfish_grpc_calls": (COUNTER, ("service", "grpc_status"), "Finished gRPC calls, by status"),
     "pilotfish_responses_aborted": (COUNTER, _SERVICE, "Responses that broke off after their head"),
     "pilotfish_local_responses": (COUNTER, ("service", "flag"), "Agent-made responses by reason flag"),
     "pilotfish_retries": (COUNTER, _SERVICE, "Tries after the first"),

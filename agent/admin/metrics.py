@@ -14,6 +14,7 @@ from prometheus_client.samples import Exemplar
 
 from agent import __version__
 from agent.admin.metric_definitions import definitions
+from agent.core.http import grpc
 from agent.framework.context import AgentContext
 from agent.framework.feature import FeatureSet
 from agent.framework.metrics import Families
@@ -81,6 +82,8 @@ def _service(families: Families, counters: "ServiceCounters", tracer: "Tracer | 
         ("pilotfish_cache_fills_failed", counters.fills_failed),
     ):
         families.add(metric, (name,), value)
+    for status, count in counters.grpc_calls.items():
+        families.add("pilotfish_grpc_calls", (name, grpc.NAMES[status]), count)
     for flag, count in counters.flags.items():
         families.add("pilotfish_local_responses", (name, flag), count)
 

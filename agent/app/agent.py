@@ -196,7 +196,7 @@ class Agent(AgentContext):
         tasks = self._background.setdefault(name, [])
         if len(ready) != len(specs):
             tasks.append(self.loop.create_task(keep_resolved(cluster, specs, sources.take_fixed)))
-        if service.health.path or service.health.tcp:
+        if service.health.path or service.health.tcp or service.health.grpc:
             tasks.append(self.loop.create_task(check_health(cluster, self.random)))
         return cluster
 

@@ -77,6 +77,9 @@ class RoutePolicy:
         self.idle_s = timeouts.idle
         self.retries: Retries = settings.retries
         self.cache: CachePolicy = settings.cache
+        self.always_http2: bool = cluster.service.protocol == "http2"
+        self.never_http2: bool = cluster.service.protocol == "http1"
+        self.retries_grpc: bool = "grpc-unavailable" in settings.retries.on
         self.hedge_enabled = bool(settings.hedge.enabled)
         self.shards: ShardUse | None = None
         """The service's part in a shard set, where it has one."""

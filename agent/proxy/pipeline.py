@@ -121,6 +121,14 @@ def _plan(gate: ListenerContext, head: RequestHead) -> Plan:
 def start(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> Exchange:
     """Begin an exchange and take it through the layers. It may be over when this returns."""
     exchange = Exchange(connection, head, plan, started)
+    return prepare(exchange)
+
+
+def prepare(exchange: Exchange) -> Exchange:
+    """Set up a new exchange of either HTTP version for `run`."""
+    connection = exchange.connection
+    head = exchange.head
+    started = exchange.started
     path = exchange.path
     if path.tells:
         exchange.story = RequestRecord(head, connection.gate.table, started)

@@ -43,6 +43,11 @@ class Downstream:
         self.original_destination: tuple[str, int] | None = None
         self.pinned: PinnedConnections | None = None
 
+    def inherit(self, parent: "Downstream") -> None:
+        """Copy what an HTTP/2 stream shares with its connection."""
+        self.client = parent.client
+        self.original_destination = parent.original_destination
+
     def pinned_connections(self) -> PinnedConnections:
         """This client's passthrough connections, created on first use."""
         if self.pinned is None:
@@ -65,6 +70,10 @@ class Downstream:
         before, now = self.unread, int(self.transport.get_write_buffer_size())
         self.unread = now
         return now > 0 and now != before
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        """The transport has closed."""
+        raise NotImplementedError
 
     def exchange_done(self, keep: bool) -> None:
         """The response is written. keep: the connection can take another request."""
@@ -102,6 +111,7 @@ class Reply(ResponseSink):
         self.outcome = counters.PASS
         self.cache_status = b""
         self.status = 0
+        self.grpc_status = -1
         self.flag = ""
         self.detail = ""
         self.bytes_out = 0

@@ -64,6 +64,9 @@ class ResponseSink:
         """There will be no response."""
         raise NotImplementedError
 
+    def on_upstream_reset(self, error_code: int) -> None:
+        """An HTTP/2 upstream reset an attempt's stream. A retry, `on_failed` or `on_abort` follows."""
+
     def on_request_writable(self) -> None:
         """The upstream takes request body again after `Forward.write_body` returned False."""
         raise NotImplementedError

@@ -14,16 +14,12 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from yarl import URL
 
 from agent.core.probes import GRPC_PATH, HTTPS_PATH, TCP_PATH, Probe, ProbeConfig
+from agent.core.routing.config import HealthCheck
 from agent.runtime.runner import make_runner
 
 BODY_BYTES_MAX: Final = 10 * 1024
 REQUESTS_MAX: Final = 10
 """Length of a redirect chain."""
-_DATA, _HEADERS, _RST_STREAM, _SETTINGS, _GOAWAY = 0, 1, 3, 4, 7
-_END_STREAM = _ACK = 1
-_END_HEADERS: Final = 4
-_SERVING: Final = b"\0\0\0\0\2\x08\1"
-"""A length-prefixed HealthCheckResponse with status SERVING."""
 
 
 class ProbeServer:
@@ -91,34 +87,6 @@ async def _http(probe: Probe, host: str, port: int, user_agent: str) -> web.Resp
 
 
 async def _grpc(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, service: str) -> bool:
-    """One grpc.health.v1.Health/Check call over cleartext HTTP/2. Response headers need no decoding: only the message matters."""
-    fields = (
-        (b":method", b"POST"),
-        (b":scheme", b"http"),
-        (b":path", b"/grpc.health.v1.Health/Check"),
-        (b":authority", b"localhost"),
-        (b"content-type", b"application/grpc"),
-        (b"te", b"trailers"),
-    )
-    headers = b"".join(b"\0%c%b%c%b" % (len(name), name, len(value), value) for name, value in fields)
-    size = len(service.encode())
-    message = b"\n" + bytes([size] if size < 128 else [size & 127 | 128, size >> 7]) + service.encode()
-    writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(_SETTINGS, 0, 0) + _frame(_HEADERS, _END_HEADERS, 1, headers))
-    writer.write(_frame(_DATA, _END_STREAM, 1, len(message).to_bytes(5, "big") + message))
-    body = b""
-    while True:
-        head = await reader.readexactly(9)
-        length, kind, flags = int.from_bytes(head[:3], "big"), head[3], head[4]
-        if kind in (_RST_STREAM, _GOAWAY) or len(body) + length > BODY_BYTES_MAX:
-            return False
-        payload = await reader.readexactly(length)
-        if kind == _SETTINGS and not flags & _ACK:
-            writer.write(_frame(_SETTINGS, _ACK, 0))
-        if kind == _DATA:
-            body += payload
-        if kind in (_DATA, _HEADERS) and flags & _END_STREAM:
-            return body == _SERVING
+    from agent.runtime.http2.health import is_healthy
 
-
-def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
-    return len(payload).to_bytes(3, "big") + bytes((kind, flags)) + stream.to_bytes(4, "big") + payload
+    return await is_healthy(reader, writer, HealthCheck(grpc=True, grpc_service=service), "localhost")

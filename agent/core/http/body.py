@@ -14,7 +14,7 @@ EXTENSION_BYTES_MAX: Final = 65_536
 
 _SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\x00-\x08\x0a-\x1f\x7f]*)?")
 
-_FORBIDDEN_TRAILERS: Final = frozenset(
+FORBIDDEN_TRAILERS: Final = frozenset(
     {
         b"content-length",
         b"transfer-encoding",
@@ -141,7 +141,7 @@ class ChunkedDecoder:
         if self._trailer_bytes > self._trailer_bytes_max or len(self.trailers) >= self._trailer_count_max:
             raise BadMessage(431, f"trailers of more than {self._trailer_bytes_max} octets or {self._trailer_count_max} fields")
         field = parse_line(line)
-        if field.name not in _FORBIDDEN_TRAILERS:
+        if field.name not in FORBIDDEN_TRAILERS:
             self.trailers.append(field)
 
 

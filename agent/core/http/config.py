@@ -13,6 +13,8 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     connections_max: Positive = 20_000
     """Client connections a listener keeps open. For one more, those are closed that have said nothing for longest; where none has been
     silent for a second, it is answered 503 and closed. Half of the process's open files (`ulimit -n`) is a bound too, for all listeners."""
+    streams_max: Positive = 4096
+    """Concurrent streams on one HTTP/2 client connection. Clients queue further requests or open another connection."""
     head_bytes_max: Size = 32_768
     """Bytes of a message head, from its first line to the empty one; a longer one is answered 431."""
     heads_bytes_max: Size = 33_554_432
@@ -37,6 +39,8 @@ class ClientTimeouts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Between two reads of a request body (408), and between two writes that a client accepts (closed)."""
     keep_alive: Duration = 75.0
     """An idle connection between two requests; it is then closed without a message."""
+    http2_idle: Duration = 3600.0
+    """An HTTP/2 connection without streams; it is then closed with GOAWAY."""
     tunnel_idle: Duration = 0.0
     """A tunnel (CONNECT, Upgrade) over which nothing moved."""
 

@@ -125,7 +125,21 @@ class Head:
 class RequestHead(Head):
     """A request's head. May be shared by many requests with the same bytes: immutable but for the slots that memoise."""
 
-    __slots__ = ("absolute", "authority", "chunked", "line", "memo", "memo_of", "method", "prefix", "prefix_client", "target", "upgrade")
+    __slots__ = (
+        "absolute",
+        "authority",
+        "chunked",
+        "grpc",
+        "http2",
+        "line",
+        "memo",
+        "memo_of",
+        "method",
+        "prefix",
+        "prefix_client",
+        "target",
+        "upgrade",
+    )
 
     def __init__(self, minor: int, fields: list[Field], flags: int, method: bytes, target: bytes) -> None:
         super().__init__(minor, fields, flags)
@@ -136,6 +150,9 @@ class RequestHead(Head):
         """Lower-case ``host`` or ``host:port``, from the absolute-form target or else Host; empty only in HTTP/1.0."""
         self.absolute = False
         self.chunked = False
+        self.http2 = False
+        """The client sent it over HTTP/2. `minor` is then 1, and `chunked` means a body of unknown length."""
+        self.grpc = False
         self.upgrade = b""
         """The protocol asked for, where Connection names upgrade."""
         self.memo: object = None

@@ -43,12 +43,16 @@ class Balance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class HealthCheck(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Active checks. Off while neither `path` nor `tcp` is set."""
+    """Active checks. Off unless `path`, `tcp` or `grpc` is set."""
 
     path: str = ""
     """Target of a GET; 2xx is healthy."""
     tcp: bool = False
     """Only open a connection."""
+    grpc: bool = False
+    """Call ``grpc.health.v1.Health/Check``; SERVING is healthy."""
+    grpc_service: str = ""
+    """The service name in that call. Empty checks the server as a whole."""
     host: str = ""
     """Host field of the check; the endpoint's address where empty."""
     interval: Duration = 5.0
@@ -152,11 +156,12 @@ class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     attempts: Count = 2
     """Tries after the first."""
-    on: tuple[Literal["connect-failure", "reset", "timeout", "gateway-error", "5xx", "retriable-4xx", "429"], ...] = (
+    on: tuple[Literal["connect-failure", "reset", "timeout", "gateway-error", "5xx", "retriable-4xx", "429", "grpc-unavailable"], ...] = (
         "connect-failure",
         "reset",
         "gateway-error",
     )
+    """``grpc-unavailable`` resends gRPC calls that fail with UNAVAILABLE before any response headers, although they are POSTs."""
     backoff_base: Duration = 0.025
     """Full jitter between 0 and base × 2ⁿ."""
     backoff_max: Duration = 0.25
@@ -343,6 +348,9 @@ class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     endpoints: tuple[str | EndpointConfig, ...] = ()
     """Where its requests go: ``host:port``, ``[v6]:port`` or ``unix:/path``. May be left out where every route answers by itself
     or splits to other services; a request that no route matches is then answered 404."""
+    protocol: Literal["auto", "http1", "http2", "tcp"] = "auto"
+    """What the endpoints speak. ``auto`` uses the client's HTTP version; if an endpoint rejects HTTP/2, requests other than gRPC fall
+    back to HTTP/1.1. ``tcp`` relays connections without parsing them."""
     discovered: bool = False
     """Whether what members of the cluster announce under this service's name joins `endpoints`, which may then be empty."""
     shards: ShardRouting | None = None

@@ -47,6 +47,10 @@ def health_conflicts(check: HealthCheck, path: str) -> list[tuple[str, str]]:
     found = []
     if not _PATH[0].fullmatch(check.path):
         found.append((f"{path}.path", f"found {check.path[:60]!r}, expected {_PATH[1]}"))
+    if check.grpc and check.path:
+        found.append((f"{path}.grpc", "found both grpc and path, expected one of them"))
+    if check.grpc_service and not check.grpc:
+        found.append((f"{path}.grpc_service", f"found {check.grpc_service[:60]!r}, expected it only with grpc: true"))
     for name, length_s in (("interval", check.interval), ("timeout", check.timeout)):
         if length_s <= 0:
             found.append((f"{path}.{name}", "found 0, expected a duration above 0"))

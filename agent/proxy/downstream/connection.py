@@ -145,7 +145,7 @@ class ClientConnection(Downstream):
                 try:
                     head = path.parse_head(data[:end] if end < len(data) else data)
                 except BadMessage as error:
-                    self._refuse(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason)
+                    self._not_http1(data, error)
                     break
                 data = data[end:] if end < len(data) else b""
             self.blank = False
@@ -165,6 +165,17 @@ class ClientConnection(Downstream):
                 self.transport.close()
             else:
                 self._limit(self.path.client_timeouts.keep_alive)
+
+    def _not_http1(self, data: bytes, error: BadMessage) -> None:
+        """Hand the connection to HTTP/2 if this is its preface, and refuse anything else."""
+        if not data.startswith(b"PRI * HTTP/2.0\r\n\r\n"):
+            self._refuse(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason)
+            return
+        from agent.proxy.http2.server import ServerSession
+
+        self.state = CLOSED
+        self.path.wheel.drop(self.timer)
+        ServerSession(self).take_over(data)
 
     def _incomplete(self, data: bytes) -> None:
         http = self.path.http

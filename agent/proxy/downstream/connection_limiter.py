@@ -9,7 +9,7 @@ import sys
 from heapq import nsmallest
 from typing import Any, Final
 
-from agent.proxy.downstream.phases import HEAD, IDLE
+from agent.proxy.downstream.phases import HEAD, IDLE, MULTIPLEXED
 
 NEW_S: Final = 1.0
 """Who has come, or has been answered, within this makes no room: it may be about to say something."""
@@ -19,6 +19,8 @@ AT_ONCE: Final = 64
 
 def waited_since(connection: Any) -> float:
     """When the agent began to wait for a request, or for the rest of its head; infinity while it does not, or waits for ever."""
+    if connection.state == MULTIPLEXED:
+        return float(connection.idle_since)
     timeouts = connection.path.client_timeouts
     limit_s: float = timeouts.head if connection.state == HEAD else timeouts.keep_alive
     deadline: float = connection.timer.deadline

@@ -9,6 +9,8 @@ HEAD: Final = 1
 BUSY: Final = 2
 LINGER: Final = 3
 CLOSED: Final = 4
+MULTIPLEXED: Final = 5
+"""An HTTP/2 connection."""
 LINGER_S: Final = 2.0
 LINGER_MAX_S: Final = 30.0
 LINGER_BYTES_MAX: Final = 67_108_864

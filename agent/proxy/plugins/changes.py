@@ -51,6 +51,8 @@ def changed_head(head: RequestHead, fields: list[Field], removed: frozenset[byte
     fresh.authority = head.authority
     fresh.absolute = head.absolute
     fresh.chunked = head.chunked
+    fresh.http2 = head.http2
+    fresh.grpc = head.grpc
     fresh.upgrade = head.upgrade
     fresh.content_length = head.content_length
     fresh.keep_alive = head.keep_alive

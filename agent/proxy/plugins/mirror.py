@@ -6,6 +6,7 @@ from typing import Final
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, make_field
 from agent.core.http.forwarding import request_prefix
+from agent.core.http.grpc import is_grpc
 from agent.core.http.head import ResponseHead, parse_request_head
 from agent.proxy.datapath import DataPath
 from agent.proxy.sink import Failure, ResponseSink
@@ -51,6 +52,9 @@ class Mirrors:
         except (BadMessage, UnicodeEncodeError):
             return False
         wire = request_prefix(head, path.headers, head.target, head.authority, b"", None, [], False) + b"\r\n"
+        if is_grpc(head.get(b"content-type") or b""):
+            head.http2 = head.grpc = True
+            wire = wire[:-2] + b"TE: trailers\r\n\r\n"
         sink = MirrorRequest(self, len(body))
         policy = path.policy_for(known.default, service)
         forward = Forward(path, policy, policy.cluster, sink, head, wire)

@@ -9,6 +9,7 @@ import threading
 import time
 from typing import Any
 
+from agent.core.http import grpc
 from agent.proxy.config import AccessLog
 from agent.proxy.telemetry import counters
 
@@ -39,7 +40,7 @@ class AccessLogger:
 
     def record(self, exchange: Any, elapsed_s: float) -> None:
         """An exchange is over."""
-        if not self._wanted(exchange.status >= 500 or bool(exchange.flag)):
+        if not self._wanted(exchange.status >= 500 or exchange.grpc_status in grpc.SERVER_ERRORS or bool(exchange.flag)):
             return
         head = exchange.head
         self._put(
@@ -50,6 +51,7 @@ class AccessLogger:
                 "authority": head.authority.decode("latin-1"),
                 "target": head.target.decode("latin-1"),
                 "status": exchange.status,
+                **({"grpc_status": grpc.NAMES[exchange.grpc_status]} if exchange.grpc_status >= 0 else {}),
                 "bytes": exchange.bytes_out,
                 "ms": round(elapsed_s * 1000, 3),
                 "service": exchange.policy.cluster.name if exchange.policy is not None else "",

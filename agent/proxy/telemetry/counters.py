@@ -79,6 +79,8 @@ class ServiceCounters:
         self.stored = 0
         self.aborted = 0
         """Responses that broke off after their head."""
+        self.grpc_calls: dict[int, int] = {}
+        """Finished gRPC calls by status code."""
         self.flags: dict[str, int] = {}
         """Agent-made responses by reason flag (a bounded set: agent.proxy.flags)."""
 

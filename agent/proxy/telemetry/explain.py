@@ -8,6 +8,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
+from agent.core.http import grpc
 from agent.core.routing.breaker import STATE_NAMES
 from agent.proxy.flags import MEANING
 from agent.proxy.telemetry.counters import OUTCOMES
@@ -71,6 +72,7 @@ def explain(agent_id: str, story: RequestRecord) -> dict[str, Any]:
         },
         "service": story.service,
         "status": story.status,
+        **({"grpc_status": grpc.NAMES[story.grpc_status]} if story.grpc_status >= 0 else {}),
         "outcome": OUTCOMES[story.outcome],
         "cache_status": _cache_status(story),
         "flag": story.flag,

@@ -30,6 +30,7 @@ class RequestRecord:
         self.service = ""
         self.settings: EffectiveSettings | None = None
         self.status = 0
+        self.grpc_status = -1
         self.outcome = 0
         self.flag = ""
         self.detail = ""

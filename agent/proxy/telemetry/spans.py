@@ -7,6 +7,7 @@ Names and attributes are those of OpenTelemetry's semantic conventions for HTTP 
 from collections.abc import Callable
 from typing import Final
 
+from agent.core.http import grpc
 from agent.core.http.trace import Trace
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.telemetry.counters import OUTCOMES
@@ -91,6 +92,9 @@ class SpanMaker:
         if story.status >= (500 if serves else 400) or (story.flag and story.status < 400 and story.flag != "PL"):
             attributes.append(attribute("error.type", story.flag or str(story.status)))
             error = story.detail.encode("utf-8", "replace")
+        elif story.grpc_status in grpc.SERVER_ERRORS or (story.grpc_status > 0 and not serves):
+            attributes.append(attribute("error.type", grpc.NAMES[story.grpc_status]))
+            error = b""
         own_id = trace.span_id(0 if several else 1)
         flags = int(trace.sampled) | REMOTE_KNOWN
         begun, ended = _ns(story.started + offset_s), _ns(story.started + story.elapsed_s + offset_s)
@@ -113,7 +117,9 @@ class SpanMaker:
         found.extend(self._url(story, serves))
         if story.status:
             found.append(attribute("http.response.status_code", story.status))
-        found.append(attribute("network.protocol.version", "1.1" if head.minor else "1.0"))
+        found.append(attribute("network.protocol.version", "2" if head.http2 else "1.1" if head.minor else "1.0"))
+        if story.grpc_status >= 0:
+            found.append(attribute("rpc.grpc.status_code", story.grpc_status))
         if trace.client and serves:
             found.append(attribute("client.address", trace.client))
         found.append(attribute("http.response.body.size", trace.bytes_out))

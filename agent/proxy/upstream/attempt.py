@@ -10,7 +10,7 @@ from agent.core.routing.endpoint import Endpoint
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
 from agent.proxy.sink import ResponseSink
-from agent.proxy.upstream.connection import PinnedConnections, Try, UpstreamConnection
+from agent.proxy.upstream.connection import Multiplexer, PinnedConnections, Try, UpstreamConnection
 
 
 class Contest:
@@ -75,6 +75,9 @@ class Attempt(Try):
         self.sent = False
         """Whether any byte of the request has been written."""
         self.reused = False
+        self.refused = False
+        """An HTTP/2 upstream guarantees that it did not process the request."""
+        self.multiplexer: Multiplexer | None = None
         self.answered = False
         """Its response is the request's, and a good one."""
         self.over = False
@@ -104,6 +107,8 @@ class Attempt(Try):
         else:
             pool: Any = self.endpoint.pool
             pool.forget(self)
+            if self.multiplexer is not None:
+                self.multiplexer.forget(self)
         self.finish(now, outcome.CANCELLED if self.head_latency_s < 0.0 else self.code)
 
     # -- Try

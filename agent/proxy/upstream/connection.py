@@ -3,12 +3,12 @@
 from math import inf
 from typing import Any, Final
 
-from agent.core.http.body import ChunkedDecoder
+from agent.core.http.body import ChunkedDecoder, encode_chunk
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
-from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, ResponseHead, response_head
+from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, RequestHead, ResponseHead, response_head
 from agent.core.routing import endpoint as outcome
-from agent.proxy.sink import COPY_MAX
+from agent.proxy.sink import COPY_MAX, ResponseSink
 from agent.runtime.sockets import read_remaining
 from agent.runtime.wheel import Timed
 
@@ -27,11 +27,28 @@ CLOSED: Final = 4
 _NO_TRAILERS: Final[list[Field]] = []
 
 
+class Multiplexer:
+    """The HTTP/2 connections to one endpoint (`agent.proxy.http2.pool`)."""
+
+    def acquire(self, user: "Try", may_fall_back: bool, resent: bool) -> None:
+        """Like `Pool.acquire`, for a stream. may_fall_back: an HTTP/1.1 connection will do if the endpoint rejects HTTP/2."""
+        raise NotImplementedError
+
+    def forget(self, user: "Try") -> None:
+        """`user` has stopped waiting."""
+        raise NotImplementedError
+
+    def close(self) -> None:
+        """Close each connection after its last stream."""
+        raise NotImplementedError
+
+
 class PinnedConnections:
     """The idle passthrough connections of one client connection (`agent.proxy.upstream.pinned_pool`)."""
 
     def __init__(self) -> None:
         self.idle: set[UpstreamConnection] = set()
+        self.http2: dict[ConnectionHome, Multiplexer] = {}
         self.closed = False
 
     def close(self) -> None:
@@ -39,6 +56,8 @@ class PinnedConnections:
         self.closed = True
         for connection in self.idle:
             connection.close()
+        for multiplexer in list(self.http2.values()):
+            multiplexer.close()
 
 
 class Try:
@@ -46,6 +65,10 @@ class Try:
 
     def wants_tunnel(self) -> bool:
         """Whether the upstream may speak first."""
+        return False
+
+    def wants_http2(self) -> bool:
+        """Whether the connection will carry HTTP/2."""
         return False
 
     def pinned_connections(self) -> PinnedConnections | None:
@@ -229,12 +252,27 @@ class UpstreamConnection(Timed):
         self.may_switch = False
         self.request_sent = True
 
-    def send(self, pieces: list[bytes], size: int) -> None:
-        """Write the head and what is there of the body. size: octets of the body among the pieces."""
+    def send_request(self, head: RequestHead, wire: bytes, body: list[bytes], size: int, ended: ResponseSink | None) -> None:
+        """Write the head and the `size` bytes of body received so far. ended: supplies the trailers, if the body is complete."""
+        if not head.has_body:
+            self.transport.write(wire)
+            return
+        pieces = [wire]
+        for piece in body:
+            pieces.append(encode_chunk(piece) if head.chunked else piece)
+        if ended is not None and head.chunked:
+            pieces.append(ended.last_request_chunk())
         if size <= COPY_MAX:
             self.transport.write(b"".join(pieces))
         else:
             self.transport.writelines(pieces)
+
+    def send_body(self, head: RequestHead, piece: bytes) -> None:
+        self.transport.write(encode_chunk(piece) if head.chunked else piece)
+
+    def end_request(self, head: RequestHead, sink: ResponseSink) -> None:
+        if head.chunked:
+            self.transport.write(sink.last_request_chunk())
 
     def close(self) -> None:
         """Close without ceremony; whoever used it is not told (they asked, or have been told)."""

@@ -6,7 +6,6 @@ still be tried again; after it, nothing is.
 
 from typing import Any, Final
 
-from agent.core.http.body import encode_chunk
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.core.routing import endpoint as outcome
@@ -19,9 +18,12 @@ from agent.proxy.telemetry.request_record import RequestRecord, note_admission, 
 from agent.proxy.upstream import timeouts
 from agent.proxy.upstream.attempt import Attempt, Contest
 from agent.proxy.upstream.connection import CLOSED, TUNNEL, UpstreamConnection
+from agent.proxy.upstream.pinned_pool import PinnedPool
 from agent.proxy.upstream.pool import Pool
 
 IDEMPOTENT: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"})
+REFUSALS_MAX: Final = 2
+"""Refused HTTP/2 streams are resent this often, outside the retry budget: one GOAWAY can refuse many at once."""
 
 
 class Forward(Contest):
@@ -41,6 +43,7 @@ class Forward(Contest):
         self.attempt: Attempt | None = None
         self.hedge: Attempt | None = None
         self.tries = 0
+        self.refusals = 0
         self.retry_slots = 0
         """Places in the retry budget that this request holds."""
         self.route_breaker: CircuitBreaker | None = None
@@ -135,7 +138,7 @@ class Forward(Contest):
             self.body = []
         if connection is None or connection.state == CLOSED:
             return self.body_bytes <= self.path.http.buffer_bytes_max
-        connection.transport.write(encode_chunk(piece) if self.head.chunked else piece)
+        connection.send_body(self.head, piece)
         return not connection.writing_paused
 
     def end_body(self) -> None:
@@ -145,10 +148,10 @@ class Forward(Contest):
             return
         connection = self.attempt.connection
         if connection is not None and connection.user is self.attempt:
-            if self.head.chunked:
-                connection.transport.write(self.sink.last_request_chunk())
+            connection.end_request(self.head, self.sink)
             connection.request_sent = True
-            timeouts.arm_response_limit(self, connection, self.path.clock())
+            if self.winner is None:
+                timeouts.arm_response_limit(self, connection, self.path.clock())
 
     def pause(self) -> None:
         """Stop reading the response: its reader is slower."""
@@ -218,9 +221,31 @@ class Forward(Contest):
             delay_s = self.cluster.hedge_delay(now)
             if delay_s > 0.0:
                 self.timer = self.path.loop.call_later(delay_s, self._start_hedge)
-        pool.acquire(attempt, fresh or self.head.method == b"CONNECT" or (self.head.method not in IDEMPOTENT and pool.is_doubtful()))
+        if (self.head.http2 or self.policy.always_http2) and self._uses_http2(pool, now):
+            self._acquire_stream(pool, attempt, fresh)
+        else:
+            pool.acquire(attempt, fresh or self.head.method == b"CONNECT" or (self.head.method not in IDEMPOTENT and pool.is_doubtful()))
         if attempt.connection is None and self.deadline > 0.0 and not self.over and self.limit_timer is None:
             self.limit_timer = self.path.loop.call_at(self.deadline, self._no_connection_in_time)
+
+    def _uses_http2(self, pool: Pool, now: float) -> bool:
+        if self.policy.never_http2 or self.is_tunnel or len(self.head.upgrade) > 0:
+            return False
+        return self.policy.always_http2 or self.head.grpc or now >= pool.http1_until
+
+    def _acquire_stream(self, pool: Pool, attempt: Attempt, resent: bool) -> None:
+        owner = attempt.pinned_connections() if isinstance(pool, PinnedPool) else None
+        multiplexer = pool.http2 if owner is None else owner.http2.get(pool)
+        if multiplexer is None:
+            from agent.proxy.http2.pool import Http2Pool
+
+            multiplexer = Http2Pool(self.path, pool, owner)
+            if owner is None:
+                pool.http2 = multiplexer
+            else:
+                owner.http2[pool] = multiplexer
+        attempt.multiplexer = multiplexer
+        multiplexer.acquire(attempt, not self.policy.always_http2 and not self.head.grpc, resent)
 
     def on_connected(self, attempt: Attempt, connection: UpstreamConnection) -> None:
         """A try has its connection: write what there is of the request."""
@@ -235,17 +260,9 @@ class Forward(Contest):
         if head.method == b"CONNECT":
             self._open_tunnel(attempt, connection)
             return
-        transport = connection.transport
         wire = self.wire if attempt.number == 1 else wire_of_try(self.wire, self.story, attempt.number, self.path.now - self.started)
-        if not head.has_body:
-            transport.write(wire)
-        else:
-            pieces = [wire]
-            for piece in self.body:
-                pieces.append(encode_chunk(piece) if head.chunked else piece)
-            if self.body_done and head.chunked:
-                pieces.append(self.sink.last_request_chunk())
-            connection.send(pieces, self.body_bytes)
+        connection.send_request(head, wire, self.body, self.body_bytes, self.sink if self.body_done else None)
+        if head.has_body:
             connection.request_sent = self.body_done
             if self.body_bytes > self.retries.body_bytes_max:
                 self.body_kept = False
@@ -315,7 +332,8 @@ class Forward(Contest):
             attempt.retry_after_s = self.path.retry_after_s(head)
         if self.path.plugins.upstream_hooks:
             self.path.plugins.upstream_result(self.cluster.name, attempt.endpoint.address, attempt.code, latency, attempt.number)
-        if status >= 409 and self.policy.retries_status(status) and self._give_up(attempt, now, status):
+        retriable = (status >= 409 and self.policy.retries_status(status)) or self._retries_call(attempt)
+        if retriable and self._give_up(attempt, now, status):
             return
         self.winner = attempt
         attempt.answer(self.cluster, now)
@@ -330,6 +348,10 @@ class Forward(Contest):
         if self.story is not None:
             note_answer(self.story, self.upstream, status, attempt.number, now)
         self.sink.on_response(head)
+
+    def _retries_call(self, attempt: Attempt) -> bool:
+        """Whether this is an UNAVAILABLE gRPC call that the route asks to resend."""
+        return self.policy.retries_grpc and self.head.grpc and attempt.code == outcome.GATEWAY_ERROR
 
     def _give_up(self, attempt: Attempt, now: float, status: int) -> bool:
         """Drop a response that is to be retried. False where it is the best there will be."""
@@ -365,6 +387,9 @@ class Forward(Contest):
         now = self.path.clock()
         # A kept connection that its upstream had just closed says nothing about the upstream.
         stale = attempt.reused and code == outcome.RESET and attempt.head_latency_s < 0.0
+        if attempt.refused:
+            self.refusals += 1
+            stale = self.refusals <= REFUSALS_MAX
         attempt.finish(now, outcome.CANCELLED if stale else timeouts.blamed(self, attempt, now, code, detail))
         if self.over:
             return
@@ -380,9 +405,9 @@ class Forward(Contest):
         other = self.hedge if attempt is self.attempt else self.attempt
         if other is not None and not other.over:
             return  # its twin is still under way
-        if stale and self.head.method in IDEMPOTENT and self.body_kept:
+        if stale and (attempt.refused or self.head.method in IDEMPOTENT) and self.body_kept:
             self.tries -= 1
-            self._try(now, None, False, True)
+            self._try(now, attempt.endpoint if attempt.refused else None, False, True)
             return
         self._try_elsewhere(attempt, now, code, detail)
 
@@ -396,7 +421,7 @@ class Forward(Contest):
     def _may_retry(self, attempt: Attempt, now: float, code: int) -> bool:
         if self.over or self.tries > self.retries.attempts or (self.deadline > 0.0 and now >= self.deadline):
             return False
-        if attempt.sent and (self.head.method not in IDEMPOTENT or not self.body_kept):
+        if attempt.sent and ((self.head.method not in IDEMPOTENT and not self._retries_call(attempt)) or not self.body_kept):
             return False
         if not attempt.sent and self.body_bytes and not self.body_kept:
             return False

@@ -17,7 +17,7 @@ RETRY_S = 1.0
 """How soon names are asked for again while none has been resolved."""
 
 
-async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck) -> bool | None:
+async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bool = False) -> bool | None:
     """One check of one endpoint: a connection, or a GET that is answered 2xx. None: it could not be made, for want of descriptors here."""
     try:
         async with asyncio.timeout(check.timeout):
@@ -26,6 +26,10 @@ async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck) -> bool |
             else:
                 reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
             try:
+                if check.grpc or (http2 and check.path):
+                    from agent.runtime.http2.health import is_healthy
+
+                    return await is_healthy(reader, writer, check, check.host or (endpoint.address if endpoint.port else "localhost"))
                 if not check.path:
                     return True
                 host = check.host or endpoint.address
@@ -72,7 +76,7 @@ async def check_health(cluster: Cluster, share: Callable[[], float]) -> None:
 
     async def one(endpoint: Endpoint) -> bool | None:
         async with places:
-            return await probe(endpoint, check)
+            return await probe(endpoint, check, http2=cluster.service.protocol == "http2")
 
     while True:
         endpoints = list(cluster.endpoints)

@@ -8,7 +8,7 @@ from time import perf_counter
 from typing import Any, Final
 
 from agent.core.routing import endpoint as outcome
-from agent.proxy.upstream.connection import CLOSED, ConnectionHome, Try, UpstreamConnection
+from agent.proxy.upstream.connection import CLOSED, ConnectionHome, Multiplexer, Try, UpstreamConnection
 from agent.proxy.upstream.resolver import CachedName, is_name
 from agent.runtime.sockets import SHORTAGES, enable_keepalive
 from agent.runtime.wheel import TimerWheel
@@ -63,6 +63,9 @@ class Pool(ConnectionHome):
         self.name: CachedName | None = CachedName(host, port) if port and is_name(host) else None
         self.idle: list[UpstreamConnection] = []
         self.open: set[UpstreamConnection] = set()
+        self.http2: Multiplexer | None = None
+        self.http1_until = 0.0
+        """The endpoint rejected HTTP/2, and is not offered it again before this time."""
         self.dialling = 0
         self.kept_s = 0.0
         """How long the endpoint had kept the idle connection that it closed last; 0 where it keeps them for longer than we do."""
@@ -92,6 +95,8 @@ class Pool(ConnectionHome):
             self._dial(user)
         elif len(self.waiting) < limits.pending_max:
             self.waiting.append(user)
+            if idle:
+                idle[0].close()  # make room for the fresh connection
         else:
             self.overflows += 1
             user.on_unreachable(
@@ -117,6 +122,8 @@ class Pool(ConnectionHome):
         for connection in self.idle:
             connection.close()
         self.idle.clear()
+        if self.http2 is not None:
+            self.http2.close()
 
     # -- ConnectionHome
 
@@ -126,7 +133,7 @@ class Pool(ConnectionHome):
             connection.close()
             return
         if self.waiting:
-            if self.waiting[0].wants_tunnel():
+            if self.waiting[0].wants_tunnel() or self.waiting[0].wants_http2():
                 connection.close()  # a tunnel needs a connection that has carried no HTTP
             else:
                 self.waiting.popleft().on_connected(connection)
@@ -172,7 +179,7 @@ class Pool(ConnectionHome):
     def _new_connection(self, user: Try) -> UpstreamConnection:
         limits = self.limits
         connection = UpstreamConnection(self, limits.head_bytes_max, limits.header_count_max)
-        connection.held = user.wants_tunnel()
+        connection.held = user.wants_tunnel() or user.wants_http2()
         if limits.age_max_s > 0.0:
             connection.retire_at = perf_counter() + limits.age_max_s * (1.0 - AGE_JITTER * random())
         return connection

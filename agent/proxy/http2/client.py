@@ -1,0 +1,219 @@
+"""HTTP/2 upstreams. To `Forward`, each stream is a connection that serves one request."""
+
+from typing import Final
+
+from agent.core.http import grpc
+from agent.core.http.body import FORBIDDEN_TRAILERS
+from agent.core.http.errors import BadMessage
+from agent.core.http.fields import Field
+from agent.core.http.head import RequestHead
+from agent.core.routing import endpoint as outcome
+from agent.proxy.datapath import DataPath
+from agent.proxy.http2.headers import parse_response, parse_trailers, request_headers, trailer_headers
+from agent.proxy.sink import ResponseSink
+from agent.proxy.upstream.attempt import Attempt
+from agent.proxy.upstream.connection import CLOSED, IN_BODY, INFORMATIONAL_MAX, UpstreamConnection
+from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, Received, Session
+
+_NO_TRAILERS: Final[list[Field]] = []
+_OUTCOMES: Final = {
+    grpc.UNKNOWN: outcome.SERVER_ERROR,
+    grpc.INTERNAL: outcome.SERVER_ERROR,
+    grpc.DATA_LOSS: outcome.SERVER_ERROR,
+    grpc.UNAVAILABLE: outcome.GATEWAY_ERROR,
+    grpc.RESOURCE_EXHAUSTED: outcome.OVERLOADED,
+    # A caller must not be able to eject an endpoint by choosing a short deadline.
+    grpc.DEADLINE_EXCEEDED: outcome.CANCELLED,
+    grpc.CANCELLED: outcome.CANCELLED,
+}
+
+
+class ClientStream(UpstreamConnection):
+    """One attempt."""
+
+    def __init__(self, session: "ClientSession") -> None:
+        super().__init__(session.connection.home, session.connection.head_bytes_max, session.connection.header_count_max)
+        self.session = session
+        self.stream_id = 0
+        self.unconsumed = 0
+        self.is_grpc = False
+
+    # -- UpstreamConnection
+
+    def send_request(self, head: RequestHead, wire: bytes, body: list[bytes], size: int, ended: ResponseSink | None) -> None:
+        session = self.session
+        self.is_grpc = head.grpc
+        self.stream_id = session.send_request(request_headers(wire, session.scheme), not head.has_body)
+        if not self.stream_id:
+            session.on_goaway()
+            session.loop.call_soon(self.on_closed, REFUSED_STREAM)
+            return
+        session.streams[self.stream_id] = self
+        for piece in body:
+            session.send_data(self.stream_id, piece)
+        if ended is not None and head.has_body:
+            self.end_request(head, ended)
+
+    def send_body(self, head: RequestHead, piece: bytes) -> None:
+        if self.stream_id:
+            self.session.send_data(self.stream_id, piece)
+
+    def end_request(self, head: RequestHead, sink: ResponseSink) -> None:
+        if self.stream_id:
+            self.session.send_end(self.stream_id, trailer_headers(sink.last_request_chunk()))
+
+    def pause_reading(self) -> None:
+        self.reading_paused = self.state != CLOSED
+
+    def resume_reading(self) -> None:
+        self.reading_paused = False
+        if self.unconsumed:
+            self.session.consume(self.stream_id, self.unconsumed)
+            self.session.schedule_flush()
+            self.unconsumed = 0
+
+    def close(self) -> None:
+        if self.state != CLOSED:
+            self._detach()
+            if self.stream_id:
+                self.session.reset(self.stream_id, CANCEL)
+
+    def _detach(self) -> None:
+        self.state = CLOSED
+        self.user = None
+        self.session.path.wheel.drop(self)
+        self.resume_reading()
+
+    # -- from the session
+
+    def on_headers(self, headers: Received, ended: bool) -> None:
+        user = self.user
+        if user is None:
+            return
+        try:
+            head = parse_response(headers, self.method, self.head_bytes_max, self.header_count_max)
+        except BadMessage as error:
+            self._bad(error.reason)
+            return
+        if head.status < 200:
+            self.informational += 1
+            if self.informational > INFORMATIONAL_MAX:
+                self._bad(f"more than {INFORMATIONAL_MAX} informational responses")
+            else:
+                user.on_informational(head)
+            return
+        self.state = IN_BODY
+        if ended:
+            self._read_status(head.fields)
+        user.on_head(head)
+        self._advance(ended)
+
+    def on_data(self, data: bytes, ended: bool) -> None:
+        if self.user is not None and len(data) > 0:
+            self.user.on_body(data)
+        if self.reading_paused:
+            self.unconsumed += len(data)
+        else:
+            self.session.consume(self.stream_id, len(data))
+        self._advance(ended)
+
+    def on_trailers(self, headers: Received) -> None:
+        try:
+            trailers = parse_trailers(headers, self.head_bytes_max, self.header_count_max)
+        except BadMessage as error:
+            self._bad(error.reason)
+            return
+        self._read_status(trailers)
+        # gRPC metadata may have any name.
+        self._complete(trailers if self.is_grpc else [field for field in trailers if field.name not in FORBIDDEN_TRAILERS])
+
+    def on_closed(self, error_code: int) -> None:
+        """A stream that still has its attempt was reset."""
+        attempt = self.user
+        if not isinstance(attempt, Attempt):
+            return
+        attempt.reused = False  # this is no stale connection
+        if error_code == REFUSED_STREAM and self.state != IN_BODY:
+            attempt.refused = True
+            attempt.sent = False
+        attempt.forward.sink.on_upstream_reset(error_code)
+        cancelled = self.is_grpc and error_code in (CANCEL, NO_ERROR)  # how servers end a call whose deadline has passed
+        self.fail(outcome.CANCELLED if cancelled else outcome.RESET, f"the upstream reset the stream with HTTP/2 error {error_code}")
+
+    def fail(self, code: int, detail: str) -> None:
+        user = self.user
+        self._detach()
+        if user is not None:
+            user.on_broken(code, detail)
+
+    def _read_status(self, fields: list[Field]) -> None:
+        attempt = self.user
+        if self.is_grpc and isinstance(attempt, Attempt):
+            for field in fields:
+                if field.name == b"grpc-status":
+                    attempt.code = _OUTCOMES.get(grpc.parse_status(field.value), attempt.code)
+
+    def _advance(self, ended: bool) -> None:
+        if ended:
+            self._complete(_NO_TRAILERS)
+        elif self.user is not None:
+            self.user.on_flush()
+
+    def _complete(self, trailers: list[Field]) -> None:
+        user = self.user
+        if self.request_sent:
+            self._detach()
+        else:
+            self.close()
+        if user is not None:
+            user.on_end(trailers)
+
+
+class ClientSession(Session):
+    """The streams of one upstream connection."""
+
+    def __init__(self, path: DataPath, connection: UpstreamConnection) -> None:
+        super().__init__(path.loop, connection.transport, False, path.http)
+        self.path = path
+        self.connection = connection
+        self.scheme = b"http" if connection.transport.get_extra_info("ssl_object") is None else b"https"
+        self.streams: dict[int, ClientStream] = {}
+
+    def is_writable(self) -> bool:
+        return not self.connection.writing_paused
+
+    def on_headers(self, stream_id: int, headers: Received, ended: bool) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            stream.on_headers(headers, ended)
+
+    def on_data(self, stream_id: int, data: bytes, ended: bool) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            stream.on_data(data, ended)
+        else:
+            self.consume(stream_id, len(data))
+
+    def on_trailers(self, stream_id: int, headers: Received) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            stream.on_trailers(headers)
+
+    def on_backpressure(self, stream_id: int, blocked: bool) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            return
+        if blocked:
+            stream.pause_writing()
+        else:
+            stream.resume_writing()
+
+    def on_stream_closed(self, stream_id: int, error_code: int) -> None:
+        stream = self.streams.pop(stream_id, None)
+        if stream is not None:
+            stream.on_closed(error_code)
+
+    def on_finished(self, error: str) -> None:
+        self.connection.close()
+        while self.streams:
+            self.streams.popitem()[1].fail(outcome.RESET, error or "the upstream closed the connection")

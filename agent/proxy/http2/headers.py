@@ -1,0 +1,144 @@
+"""Translation between HTTP/2 header lists and the pipeline's HTTP/1.1 heads.
+
+Both versions go through one parser, so they are validated alike and cannot disagree about a message's framing.
+"""
+
+from typing import Final
+
+from agent.core.http import fields as f
+from agent.core.http.config import HttpLimits
+from agent.core.http.errors import BadMessage
+from agent.core.http.fields import Field, make_field, parse_line
+from agent.core.http.grpc import is_grpc
+from agent.core.http.head import RequestHead, ResponseHead, parse_request_head, response_head
+from agent.proxy.error_responses import phrase
+from agent.runtime.http2.session import Headers, Received
+
+MEMO_MAX: Final = 256
+MEMO_BYTES_MAX: Final = 2048
+_COLON: Final = 58
+_CHUNKED: Final = b"transfer-encoding: chunked\r\n"
+_CONNECTION_SPECIFIC: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING
+_UNIQUE: Final = f.REQUEST_ID | f.TRACEPARENT | f.DEADLINE
+_requests: Final[dict[bytes, RequestHead]] = {}
+_STATUS_LINES: Final = {b"%d" % status: b"HTTP/1.1 %d %b\r\n" % (status, phrase(status)) for status in range(100, 600)}
+
+
+def _add(parts: list[bytes], name: bytes, value: bytes) -> None:
+    parts.append(name)
+    parts.append(b": ")
+    parts.append(value)
+    parts.append(b"\r\n")
+
+
+def serialize_request(headers: Received, ended: bool) -> bytes:
+    """The equivalent HTTP/1.1 head. libnghttp2 has checked the pseudo-headers and rejected CR, LF and NUL. Raises `BadMessage`."""
+    parts = [b""]
+    cookies: list[bytes] = []
+    method = target = authority = b""
+    has_length = False
+    for name, value in headers:
+        if name[0] == _COLON:
+            if name == b":method":
+                method = value
+            elif name == b":path":
+                target = value
+            elif name == b":authority":
+                authority = value
+        elif name == b"cookie":
+            cookies.append(value)
+        elif name == b"host":
+            authority = authority or value
+        else:
+            has_length = has_length or name == b"content-length"
+            _add(parts, name, value)
+    if method == b"CONNECT":
+        raise BadMessage(501, "CONNECT is supported over HTTP/1.1 only")
+    parts[0] = b"%b %b HTTP/1.1\r\nhost: %b\r\n" % (method, target, authority)
+    if cookies:
+        _add(parts, b"cookie", b"; ".join(cookies))  # RFC 9113 section 8.2.3
+    if not has_length:
+        if not ended:
+            parts.append(_CHUNKED)
+        elif method in (b"POST", b"PUT", b"PATCH"):
+            _add(parts, b"content-length", b"0")
+    parts.append(b"\r\n")
+    return b"".join(parts)
+
+
+def parse_request(raw: bytes, limits: HttpLimits) -> RequestHead:
+    """Parse the result of `serialize_request`. Raises `BadMessage`."""
+    if len(raw) > limits.head_bytes_max:
+        raise BadMessage(431, f"headers of {len(raw)} bytes; at most {limits.head_bytes_max} are accepted")
+    known = _requests.get(raw)
+    if known is not None and len(known.fields) <= limits.header_count_max and len(known.target) <= limits.target_bytes_max:
+        return known
+    head = parse_request_head(raw, limits.header_count_max, limits.target_bytes_max)
+    head.http2 = True
+    head.grpc = head.method == b"POST" and is_grpc(head.get(b"content-type") or b"")
+    if not head.flags & _UNIQUE and len(raw) <= MEMO_BYTES_MAX:
+        if len(_requests) >= MEMO_MAX:
+            _requests.clear()
+        _requests[raw] = head
+    return head
+
+
+def parse_response(headers: Received, method: bytes, bytes_max: int, count_max: int) -> ResponseHead:
+    """Raises `BadMessage`."""
+    parts: list[bytes] = []
+    framed = False
+    for name, value in headers:
+        if name[0] == _COLON:
+            parts.append(_STATUS_LINES.get(value) or b"HTTP/1.1 %b\r\n" % value)
+            framed = value.startswith(b"1")
+        else:
+            framed = framed or name == b"content-length"
+            _add(parts, name, value)
+    if not framed:
+        parts.append(_CHUNKED)
+    parts.append(b"\r\n")
+    raw = b"".join(parts)
+    if len(raw) > bytes_max:
+        raise BadMessage(502, f"headers of {len(raw)} bytes; at most {bytes_max} are accepted")
+    return response_head(raw, method, count_max)
+
+
+def parse_trailers(headers: Received, bytes_max: int, count_max: int) -> list[Field]:
+    """Raises `BadMessage`."""
+    trailers: list[Field] = []
+    size = 0
+    for name, value in headers:
+        field = make_field(name, value)
+        size += len(field.line)
+        if not field.flags & (_CONNECTION_SPECIFIC | f.CONTENT_LENGTH | f.HOST):
+            trailers.append(field)
+    if size > bytes_max or len(trailers) > count_max:
+        raise BadMessage(431, f"trailers of more than {bytes_max} bytes or {count_max} fields")
+    return trailers
+
+
+def _extend(headers: Headers, lines: list[bytes], start: int) -> Headers:
+    for index in range(start, len(lines)):
+        line = lines[index]
+        if len(line) > 0:
+            field = parse_line(line)
+            if not field.flags & _CONNECTION_SPECIFIC or line == b"TE: trailers":
+                headers.append((field.name, field.value))
+    return headers
+
+
+def request_headers(wire: bytes, scheme: bytes) -> Headers:
+    """From a head that begins as `request_prefix` writes it, with Host first."""
+    lines = wire.split(b"\r\n")
+    words = lines[0].split(b" ")
+    return _extend([(b":method", words[0]), (b":scheme", scheme), (b":authority", lines[1][6:]), (b":path", words[1])], lines, 2)
+
+
+def response_headers(wire: bytes) -> Headers:
+    """From a head that the agent serialized."""
+    return _extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1)
+
+
+def trailer_headers(last_chunk: bytes) -> Headers:
+    """From the end of a chunked body."""
+    return _extend([], last_chunk.split(b"\r\n"), 1)

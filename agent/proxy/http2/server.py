@@ -1,0 +1,311 @@
+"""HTTP/2 clients. Each stream enters the pipeline as a `Downstream` of its own."""
+
+from math import inf
+from typing import Final
+
+from agent.core.http.body import FORBIDDEN_TRAILERS
+from agent.core.http.errors import BadMessage
+from agent.proxy import error_responses, flags, pipeline
+from agent.proxy.cache.hit import answer_hit
+from agent.proxy.downstream.phases import LINGER_S, MULTIPLEXED
+from agent.proxy.http2.headers import parse_request, parse_trailers, serialize_request
+from agent.proxy.http2.response import StreamExchange, StreamTransport
+from agent.proxy.reply import Downstream
+from agent.proxy.sink import Failure
+from agent.proxy.telemetry import counters
+from agent.proxy.upstream.connection import PinnedConnections
+from agent.runtime.http2.session import NO_ERROR, REFUSED_STREAM, Received, Session
+from agent.runtime.wheel import Alarm
+
+GOAWAY_WAIT_S: Final = 1.0
+"""The time between the two GOAWAY frames if the client does not acknowledge the PING."""
+
+
+class ServerStream(Downstream):
+    """One request."""
+
+    def __init__(self, session: "ServerSession", stream_id: int, ended: bool) -> None:
+        super().__init__(session.gate)
+        self.session = session
+        self.stream_id = stream_id
+        self.output = StreamTransport(session, stream_id)
+        self.transport = self.output
+        self.body_complete = ended
+        self.exchange: StreamExchange | None = None
+        self.head_bytes = 0
+        self.unconsumed = 0
+        self.alarm: Alarm | None = None
+        self.inherit(session.origin)
+
+    def begin(self, headers: Received) -> None:
+        path = self.path
+        http = path.http
+        started = path.clock()
+        try:
+            raw = serialize_request(headers, self.body_complete)
+            head = parse_request(raw, http)
+        except BadMessage as error:
+            self._refuse(Failure(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason), (b":method", b"HEAD") not in headers)
+            return
+        self.head_bytes = len(raw)
+        self.session.head_bytes += len(raw)
+        plan = pipeline.plan_for(self.gate, head)
+        if plan.plain and answer_hit(self, head, plan, started):
+            self.exchange_done(True)
+            return
+        exchange = StreamExchange(self, head, plan, started, self.output)
+        self.exchange = exchange
+        pipeline.prepare(exchange)
+        if not head.has_body:
+            self.body_complete = True
+        elif self._exceeds_limit(exchange, head.content_length):
+            return
+        else:
+            self.restart_timer()
+        pipeline.run(exchange)
+
+    def _refuse(self, failure: Failure, with_body: bool) -> None:
+        path = self.path
+        self.session.record_error(failure)
+        self.output.write(error_responses.problem(failure, path.agent_id, path.date(path.wall()), True, with_body))
+        self.exchange_done(True)
+
+    def _exceeds_limit(self, exchange: StreamExchange, size: int) -> bool:
+        limit = self.path.http.body_bytes_max
+        if 0 < limit < size:
+            exchange.withhold(Failure(413, flags.BODY_TOO_LARGE, f"body of more than {limit} bytes"))
+        return exchange.over
+
+    def on_data(self, data: bytes, ended: bool) -> None:
+        exchange = self.exchange
+        if exchange is not None and len(data) > 0 and not self._exceeds_limit(exchange, exchange.body_bytes + len(data)):
+            exchange.on_request_body(data)
+        if self.reading_paused:
+            self.unconsumed += len(data)
+        else:
+            self.session.consume(self.stream_id, len(data))
+        if ended and not self.body_complete:
+            self.body_complete = True
+            if exchange is not None and not exchange.over:
+                exchange.on_request_end()
+        self.restart_timer()
+
+    def on_trailers(self, headers: Received) -> None:
+        try:
+            trailers = parse_trailers(headers, self.path.http.head_bytes_max, self.path.http.header_count_max)
+            self.request_trailers = [field for field in trailers if field.name not in FORBIDDEN_TRAILERS]
+        except BadMessage as error:
+            if self.exchange is not None:
+                self.exchange.withhold(Failure(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason))
+        self.on_data(b"", True)
+
+    def on_closed(self) -> None:
+        self.output.closed = True
+        if self.exchange is not None:
+            self.exchange.on_client_gone()
+        if self.alarm is not None:
+            self.path.wheel.release(self.alarm)
+
+    def restart_timer(self) -> None:
+        """`body_idle` runs while the stream waits for the client to send or to read."""
+        limit_s = self.path.client_timeouts.body_idle
+        if limit_s > 0.0 and (self.writing_paused or not (self.body_complete or self.reading_paused)):
+            if self.alarm is None:
+                self.alarm = Alarm(self._on_deadline)
+            self.path.wheel.arm(self.alarm, self.path.clock() + limit_s)
+        elif self.alarm is not None:
+            self.alarm.deadline = 0.0
+
+    def _on_deadline(self, now: float) -> None:
+        exchange = self.exchange
+        if exchange is not None and not self.writing_paused:
+            exchange.withhold(Failure(408, flags.DOWNSTREAM_TIMEOUT, f"no request body for {self.path.client_timeouts.body_idle:g} s"))
+            return
+        queued = self.session.queued(self.stream_id)
+        if queued and queued != self.unread:  # the client is still reading a large cached response
+            self.unread = queued
+            self.restart_timer()
+            return
+        if exchange is not None:
+            exchange.flag = flags.DOWNSTREAM_TIMEOUT
+        self.output.abort()
+
+    # -- Downstream
+
+    def pinned_connections(self) -> PinnedConnections:
+        return self.session.origin.pinned_connections()
+
+    def request_body_paused(self, paused: bool) -> None:
+        if paused == self.reading_paused:
+            return
+        self.reading_paused = paused
+        if not paused:
+            self.session.consume(self.stream_id, self.unconsumed)
+            self.session.schedule_flush()
+            self.unconsumed = 0
+        self.restart_timer()
+
+    def exchange_done(self, keep: bool) -> None:
+        self.exchange = None
+        self.request_body_paused(False)
+        if not self.body_complete and not self.output.closed:
+            self.session.reset_when_sent(self.stream_id, NO_ERROR)  # stop the upload (RFC 9113 section 8.1)
+        self.output.close()
+
+
+class ServerSession(Session):
+    """The asyncio protocol that takes over from `origin` when a client sends the HTTP/2 preface."""
+
+    def __init__(self, origin: Downstream) -> None:
+        super().__init__(origin.path.loop, origin.transport, True, origin.path.http)
+        self.origin = origin
+        self.gate = origin.gate
+        self.path = origin.path
+        self.state = MULTIPLEXED
+        self.streams: dict[int, ServerStream] = {}
+        self.idle_since = origin.path.now
+        """Infinite while there are streams."""
+        self.head_bytes = 0
+        self.last_stream_id = 0
+        self.writable = True
+        self.draining = False
+        self.accepting = True
+        self.alarm = Alarm(self._on_deadline)
+
+    def take_over(self, data: bytes) -> None:
+        """`data` begins with the preface."""
+        self.path.connections.discard(self.origin)
+        self.path.connections.add(self)
+        self.transport.set_protocol(self)
+        self._arm(self.path.client_timeouts.head)
+        self.data_received(data)
+
+    def _arm(self, seconds: float) -> None:
+        if seconds > 0.0:
+            self.path.wheel.arm(self.alarm, self.path.clock() + seconds)
+        else:
+            self.alarm.deadline = 0.0
+
+    def record_error(self, failure: Failure) -> None:
+        """Count and log input that never became a request."""
+        self.gate.counters.protocol_errors += 1
+        self.path.none.flag(failure.flag)
+        self.path.none.record(counters.LOCAL, failure.status, 0.0)
+        if self.path.access_log is not None:
+            self.path.access_log.record_refused(self.origin, failure)
+
+    # -- transport callbacks
+
+    def eof_received(self) -> bool:
+        return False
+
+    def pause_writing(self) -> None:
+        self.writable = False
+
+    def resume_writing(self) -> None:
+        self.writable = True
+        super().resume_writing()
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        self.finished = True
+        self.path.connections.discard(self)
+        self.path.crowd.gone(self)
+        self.path.wheel.release(self.alarm)
+        self._close_streams()
+        self.origin.connection_lost(error)
+
+    # -- Session
+
+    def is_writable(self) -> bool:
+        return self.writable
+
+    def on_settings(self, streams_max: int) -> None:
+        if not self.last_stream_id and not self.draining:
+            self._arm(self.path.client_timeouts.http2_idle)
+
+    def on_headers(self, stream_id: int, headers: Received, ended: bool) -> None:
+        if not self.accepting or self.head_bytes > self.path.http.heads_bytes_max:
+            self.reset(stream_id, REFUSED_STREAM)
+            return
+        self.last_stream_id = stream_id
+        self.idle_since = inf
+        stream = ServerStream(self, stream_id, ended)
+        self.streams[stream_id] = stream
+        stream.begin(headers)
+        if self.path.draining and not self.draining:
+            self.loop.call_soon(self.begin_drain)
+
+    def on_data(self, stream_id: int, data: bytes, ended: bool) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            stream.on_data(data, ended)
+        else:
+            self.consume(stream_id, len(data))
+
+    def on_trailers(self, stream_id: int, headers: Received) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            stream.on_trailers(headers)
+
+    def on_backpressure(self, stream_id: int, blocked: bool) -> None:
+        stream = self.streams.get(stream_id)
+        if stream is not None:
+            stream.writing_paused = blocked
+            stream.restart_timer()
+            if not blocked and stream.exchange is not None:
+                stream.exchange.on_client_writable()
+
+    def on_stream_closed(self, stream_id: int, error_code: int) -> None:
+        stream = self.streams.pop(stream_id, None)
+        if stream is None:
+            return
+        self.head_bytes -= stream.head_bytes
+        stream.on_closed()
+        if not self.streams and not self.draining:
+            self._arm(self.path.client_timeouts.http2_idle)
+            self.idle_since = self.path.now
+
+    def on_ping_acknowledged(self) -> None:
+        if self.draining:
+            self._stop_accepting()
+
+    def on_finished(self, error: str) -> None:
+        if error:
+            self.record_error(Failure(400, flags.DOWNSTREAM_PROTOCOL_ERROR, error))
+        self._close_streams()
+        # Closing now would answer a late WINDOW_UPDATE with a TCP reset, which can destroy the end of a response.
+        if self.transport.can_write_eof() and not self.transport.is_closing():
+            self.transport.write_eof()
+        elif error:
+            self.transport.close()
+        self._arm(LINGER_S)
+
+    # -- closing
+
+    def _close_streams(self) -> None:
+        while self.streams:
+            self.streams.popitem()[1].on_closed()
+
+    def begin_drain(self) -> None:
+        """Ask the client to reconnect, and let its streams finish."""
+        if not self.draining and not self.finished:
+            self.draining = True
+            self._arm(GOAWAY_WAIT_S)
+            self.announce_shutdown()
+
+    def _stop_accepting(self) -> None:
+        if self.accepting:
+            self.accepting = False
+            self.send_goaway(self.last_stream_id)
+
+    def _on_deadline(self, now: float) -> None:
+        if self.finished or (not self.accepting and not self.streams):
+            if self.origin.reads_on():
+                self._arm(LINGER_S)
+            else:
+                self.transport.abort()
+        elif self.draining:
+            self._arm(LINGER_S)
+            self._stop_accepting()
+        elif not self.streams:
+            self.begin_drain()
