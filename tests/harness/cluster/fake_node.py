@@ -12,8 +12,10 @@ import msgspec
 from agent.admin.server import AdminServer
 from agent.app.agent import Agent
 from agent.app.settings import load
+from agent.features.cluster.feature import ClusterFeature
 from agent.features.cluster.spec import CLUSTER
 from agent.features.cluster.spec import SPEC as CLUSTER_SPEC
+from agent.framework.feature import Feature
 from agent.runtime.log import Logger
 
 KEY = "c2l4dGVlbiBvY3RldHMhIQ=="
@@ -136,6 +138,10 @@ class FakeFabric:
             callback({"at": at, "kind": kind, "member": name, "detail": detail})
 
 
+class FakeClusterFeature(Feature):
+    status = ClusterFeature.status
+
+
 class AdminThread:
     """An agent and its admin port in a thread. `do` runs a function on its loop. A context manager."""
 
@@ -166,7 +172,8 @@ class AdminThread:
         async def reload(cause: str) -> dict[str, object]:
             return dict(self.agent.reload)
 
-        self.server = AdminServer(self.agent, self.agent.features, reload)
+        features = self.agent.features if self.fabric is None else [*self.agent.features, FakeClusterFeature(self.agent)]
+        self.server = AdminServer(self.agent, features, reload)
         self.cluster_api = self.server.api(CLUSTER_SPEC)
         await self.agent.start()
         await self.server.start(settings.listen.admin)
