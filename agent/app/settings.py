@@ -40,6 +40,9 @@ OVERRIDES = {
     "PILOTFISH_LISTEN_ADMIN": ("listen", "admin"),
     "PILOTFISH_LISTEN_HEALTH": ("listen", "health"),
     "PILOTFISH_APPLICATION_ENDPOINTS": ("application", "endpoints"),
+    "PILOTFISH_DISCOVERY_SERVER": ("discovery", "server"),
+    "PILOTFISH_DISCOVERY_NAMESPACE": ("discovery", "namespace"),
+    "PILOTFISH_DISCOVERY_NODE": ("discovery", "node"),
     "PILOTFISH_CACHE_SIZE": ("cache", "size"),
     "PILOTFISH_LOG_LEVEL": ("log", "level"),
     **{name: target for spec in FEATURES for name, target in spec.env.items()},
@@ -171,7 +174,6 @@ _PASTE_MISTAKES = {
     "\u200b": "a zero-width space (U+200B): remove it",
     "\u201c": "typographic quotes: use straight quotes",
     "\u2018": "typographic quotes: use straight quotes",
-    **{name: target for spec in FEATURES for name, target in spec.env.items()},
 }
 
 
@@ -266,7 +268,9 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
                 document.setdefault(part, {})
             values = values.get(part) if isinstance(values, dict) else None
         if section in OPTIONAL and not isinstance(values, dict):
-            walker.problems.append(Problem(f"${name}", f"is for an agent with {section}, and the file has none"))
+            # A pod annotation sets this one, and the pod must also start outside the fleet.
+            report = walker.warnings if name == "PILOTFISH_CONTROL_SERVICE" else walker.problems
+            report.append(Problem(f"${name}", f"is for an agent with {section}, and the file has none"))
             continue
         kind = hints_of(kind)[field]
         if typing.get_origin(kind) is tuple or ("," in text and any(typing.get_origin(part) is tuple for part in typing.get_args(kind))):

@@ -9,6 +9,7 @@ from agent.cluster.consensus.config import ConsensusConfig
 from agent.control.config import ControlConfig
 from agent.coordinator.config import CoordinatorConfig
 from agent.core.cache.config import CacheStore
+from agent.core.discovery.config import ServiceDiscovery
 from agent.core.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.routing.config import Service
@@ -66,6 +67,7 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     announce: tuple[Announcement, ...] = ()
     """What this agent tells the members of its cluster to send here."""
     egress: Egress = Egress()
+    discovery: ServiceDiscovery = ServiceDiscovery()
     cache: CacheStore = CacheStore()
     http: HttpLimits = HttpLimits()
     timeouts: ClientTimeouts = ClientTimeouts()

@@ -62,6 +62,30 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     containers without a preStop hook, in pods that are no Jobs; whole seconds."""
     sidecar: Literal["auto", "native", "classic"] = "auto"
     """``native`` is an init container that goes on, from Kubernetes 1.29 on; ``classic`` is a container beside the others."""
+    service: Annotated[str, Meta(pattern=r"^[0-9A-Za-z_.-]{0,64}$")] = ""
+    """Sets `control.service`: the name under which the coordinator counts and scales the pod."""
+
+
+class InjectorApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The injector's access to the Kubernetes API. The defaults use the pod's service account."""
+
+    server: str = ""
+    """URL of the API server. Empty: the cluster that the injector runs in."""
+    token_file: str = "/var/run/secrets/kubernetes.io/serviceaccount/token"
+    authorities: str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"
+    config_map: Annotated[str, Meta(pattern=r"^$|^[a-z0-9-]+/[a-z0-9.-]+$")] = ""
+    """``NAMESPACE/NAME`` of the ConfigMap that holds this file as `injector.yaml`. Changes to the agents' configuration, region and fleet
+    keys then apply at once, so that pods created during an upgrade get them."""
+    webhook: Name = ""
+    """A MutatingWebhookConfiguration whose `caBundle` the injector restores from the `ca.crt` beside its certificate."""
+
+
+class InjectorDiscovery(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The discovery service, which tells agents about the Services that they call."""
+
+    listen: Address = "0.0.0.0:15445"
+    url: str
+    """How agents reach `listen`; becomes their `discovery.server`."""
 
 
 class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -96,3 +120,7 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     Where empty, all have it."""
     alone_config: str = ""
     """As `agent_config`, for agents that do without that Secret."""
+    api: InjectorApi | None = None
+    """Absent: the injector reads nothing from the cluster, and so cannot fit sidecars to LimitRanges."""
+    discovery: InjectorDiscovery | None = None
+    """Needs `api`. Absent: agents pass traffic to ClusterIPs."""

@@ -9,6 +9,8 @@ INJECTED: Final = PREFIX + "injected"
 """Written by the injector: as an annotation the agent's version; as a label ``true``, by which monitors and policies find such pods."""
 AGENT_CONFIG: Final = PREFIX + "agent-config"
 """Written by the injector: the agent's configuration, which the pod sees as a file."""
+SAVED_ANNOTATIONS: Final = "POD_PILOTFISH_ANNOTATIONS"
+"""A variable of the agent's container. It survives `kubectl debug --copy-to`, which strips the pod's annotations."""
 
 EXPENDABLE: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 """Volumes that do not keep the cluster's autoscaler from emptying a node; any other `emptyDir` does."""

@@ -4,11 +4,9 @@ from hashlib import sha256
 from typing import Any, Final
 
 from agent.injector import constants
-from agent.injector.config import MEMORY_BESIDE_CACHE, InjectorConfig, SidecarConfig
-from agent.injector.quantities import amount
+from agent.injector.config import InjectorConfig, SidecarConfig
 
 POD_NAME_MAX: Final = 64
-MIB: Final = 1024 * 1024
 START_S: Final = 120
 """An agent that is not ready by then is started again; it takes half a second on a machine that is not busy."""
 CLASSIC_LINGER_S: Final = 25
@@ -16,18 +14,10 @@ CLASSIC_LINGER_S: Final = 25
 
 
 def resources(wanted: SidecarConfig) -> dict[str, Any]:
-    """Requests and limits, always: without them a HorizontalPodAutoscaler has no figures for the whole pod."""
-    requests = {
-        "cpu": wanted.cpu_request or "50m",
-        "memory": wanted.memory_request or f"{(wanted.cache_size + 64 * MIB) // MIB}Mi",
-    }
-    limits = {
-        "cpu": wanted.cpu_limit or "1",
-        "memory": wanted.memory_limit or f"{(wanted.cache_size * 3 // 2 + MEMORY_BESIDE_CACHE) // MIB}Mi",
-    }
+    """Always set, or a HorizontalPodAutoscaler has no metrics for the pod. `wanted` has been through `resources.fit`."""
     return {
-        "requests": requests,
-        "limits": {name: max(limits[name], requests[name], key=lambda text: amount(text) or 0) for name in limits},
+        "requests": {"cpu": wanted.cpu_request, "memory": wanted.memory_request},
+        "limits": {"cpu": wanted.cpu_limit, "memory": wanted.memory_limit},
     }
 
 
@@ -71,6 +61,7 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
     found: dict[str, Any] = {
         "POD_NAME": _field("metadata.name"),
         "POD_NAMESPACE": _field("metadata.namespace"),
+        "POD_IP": _field("status.podIP"),
         "PILOTFISH_AGENT_ID": f"{agent_name(pod_name)}.$(POD_NAMESPACE)",
         # There where the cluster copies it from the node (Kubernetes 1.35); empty elsewhere.
         "PILOTFISH_AGENT_ZONE": _field("metadata.labels['topology.kubernetes.io/zone']"),
@@ -82,6 +73,12 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
     }
     if wanted.admin == "agent":
         found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{constants.DATA_FOLDER}/admin.sock"
+    if wanted.service:
+        found["PILOTFISH_CONTROL_SERVICE"] = wanted.service
+    if config.discovery is not None:
+        found["PILOTFISH_DISCOVERY_SERVER"] = config.discovery.url
+        found["PILOTFISH_DISCOVERY_NAMESPACE"] = _field("metadata.namespace")
+        found["PILOTFISH_DISCOVERY_NODE"] = _field("spec.nodeName")
     if config.region:
         found["PILOTFISH_AGENT_REGION"] = config.region
     if wanted.mode == "transparent":
@@ -160,7 +157,7 @@ def redirect_container(config: InjectorConfig, wanted: SidecarConfig) -> dict[st
         "name": constants.REDIRECT,
         **_image(config),
         "command": redirect_command(config, wanted),
-        "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}},
+        "resources": resources(wanted),  # it ends before the agent starts, so it adds nothing to the pod's total
         "securityContext": {
             **_restricted(0),
             "runAsNonRoot": False,

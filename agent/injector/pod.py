@@ -2,7 +2,10 @@
 
 import copy
 import functools
+import json
 import re
+from collections.abc import Sequence
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
@@ -12,11 +15,12 @@ import yaml
 from agent import __version__
 from agent.core.probes import ProbeConfig
 from agent.injector import constants, containers
-from agent.injector.annotations import BadPod, is_wanted, parse_annotations
+from agent.injector.annotations import FIELDS, BadPod, is_wanted, parse_annotations
 from agent.injector.application import GRACE_S, declared_probes, rewrite_probes, stop_later, tell_of_proxy
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod_schema import shape_problem
-from agent.injector.quantities import amount, is_guaranteed, written
+from agent.injector.quantities import amount, written
+from agent.injector.resources import Limit, fit
 
 MIRROR: Final = "kubernetes.io/config.mirror"
 NATIVE_SINCE: Final = 29
@@ -39,7 +43,7 @@ class Injected(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL) -> Injected:
+def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limits: Sequence[Limit] = ()) -> Injected:
     """Give a pod its agent. Raises BadPod where that is asked for in a way that cannot be followed."""
     problem = shape_problem(pod)
     if problem:
@@ -53,6 +57,8 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL) -> In
         return Injected(pod, reason, (f"pilotfish: no agent: {reason}",))
     if constants.AGENT_CONFIG in annotations and constants.INJECTED not in annotations:
         raise BadPod(f"annotation {constants.AGENT_CONFIG} is the injector's to write; name a ConfigMap with {constants.PREFIX}config")
+    if constants.INJECTED not in annotations and _is_copy(pod["spec"]):
+        annotations = {**_saved_annotations(pod["spec"]), **annotations, constants.INJECTED: __version__}
     wanted = parse_annotations(annotations, config.defaults)
     new = copy.deepcopy(pod)
     spec = new["spec"]
@@ -62,14 +68,39 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL) -> In
             raise BadPod("the pod has no container of its own beside the agent's")
     _refuse_conflicts(spec, constants.OWN_PORTS if wanted.config else constants.OWN_PORTS | bound_ports(agent_config))
     native = _minor(config) >= NATIVE_SINCE if wanted.sidecar == "auto" else wanted.sidecar == "native"
-    warnings = _application(spec, config, wanted, native)
+    wanted, warnings = fit(wanted, annotations, spec, limits)
+    warnings += _application(spec, config, wanted, native)
     warnings += _add(spec, config, wanted, native, metadata.get("name") or "")
+    _save_annotations(spec, annotations)
     marks = {constants.INJECTED: __version__, constants.EXPENDABLE: _expendable(annotations.get(constants.EXPENDABLE) or "")}
     if not wanted.config:
         marks[constants.AGENT_CONFIG] = agent_config
     labels = {**(metadata.get("labels") or {}), constants.INJECTED: "true"}
     new["metadata"] = {**metadata, "labels": labels, "annotations": {**annotations, **marks}}
     return Injected(new, "", tuple(warnings))
+
+
+def _is_copy(spec: dict[str, Any]) -> bool:
+    """Whether the spec comes from an injected pod."""
+    return {constants.CONFIG_VOLUME, constants.DATA_VOLUME} <= {volume["name"] for volume in spec.get("volumes") or ()}
+
+
+def _agent_env(spec: dict[str, Any]) -> list[dict[str, Any]]:
+    return next((one.get("env") or [] for one in _all(spec) if one["name"] == constants.AGENT), [])
+
+
+def _save_annotations(spec: dict[str, Any], annotations: dict[str, str]) -> None:
+    if saved := {name: annotations[name] for name in FIELDS if name in annotations}:
+        _agent_env(spec).append({"name": constants.SAVED_ANNOTATIONS, "value": json.dumps(saved)})
+
+
+def _saved_annotations(spec: dict[str, Any]) -> dict[str, str]:
+    for variable in _agent_env(spec):
+        if variable["name"] == constants.SAVED_ANNOTATIONS:
+            with suppress(ValueError):
+                saved = msgspec.json.decode(str(variable.get("value")), type=dict[str, str])
+                return {name: saved[name] for name in FIELDS if name in saved}
+    return {}
 
 
 def _expendable(volumes: str) -> str:
@@ -175,9 +206,6 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     if redirect and wanted.inbound_port and (probes := declared_probes(_all(spec))):
         hosts = tuple("::" if family == "ipv6" else "0.0.0.0" for family in config.ip_families)
         agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes).argument()]
-    if is_guaranteed(_all(spec)):
-        for one in (agent, *redirect):  # else the whole pod would lose its class
-            one["resources"]["requests"] = dict(one["resources"]["limits"])
     before = list(spec.get("initContainers") or ())
     if native:
         # First of all: other init containers find their way out through it too.

@@ -1,53 +1,73 @@
-"""Renews the webhook's certificate in its Secret, and the CA bundle in the webhook configuration."""
+"""Renews a serving certificate in its Secret, and publishes its CA to the webhook configuration or APIService that calls the server."""
 
 import base64
 import datetime
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from agent.injector.certificates import believed, is_good, issue
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
 
+WEBHOOKS: Final = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+API_SERVICES: Final = "/apis/apiregistration.k8s.io/v1/apiservices"
+_AUTHENTICATION: Final = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication"
 
-async def renew(cluster: Kubernetes, namespace: str, secret: str, webhook: str, names: Sequence[str], now: datetime.datetime) -> str:
-    """Make a certificate where there is no good one, and see that the API server believes it; what was done. Raises KubernetesError."""
-    place = f"/api/v1/namespaces/{namespace}/secrets"
+
+async def renew(
+    cluster: Kubernetes, namespace: str, secret: str, caller: str, names: Sequence[str], now: datetime.datetime, kind: str = WEBHOOKS
+) -> str:
+    """Issue a certificate unless a good one exists, and describe what was done. Raises KubernetesError.
+
+    `caller` names an object of `kind`. For an APIService, the Secret also gets the aggregation layer's CA as `client-ca.crt`.
+    """
+    secrets = f"/api/v1/namespaces/{namespace}/secrets"
     try:
-        there = await cluster.ask("GET", f"{place}/{secret}")
+        existing = await cluster.ask("GET", f"{secrets}/{secret}")
     except KubernetesError as error:
         if error.status != 404:
             raise
-        there = None
-    data = {key: base64.b64decode(value) for key, value in ((there or {}).get("data") or {}).items()}
-    authority = data.get("ca.crt", b"")  # some issuers leave it out: then nobody can be told whom to believe
-    if authority and is_good(data.get("tls.crt", b""), names, now):
-        changed = await _believe(cluster, webhook, authority)
-        return "the webhook's configuration has the authority again" if changed else "the certificate is good"
-    made = issue(names, now)
-    # First believed, then used: there is no moment at which the API server refuses the injector.
-    await _believe(cluster, webhook, made.authority)
-    fresh = {"tls.crt": made.certificate, "tls.key": made.key, "ca.crt": made.authority}
-    encoded = {key: base64.b64encode(value).decode() for key, value in fresh.items()}
-    if there is None:
+        existing = None
+    stored = {key: base64.b64decode(value) for key, value in ((existing or {}).get("data") or {}).items()}
+    data = dict(stored)
+    good = data.get("ca.crt") and is_good(data.get("tls.crt", b""), names, now)  # some issuers omit ca.crt
+    if not good:
+        issued = issue(names, now)
+        data = {"tls.crt": issued.certificate, "tls.key": issued.key, "ca.crt": issued.authority}
+    if kind == API_SERVICES:
+        data["client-ca.crt"] = await _aggregation_ca(cluster)
+    # The CA goes first, so that the API server never meets a certificate that it does not trust.
+    published = await publish_ca(cluster, f"{kind}/{caller}", data["ca.crt"])
+    encoded = {key: base64.b64encode(value).decode() for key, value in data.items()}
+    if existing is None:
         metadata = {"name": secret, "namespace": namespace, "labels": {"app.kubernetes.io/part-of": "pilotfish"}}
         document = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "kubernetes.io/tls", "data": encoded}
-        await cluster.ask("POST", place, document)
-    else:
-        await cluster.ask("PUT", f"{place}/{secret}", {**there, "data": encoded})  # refused where another has changed it meanwhile
-    return "a new certificate is there"
+        await cluster.ask("POST", secrets, document)
+    elif data != stored:
+        await cluster.ask("PUT", f"{secrets}/{secret}", {**existing, "data": encoded})  # fails after a concurrent change
+    if not good:
+        return "issued a new certificate"
+    return "restored the CA bundle" if published else "the certificate is good"
 
 
-async def _believe(cluster: Kubernetes, webhook: str, authority: bytes) -> bool:
-    """Put an authority into each webhook of a configuration; whether it was missing."""
-    path = f"/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{webhook}"
-    there = await cluster.ask("GET", path)
-    steps: list[dict[str, Any]] = [{"op": "test", "path": "/metadata/resourceVersion", "value": there["metadata"]["resourceVersion"]}]
-    for index, one in enumerate(there.get("webhooks") or ()):
-        before = base64.b64decode(one["clientConfig"].get("caBundle") or "")
-        if not before.startswith(authority):
-            bundle = base64.b64encode(believed(authority, before)).decode()
-            steps.append({"op": "add", "path": f"/webhooks/{index}/clientConfig/caBundle", "value": bundle})
-    if len(steps) == 1:
-        return False
-    await cluster.ask("PATCH", path, steps, "application/json-patch+json")
-    return True
+async def _aggregation_ca(cluster: Kubernetes) -> bytes:
+    ca = ((await cluster.ask("GET", _AUTHENTICATION)).get("data") or {}).get("requestheader-client-ca-file")
+    if not ca:
+        raise KubernetesError("the aggregation layer is off: the API server has no --requestheader-client-ca-file")
+    return str(ca).encode()
+
+
+async def publish_ca(cluster: Kubernetes, path: str, authority: bytes) -> bool:
+    """Add a CA to every `caBundle` of an object. Returns whether any lacked it."""
+    current = await cluster.ask("GET", path)
+    holders = {f"/webhooks/{index}/clientConfig": one["clientConfig"] for index, one in enumerate(current.get("webhooks") or ())}
+    if "spec" in current:
+        holders["/spec"] = current["spec"]
+    steps: list[dict[str, Any]] = []
+    for pointer, holder in holders.items():
+        before = base64.b64decode(holder.get("caBundle") or "")
+        if authority not in before:
+            steps.append({"op": "add", "path": f"{pointer}/caBundle", "value": base64.b64encode(believed(authority, before)).decode()})
+    if steps:
+        unchanged = {"op": "test", "path": "/metadata/resourceVersion", "value": current["metadata"]["resourceVersion"]}
+        await cluster.ask("PATCH", path, [unchanged, *steps], "application/json-patch+json")
+    return bool(steps)

@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from aiohttp import web
@@ -10,7 +10,9 @@ from cryptography import x509
 from msgspec import structs
 
 from agent.injector.config import InjectorConfig
+from agent.injector.discovery.server import DiscoveryServer
 from agent.injector.pod import Injected, inject
+from agent.injector.resources import Limit
 from agent.injector.review import BadReview, answer
 from agent.runtime.bodies import read_json
 from agent.runtime.log import Logger
@@ -27,6 +29,7 @@ class WebhookStats:
     def __init__(self) -> None:
         self.reviews = dict.fromkeys(("injected", "left", "refused", "admitted", "bad"), 0)
         self.certificate: Certificate | None = None
+        self.discovery: DiscoveryServer | None = None
 
 
 class Certificate(ReloadingFiles):
@@ -62,6 +65,13 @@ class Webhook:
         self._watching: asyncio.Task[None] | None = None
         self.figures = WebhookStats()
         self.address = ""
+        self.limits: Callable[[str], Sequence[Limit]] = lambda namespace: ()
+
+    def update_fleet(self, config: InjectorConfig, agent_configs: tuple[str, str]) -> None:
+        """Take the part of a newer configuration that depends on neither the image nor this process's listeners."""
+        defaults = structs.replace(self._config.defaults, secret=config.defaults.secret)
+        self._config = structs.replace(self._config, defaults=defaults, secret_namespaces=config.secret_namespaces, region=config.region)
+        self._agent_configs = agent_configs
 
     async def start(self) -> None:
         """Raises OSError where the certificate cannot be read, or the address not be listened on."""
@@ -100,9 +110,9 @@ class Webhook:
     def _inject_into(self, pod: Any, namespace: str) -> Injected:
         known = self._config.secret_namespaces
         if not known or namespace in known:
-            return inject(pod, self._config, self._agent_configs[0])
+            return inject(pod, self._config, self._agent_configs[0], self.limits(namespace))
         alone = structs.replace(self._config, defaults=structs.replace(self._config.defaults, secret=""))
-        found = inject(pod, alone, self._agent_configs[1])
+        found = inject(pod, alone, self._agent_configs[1], self.limits(namespace))
         if found.reason:
             return found
         why = f"pilotfish: the agent is none of the fleet: namespace {namespace[:63]} does not have its keys (fleet.namespaces)"

@@ -1,7 +1,9 @@
 """A Kubernetes API client that uses the pod's service account."""
 
+import json
 import ssl
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,9 +16,10 @@ ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 class KubernetesError(Exception):
     """The API server did not do what it was asked for; the text says what, and why. status: 0 where it did not answer."""
 
-    def __init__(self, message: str, status: int = 0) -> None:
+    def __init__(self, message: str, status: int = 0, retry_after_s: float = 0.0) -> None:
         super().__init__(message)
         self.status = status
+        self.retry_after_s = min(retry_after_s, 300)
 
 
 def own_cluster(environ: Mapping[str, str]) -> str:
@@ -43,19 +46,35 @@ class Kubernetes:
             self._session = None
 
     async def ask(self, method: str, path: str, body: Any = None, kind: str = "application/json") -> Any:
-        """The JSON that answers. Raises KubernetesError."""
+        """The JSON response. Raises KubernetesError."""
+        async with self._request(method, path, kind, json=body) as response:
+            return await response.json(content_type=None)
+
+    async def stream(self, path: str, query: Mapping[str, str], silence_s: float) -> AsyncGenerator[bytes, None]:
+        """The body of a GET as it arrives, after an empty chunk for the response head. Raises KubernetesError."""
+        timeout = aiohttp.ClientTimeout(connect=self._timeout.total, sock_read=silence_s)
+        async with self._request("GET", path, "application/json", params=query, timeout=timeout) as response:
+            yield b""
+            async for chunk in response.content.iter_any():
+                yield chunk
+
+    @asynccontextmanager
+    async def _request(self, method: str, path: str, kind: str, **options: Any) -> AsyncIterator[aiohttp.ClientResponse]:
         try:
             token = self._token_file.read_text(encoding="utf-8").strip()  # each time: the kubelet renews it
             if self._session is None:
                 secured = self._url.startswith("https")
                 context = ssl.create_default_context(cafile=self._authorities) if secured else True
-                self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context, limit=8), timeout=self._timeout)
+                self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context, limit=16), timeout=self._timeout)
             headers = {"Authorization": f"Bearer {token}", "Accept": "application/json", "Content-Type": kind}
-            async with self._session.request(method, self._url + path, json=body, headers=headers, allow_redirects=False) as reply:
-                answer = await reply.json(content_type=None)
+            async with self._session.request(method, self._url + path, headers=headers, allow_redirects=False, **options) as response:
+                if response.status >= 300:
+                    message = await response.text(errors="replace")
+                    with suppress(ValueError, AttributeError):  # 429 and some 404 responses are plain text
+                        message = str(json.loads(message).get("message", ""))
+                    delay = response.headers.get("Retry-After", "")
+                    text = f"{method} {path}: {response.status} {message[:300]}".rstrip()
+                    raise KubernetesError(text, response.status, int(delay) if delay.isdecimal() else 0)
+                yield response
         except (OSError, TimeoutError, ValueError, aiohttp.ClientError) as error:
             raise KubernetesError(f"{method} {path}: {type(error).__name__}: {error}".removesuffix(": ")) from error
-        if reply.status >= 300:
-            said = answer.get("message", "") if isinstance(answer, dict) else ""
-            raise KubernetesError(f"{method} {path}: {reply.status} {str(said)[:300]}".rstrip(), reply.status)
-        return answer

@@ -63,6 +63,11 @@ injector:
   priorityClassName: ""
   # Added to its pods.
   podAnnotations: {}
+# Service discovery, Service annotations and HTTPRoutes, served by the injector.
+discovery:
+  # Balance each request over a Service's pods. Lets the injector read Services, EndpointSlices, Pods, Nodes and
+  # HTTPRoutes in all namespaces.
+  enabled: true
 # Where the injector's certificate comes from.
 certificates:
   # `job`: the chart's own, at installation and by schedule. `cert-manager`: a Certificate. `existing`: a Secret that you
@@ -113,11 +118,12 @@ coordinator:
     # Its recommendations for HorizontalPodAutoscalers, as `external.metrics.k8s.io`. A cluster can have one server of
     # them.
     externalMetrics:
-      # A Secret with `tls.crt` and `tls.key` for the name of the Service (`….svc`), and in `ca.crt` whose clients are
-      # believed: the `requestheader-client-ca-file` of the ConfigMap `extension-apiserver-authentication` in
-      # `kube-system`. Not served where empty.
+      # Serve them, with a certificate that the chart issues and renews.
+      enabled: false
+      # Serve them with your own Secret instead: `tls.crt` and `tls.key` for the Service's name (`….svc`), and as `ca.crt`
+      # the `requestheader-client-ca-file` of the ConfigMap `extension-apiserver-authentication` in `kube-system`.
       secretName: ""
-      # Whose certificate the API server believes, PEM in base64. Any where empty.
+      # With `secretName`: the certificate's CA, as PEM in base64. If empty, the API server does not verify it.
       caBundle: ""
       # Common names of those clients that are served: `requestheader-allowed-names` of the same ConfigMap.
       clientNames: ["front-proxy-client"]

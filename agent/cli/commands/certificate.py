@@ -8,7 +8,7 @@ import sys
 import time
 from typing import Final
 
-from agent.injector.renewal import renew
+from agent.injector.renewal import API_SERVICES, WEBHOOKS, renew
 from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
 
 RETRY_S: Final = 2.0
@@ -19,6 +19,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--namespace", default=os.environ.get("POD_NAMESPACE", "pilotfish"), help="of the injector ($POD_NAMESPACE)")
     parser.add_argument("--secret", default=f"{DEFAULT}-tls", help=f"where the certificate is ({DEFAULT}-tls)")
     parser.add_argument("--webhook", default=DEFAULT, help=f"the MutatingWebhookConfiguration ({DEFAULT})")
+    parser.add_argument("--api-service", default="", help="publish the CA to this APIService instead of a webhook")
     parser.add_argument("--service", default=DEFAULT, help=f"whose names the certificate has ({DEFAULT})")
     parser.add_argument("--api-server", default="", help="its URL; where absent, that of the cluster that this runs in")
     parser.add_argument("--patience", type=float, default=120.0, help="seconds to try again in (120)")
@@ -35,11 +36,12 @@ def run(args: argparse.Namespace) -> int:
 async def _renew(args: argparse.Namespace, url: str) -> int:
     names = [f"{args.service}.{args.namespace}.svc", f"{args.service}.{args.namespace}.svc.cluster.local"]
     end = time.monotonic() + args.patience
+    caller, kind = (args.api_service, API_SERVICES) if args.api_service else (args.webhook, WEBHOOKS)
     cluster = Kubernetes(url)
     try:
         while True:
             try:
-                done = await renew(cluster, args.namespace, args.secret, args.webhook, names, datetime.datetime.now(datetime.UTC))
+                done = await renew(cluster, args.namespace, args.secret, caller, names, datetime.datetime.now(datetime.UTC), kind)
                 print(f"pilotfish certificate: {done}")
                 return 0
             except KubernetesError as error:  # the webhook's configuration is made after this job

@@ -5,18 +5,22 @@ import asyncio
 import os
 import signal
 import sys
+from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import yaml
 
-from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn
+from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn, parse
 from agent.app.yaml_walk import Problem
 from agent.injector.annotations import BadPod
 from agent.injector.config import InjectorConfig
 from agent.injector.containers import environment
 from agent.injector.pod import PASS_ALL, inject
 from agent.runtime.log import Logger
+
+if TYPE_CHECKING:
+    from agent.injector.server import Webhook
 
 AGENT_CONFIG_BYTES_MAX: Final = 128 * 1024
 """Kubernetes lets an object's annotations have 256 KiB together."""
@@ -58,30 +62,68 @@ def read_agent_config(config: InjectorConfig, name: str, folder: Path) -> str:
     if not name:
         return PASS_ALL
     path = folder / name
-    environ = {one["name"]: one["value"] for one in environment(config, config.defaults) if "value" in one}
-    load(path, environ)
-    text = decode(path.read_bytes())
+    load(path, _sample_environment(config))
+    return _within_limit(decode(path.read_bytes()), str(path))
+
+
+def _sample_environment(config: InjectorConfig) -> dict[str, str]:
+    """An agent's variables, with stand-ins for the values of its pod."""
+    pod = {"POD_NAME": "pod", "POD_NAMESPACE": "default", "POD_IP": "192.0.2.1" if config.ip_families[0] == "ipv4" else "2001:db8::1"}
+    return pod | {one["name"]: one["value"] for one in environment(config, config.defaults) if "value" in one}
+
+
+def _within_limit(text: str, source: str) -> str:
     if len(text.encode()) > AGENT_CONFIG_BYTES_MAX:
-        raise ConfigError(str(path), [Problem("", f"found {len(text.encode())} bytes, expected at most {AGENT_CONFIG_BYTES_MAX}")])
+        raise ConfigError(source, [Problem("", f"found {len(text.encode())} bytes, expected at most {AGENT_CONFIG_BYTES_MAX}")])
     return text
+
+
+def _apply_config_map(webhook: "Webhook", files: dict[str, str], log: Logger) -> None:
+    def agent_config(name: str) -> str:
+        text = files[name] if name else PASS_ALL
+        parse(text, _sample_environment(config), name)
+        return _within_limit(text, name)
+
+    try:
+        config = parse(files["injector.yaml"], os.environ, "injector.yaml").injector or InjectorConfig()
+        webhook.update_fleet(config, (agent_config(config.agent_config), agent_config(config.alone_config)))
+    except (ConfigError, KeyError) as error:
+        log.warning("ConfigMap not applied", error=f"no key {error}" if isinstance(error, KeyError) else str(error))
 
 
 async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Logger) -> int:
     from agent.features.injector.metrics import render_injector
+    from agent.injector.cluster_state import ClusterState
+    from agent.injector.discovery.server import DiscoveryServer
     from agent.injector.server import Webhook
+    from agent.runtime.kubernetes import Kubernetes, own_cluster
 
     webhook = Webhook(config, agent_configs, log, render_injector)
-    try:
-        await webhook.start()
-    except (OSError, ValueError) as error:
-        log.error("cannot start", error=str(error))
-        return 2
-    log.info("ready", pid=os.getpid(), listen=webhook.address)
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    await stop.wait()
-    await webhook.stop()
+    addresses = {}
+    async with asyncio.TaskGroup() as tasks, AsyncExitStack() as cleanup:  # a crashed task ends the process
+        try:
+            if config.api is not None:
+                api = Kubernetes(config.api.server or own_cluster(os.environ), config.api.token_file, config.api.authorities)
+                cleanup.push_async_callback(api.close)
+                state = ClusterState(api, config.api, log)
+                webhook.limits = state.limits
+                watching = state.run(Path(config.certificate).with_name("ca.crt"), lambda files: _apply_config_map(webhook, files, log))
+                cleanup.callback(tasks.create_task(watching).cancel)
+                if config.discovery is not None:
+                    discovery = webhook.figures.discovery = DiscoveryServer(api, log)
+                    cleanup.push_async_callback(discovery.stop)
+                    cleanup.callback(tasks.create_task(discovery.run()).cancel)
+                    addresses["discovery"] = await discovery.listen(config.discovery.listen)
+            cleanup.push_async_callback(webhook.stop)
+            await webhook.start()
+        except (OSError, ValueError) as error:
+            log.error("cannot start", error=str(error))
+            return 2
+        stop = asyncio.Event()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        log.info("ready", pid=os.getpid(), listen=webhook.address, **addresses)
+        await stop.wait()
     return 0
 
 

@@ -9,9 +9,9 @@ from agent.core.routing.config import TrafficPolicy
 from agent.core.units import with_numbers
 
 
-def parse_overrides(entries: Iterable[str]) -> dict[str, dict[str, Any]]:
+def parse_overrides(entries: Iterable[str], policy: type[TrafficPolicy] = TrafficPolicy) -> dict[str, dict[str, Any]]:
     """The entries as a fragment of a configuration document. Spaces separate the items of a list. Raises ValueError."""
-    blocks = {field.name: field.type for field in msgspec.structs.fields(TrafficPolicy)}
+    blocks = {field.name: field.type for field in msgspec.structs.fields(policy)}
     document: dict[str, dict[str, Any]] = {}
     for entry in entries:
         if not entry.strip():

@@ -21,6 +21,7 @@ SPEC = FeatureSpec(
     env={
         "PILOTFISH_CONTROL_COORDINATORS": ("control", "coordinators"),
         "PILOTFISH_CONTROL_DIRECTORY": ("control", "directory"),
+        "PILOTFISH_CONTROL_SERVICE": ("control", "service"),
     },
     secrets=("control.security.keys.*",),
     status={"control": None},

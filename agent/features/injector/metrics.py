@@ -21,6 +21,8 @@ METRICS: Final[MetricDefinitions] = {
     ),
     PREFIX + "certificate_expiry_seconds": ("gauge", (), "When the injector's certificate expires, in seconds since 1970"),
     PREFIX + "certificate_failures": ("counter", (), "Times that a new certificate of the injector could not be read"),
+    PREFIX + "discovery_streams": ("gauge", (), "Agents connected to this replica's discovery service"),
+    PREFIX + "discovery_synced": ("gauge", (), "1 while this replica's watches of the API server are current"),
 }
 
 
@@ -35,6 +37,9 @@ def render_injector(figures: "WebhookStats") -> tuple[bytes, str]:
             if figures.certificate is not None:
                 families.add(PREFIX + "certificate_expiry_seconds", (), figures.certificate.expires)
                 families.add(PREFIX + "certificate_failures", (), figures.certificate.reload_failures)
+            if figures.discovery is not None:
+                families.add(PREFIX + "discovery_streams", (), len(figures.discovery.streams))
+                families.add(PREFIX + "discovery_synced", (), int(figures.discovery.current))
             return families.metrics()
 
     registry = CollectorRegistry()

@@ -11,6 +11,11 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     found = [(f"injector.defaults.{field}", message) for field, message in injector_problems(config.defaults)]
     if parse_address(config.listen, 0) is None or config.listen.startswith("unix:"):
         found.append(("injector.listen", f"found {config.listen!r}, expected host:port or [v6]:port"))
+    if config.discovery is not None:
+        if config.api is None:
+            found.append(("injector.discovery", "is set, but `injector.api` is not"))
+        if parse_address(config.discovery.listen, 0) is None or config.discovery.listen.startswith("unix:"):
+            found.append(("injector.discovery.listen", f"found {config.discovery.listen!r}, expected host:port or [v6]:port"))
     if not config.ip_families:
         found.append(("injector.ip_families", "found none, expected ipv4, ipv6 or both"))
     return found

@@ -92,3 +92,33 @@ keyring_file: {{ .keyring }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
+
+{{- /* Non-empty if the injector serves discovery. The value is absent after `--reuse-values` from a chart without it. */}}
+{{- define "pilotfish.discovery" -}}
+{{- if (.Values.discovery | default dict).enabled }}true{{ end -}}
+{{- end }}
+
+{{- /* Empty unless the coordinator serves external metrics. */}}
+{{- define "pilotfish.metricsSecret" -}}
+{{- with .Values.coordinator.scaling.externalMetrics -}}
+{{- if .secretName }}{{ .secretName }}{{ else if .enabled }}{{ include "pilotfish.name" $ }}-metrics-tls{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{- /* Filters a list of namespaces to those that accept new objects, as JSON. Without a cluster (`helm template`) it keeps all. */}}
+{{- define "pilotfish.liveNamespaces" -}}
+{{- $root := index . 0 -}}
+{{- $live := list -}}
+{{- range index . 1 | default list | uniq -}}
+{{- $active := eq (dig "status" "phase" "" (lookup "v1" "Namespace" "" .)) "Active" -}}
+{{- if or $active (eq . $root.Release.Namespace) (not (lookup "v1" "Namespace" "" "kube-system")) -}}
+{{- $live = append $live . -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $live -}}
+{{- end }}
+
+{{- /* The namespaces that get the fleet's keys, as JSON. */}}
+{{- define "pilotfish.fleetNamespaces" -}}
+{{- prepend (include "pilotfish.liveNamespaces" (list . .Values.fleet.namespaces) | fromJsonArray) .Release.Namespace | uniq | toJson -}}
+{{- end }}

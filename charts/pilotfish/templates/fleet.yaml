@@ -10,7 +10,7 @@
 {{- $keyring = list (randBytes 32) }}
 {{- end }}
 {{- end }}
-{{- range prepend (.Values.fleet.namespaces | default list) .Release.Namespace | uniq }}
+{{- range include "pilotfish.fleetNamespaces" . | fromJsonArray }}
 ---
 apiVersion: v1
 kind: Secret

@@ -108,7 +108,7 @@ class ApiServer(LoopThread):
 
 def test_a_certificate_is_made_kept_and_renewed_before_its_end(tmp_path: Path) -> None:
     with ApiServer(tmp_path) as server:
-        assert server.renew(NOW - datetime.timedelta(days=61)) == "a new certificate is there"
+        assert server.renew(NOW - datetime.timedelta(days=61)) == "issued a new certificate"
         first = server.certificate()
         assert server.believed() == first.authority
         shaken_hands(first, server.believed(), tmp_path)
@@ -116,9 +116,9 @@ def test_a_certificate_is_made_kept_and_renewed_before_its_end(tmp_path: Path) -
         assert server.renew(NOW - datetime.timedelta(days=2)) == "the certificate is good"
         assert server.certificate() == first
         server.webhook["webhooks"][1]["clientConfig"].pop("caBundle")  # as an upgrade of the chart by force would do
-        assert server.renew(NOW - datetime.timedelta(days=2)) == "the webhook's configuration has the authority again"
+        assert server.renew(NOW - datetime.timedelta(days=2)) == "restored the CA bundle"
 
-        assert server.renew(NOW) == "a new certificate is there"
+        assert server.renew(NOW) == "issued a new certificate"
         second = server.certificate()
         assert second.certificate != first.certificate
         for one in (first, second):  # injectors go on with the old one until they have read the new one
@@ -135,7 +135,7 @@ def test_a_certificate_without_its_authority_is_made_anew(tmp_path: Path) -> Non
         server.secrets["tls"]["data"]["ca.crt"] = ""
         for one in server.webhook["webhooks"]:
             del one["clientConfig"]["caBundle"]
-        assert server.renew(NOW) == "a new certificate is there"
+        assert server.renew(NOW) == "issued a new certificate"
         shaken_hands(server.certificate(), server.believed(), tmp_path)
 
 

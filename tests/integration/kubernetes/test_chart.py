@@ -54,6 +54,10 @@ SETS: dict[str, dict[str, Any]] = {
         "injector": {"enabled": False},
         "coordinator": {"enabled": True, "replicas": 1, "persistence": {"enabled": False}},
     },
+    "external metrics, no discovery": {
+        "coordinator": {"enabled": True, "scaling": {"externalMetrics": {"enabled": True}}},
+        "discovery": {"enabled": False},
+    },
     "certificates of one's own": {
         "certificates": {"from": "existing", "existingSecret": "mine", "caBundle": "YQ=="},
         "networkPolicy": {"enabled": False},

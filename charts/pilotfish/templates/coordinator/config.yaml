@@ -25,9 +25,10 @@
 {{- $_ := set $own.coordinator "tls" (dict "certificate" "/etc/pilotfish/tls/tls.crt" "key" "/etc/pilotfish/tls/tls.key") }}
 {{- end }}
 {{- $scaling := dict }}
-{{- if $c.scaling.externalMetrics.secretName }}
+{{- if include "pilotfish.metricsSecret" . }}
 {{- $folder := "/etc/pilotfish/metrics-tls" }}
-{{- $tls := dict "certificate" (print $folder "/tls.crt") "key" (print $folder "/tls.key") "authorities" (print $folder "/ca.crt") }}
+{{- $clients := empty $c.scaling.externalMetrics.secretName | ternary "/client-ca.crt" "/ca.crt" }}
+{{- $tls := dict "certificate" (print $folder "/tls.crt") "key" (print $folder "/tls.key") "authorities" (print $folder $clients) }}
 {{- $_ := set $tls "names" $c.scaling.externalMetrics.clientNames }}
 {{- $_ := set $scaling "external_metrics" (dict "listen" (printf "%s:15443" $any) "tls" $tls) }}
 {{- end }}

@@ -64,7 +64,7 @@ spec:
             - { name: gossip-udp, containerPort: 7946, protocol: UDP }
             - { name: consensus, containerPort: 7948 }
             - { name: health, containerPort: 15021 }
-            {{- if $c.scaling.externalMetrics.secretName }}
+            {{- if include "pilotfish.metricsSecret" . }}
             - { name: metrics-api, containerPort: 15443 }
             {{- end }}
             {{- if $c.scaling.keda }}
@@ -97,7 +97,7 @@ spec:
             {{- if $c.secretName }}
             - { name: secret, mountPath: /etc/pilotfish/secret, readOnly: true }
             {{- end }}
-            {{- if $c.scaling.externalMetrics.secretName }}
+            {{- if include "pilotfish.metricsSecret" . }}
             - { name: metrics-tls, mountPath: /etc/pilotfish/metrics-tls, readOnly: true }
             {{- end }}
             {{- if $c.tls.secretName }}
@@ -112,7 +112,7 @@ spec:
         - name: secret
           secret: { secretName: {{ . }}, defaultMode: 0440 }
         {{- end }}
-        {{- with $c.scaling.externalMetrics.secretName }}
+        {{- with include "pilotfish.metricsSecret" . }}
         - name: metrics-tls
           secret: { secretName: {{ . }}, defaultMode: 0440 }
         {{- end }}
@@ -136,7 +136,7 @@ spec:
         {{- end }}
         resources: { requests: { storage: {{ $c.persistence.size }} } }
   {{- end }}
-{{- range $c.scaling.namespaces | default list | uniq }}
+{{- range include "pilotfish.liveNamespaces" (list . $c.scaling.namespaces) | fromJsonArray }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -173,13 +173,13 @@ spec:
     - { name: api, port: 15040, targetPort: api }
     - { name: agents, port: 7950, targetPort: agents }
     - { name: health, port: 15021, targetPort: health }
-    {{- if $c.scaling.externalMetrics.secretName }}
+    {{- if include "pilotfish.metricsSecret" . }}
     - { name: metrics-api, port: 443, targetPort: metrics-api }
     {{- end }}
     {{- if $c.scaling.keda }}
     - { name: keda, port: 15444, targetPort: keda }
     {{- end }}
-{{- if $c.scaling.externalMetrics.secretName }}
+{{- if include "pilotfish.metricsSecret" . }}
 ---
 apiVersion: apiregistration.k8s.io/v1
 kind: APIService
@@ -192,10 +192,12 @@ spec:
   groupPriorityMinimum: 100
   versionPriority: 100
   service: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, port: 443 }
+  {{- if $c.scaling.externalMetrics.secretName }}
   {{- with $c.scaling.externalMetrics.caBundle }}
   caBundle: {{ . }}
   {{- else }}
   insecureSkipTLSVerify: true
+  {{- end }}
   {{- end }}
 {{- end }}
 ---
@@ -272,7 +274,7 @@ spec:
         - { port: 7946, protocol: TCP }
         - { port: 7946, protocol: UDP }
     - ports: [{ port: 15021, protocol: TCP }]
-    {{- if $c.scaling.externalMetrics.secretName }}
+    {{- if include "pilotfish.metricsSecret" . }}
     # The API server, for which no selector is.
     - ports: [{ port: 15443, protocol: TCP }]
     {{- end }}

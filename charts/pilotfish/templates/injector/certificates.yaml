@@ -60,110 +60,11 @@ spec:
     { kind: Issuer, name: {{ $name }} }
     {{- end }}
 {{- else if eq .Values.certificates.from "job" }}
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $job }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-automountServiceAccountToken: false
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $job }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-rules:
-  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pilotfish.certificateSecret" . }}], verbs: [get, update] }
-  # What is made has no name yet that a rule could be bound to.
-  - { apiGroups: [""], resources: [secrets], verbs: [create] }
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $job }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $job }} }
-subjects:
-  - { kind: ServiceAccount, name: {{ $job }}, namespace: {{ .Release.Namespace }} }
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: {{ $job }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-rules:
-  - apiGroups: [admissionregistration.k8s.io]
-    resources: [mutatingwebhookconfigurations]
-    resourceNames: [{{ $name }}]
-    verbs: [get, patch]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: {{ $job }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $job }} }
-subjects:
-  - { kind: ServiceAccount, name: {{ $job }}, namespace: {{ .Release.Namespace }} }
----
-{{- $pod := include "pilotfish.certificatePod" . }}
-# At installation, and again where anything of it changes: a job's pod cannot be changed, so its name says what it does.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $job }}-{{ sha256sum $pod | trunc 8 }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-spec:
-  backoffLimit: 10
-  template: {{- $pod | nindent 4 }}
----
-apiVersion: batch/v1
-kind: CronJob
-metadata:
-  name: {{ $job }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "pilotfish.labels" . | nindent 4 }}
-spec:
-  schedule: {{ .Values.certificates.schedule | quote }}
-  concurrencyPolicy: Forbid
-  successfulJobsHistoryLimit: 1
-  jobTemplate:
-    spec:
-      backoffLimit: 3
-      template: {{- $pod | nindent 8 }}
+{{- include "pilotfish.certificateJobs" (merge (dict
+  "job" $job
+  "secret" (include "pilotfish.certificateSecret" .)
+  "service" $name
+  "scheduling" .Values.injector
+  "caller" (dict "flag" "webhook" "group" "admissionregistration.k8s.io" "resource" "mutatingwebhookconfigurations" "name" $name)) .) }}
 {{- end }}
-{{- end }}
-
-{{- define "pilotfish.certificatePod" -}}
-metadata:
-  labels:
-    {{- include "pilotfish.selector" (list . "certificate") | nindent 4 }}
-    pilotfish.io/inject: "false"
-spec:
-  restartPolicy: OnFailure
-  serviceAccountName: {{ include "pilotfish.name" . }}-certificate
-  automountServiceAccountToken: true
-  {{- include "pilotfish.imagePullSecrets" . | nindent 2 }}
-  securityContext: {{- include "pilotfish.podSecurity" . | nindent 4 }}
-  {{- include "pilotfish.scheduling" .Values.injector | nindent 2 }}
-  containers:
-    - name: certificate
-      image: {{ include "pilotfish.image" . | quote }}
-      {{- with .Values.image.pullPolicy }}
-      imagePullPolicy: {{ . }}
-      {{- end }}
-      command: [pilotfish, certificate]
-      args:
-        - --namespace={{ .Release.Namespace }}
-        - --secret={{ include "pilotfish.certificateSecret" . }}
-        - --webhook={{ include "pilotfish.name" . }}-injector
-        - --service={{ include "pilotfish.name" . }}-injector
-      resources:
-        requests: { cpu: 10m, memory: 64Mi }
-        limits: { cpu: "1", memory: 128Mi }
-      securityContext: {{- include "pilotfish.containerSecurity" . | nindent 8 }}
 {{- end }}

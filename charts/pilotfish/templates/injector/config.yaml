@@ -30,8 +30,18 @@ data:
       region: {{ .Values.region | quote }}
       agent_config: agent.yaml
       {{- if $alone }}
-      secret_namespaces: {{ prepend (.Values.fleet.namespaces | default list) .Release.Namespace | uniq | toJson }}
+      secret_namespaces: {{ include "pilotfish.fleetNamespaces" . }}
       alone_config: alone.yaml
+      {{- end }}
+      api:
+        config_map: {{ .Release.Namespace }}/{{ include "pilotfish.name" . }}-injector
+        {{- if eq .Values.certificates.from "job" }}
+        webhook: {{ include "pilotfish.name" . }}-injector
+        {{- end }}
+      {{- if include "pilotfish.discovery" . }}
+      discovery:
+        listen: {{ ternary "[::]:15445" "0.0.0.0:15445" (eq (first .Values.ipFamilies) "ipv6") | quote }}
+        url: http://{{ include "pilotfish.name" . }}-injector.{{ .Release.Namespace }}.svc:15445
       {{- end }}
       on_problem: {{ .Values.injector.onProblem }}
       defaults: {{- toYaml $defaults | nindent 8 }}

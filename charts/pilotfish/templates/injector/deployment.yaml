@@ -6,7 +6,6 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
-# The injector is asked by the API server and asks nothing of it.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
@@ -35,7 +34,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ $name }}
-      automountServiceAccountToken: false
+      automountServiceAccountToken: true
       enableServiceLinks: false
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
       securityContext: {{- include "pilotfish.podSecurity" . | nindent 8 }}
@@ -50,6 +49,9 @@ spec:
           command: [pilotfish, injector, --config, /etc/pilotfish/config/injector.yaml]
           ports:
             - { name: https, containerPort: 15443 }
+            {{- if include "pilotfish.discovery" . }}
+            - { name: discovery, containerPort: 15445 }
+            {{- end }}
           readinessProbe:
             httpGet: { path: /healthz, port: https, scheme: HTTPS }
             periodSeconds: 2
@@ -82,6 +84,9 @@ spec:
   selector: {{- include "pilotfish.selector" (list . "injector") | nindent 4 }}
   ports:
     - { name: https, port: 443, targetPort: https }
+    {{- if include "pilotfish.discovery" . }}
+    - { name: discovery, port: 15445, targetPort: discovery }
+    {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -127,10 +132,17 @@ metadata:
 spec:
   podSelector:
     matchLabels: {{- include "pilotfish.selector" (list . "injector") | nindent 6 }}
-  policyTypes: [Ingress, Egress]
+  # Egress stays open: no portable rule selects the API server.
+  policyTypes: [Ingress]
   ingress:
     # The API server comes from outside of the pods' network: no selector is for it.
     - ports: [{ port: 15443, protocol: TCP }]
-  egress: []
+    {{- if include "pilotfish.discovery" . }}
+    - from:
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels: { pilotfish.io/injected: "true" }
+      ports: [{ port: 15445, protocol: TCP }]
+    {{- end }}
 {{- end }}
 {{- end }}

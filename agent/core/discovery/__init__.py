@@ -1,0 +1,1 @@
+"""Settings and wire format of Kubernetes service discovery."""

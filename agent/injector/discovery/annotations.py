@@ -1,0 +1,59 @@
+"""Turns the annotations of a Service into traffic policy."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from agent.core.cache.config import CachePolicy
+from agent.core.routing.config import Balance, Hedge, Outlier, Service, TrafficPolicy
+from agent.core.routing.overrides import parse_overrides
+from agent.core.routing.table import conflicts
+from agent.core.units import BOOLEANS
+from agent.injector.constants import PREFIX
+
+DISCOVERY: Final = PREFIX + "discovery"
+POLICY: Final = PREFIX + "policy"
+SHORTHANDS: Final = {PREFIX + "cache": "cache.enabled", PREFIX + "timeout": "timeouts.request", PREFIX + "retries": "retries.attempts"}
+
+
+class _Policy(TrafficPolicy, frozen=True, kw_only=True):
+    cache: CachePolicy
+    balance: Balance
+    hedge: Hedge
+    outlier: Outlier
+
+
+def is_discoverable(annotations: Mapping[str, str]) -> bool:
+    return BOOLEANS.get(annotations.get(DISCOVERY, "").strip().lower(), True)
+
+
+def traffic_policy(annotations: Mapping[str, str]) -> tuple[dict[str, Any], list[str]]:
+    """A fragment of a service's configuration, and the problems. One problem discards all of it: caching without the intended
+    `key_headers`, for example, would mix up tenants."""
+    policy: dict[str, Any] = {}
+    problems = []
+    for name, text in sorted(annotations.items()):
+        try:
+            for block, fields in _parse(name, text).items():
+                policy.setdefault(block, {}).update(fields)
+        except ValueError as error:
+            problems.append(f"annotation {name}: {error}")
+    return {} if problems else policy, problems
+
+
+def _parse(name: str, text: str) -> dict[str, dict[str, Any]]:
+    if name in SHORTHANDS:
+        return parse_overrides([f"{SHORTHANDS[name]}={text}"], _Policy)
+    if name == POLICY:
+        blocks = parse_overrides(text.replace("\n", ",").split(","), _Policy)
+        if blocks.get("cache", {}).get("tiers"):
+            raise ValueError("cache.tiers can only be set in the caller's configuration")
+        for path, message in conflicts({"": msgspec.convert(blocks, Service)}, ""):
+            raise ValueError(f"{path.lstrip('.')}: {message}")
+        return blocks
+    if name == DISCOVERY and text.strip().lower() not in BOOLEANS:
+        raise ValueError(f"found {text[:60]!r}, expected true or false")
+    if name != DISCOVERY and name.startswith(PREFIX):
+        raise ValueError(f"unknown on a Service, expected one of {', '.join([*SHORTHANDS, POLICY, DISCOVERY])}")
+    return {}

@@ -1,0 +1,165 @@
+"""Indexes the cluster's objects and resolves destinations against them. Does no I/O."""
+
+from collections.abc import Callable, Iterable
+from typing import Final, Generic
+
+from agent.core.discovery.messages import Backend, Resolution, ServiceInfo
+from agent.injector.annotations import port_range
+from agent.injector.constants import OWN_PORTS, PREFIX
+from agent.injector.discovery.annotations import is_discoverable, traffic_policy
+from agent.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
+from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Port, Service
+from agent.runtime.reflector import Key, R
+
+MTLS_LABEL: Final = PREFIX + "mtls"
+_PROTOCOLS: Final = {"kubernetes.io/h2c": "http2", "tcp": "tcp", "mysql": "tcp", "postgresql": "tcp", "smtp": "tcp"}
+"""By `appProtocol`. Anything else is detected."""
+
+Term = Key | str
+"""What objects are indexed by: a Service's key, or an IP address."""
+
+
+class Index(Generic[R]):
+    """Objects by term. Lookups are recorded in `reads`, and the terms of changed objects go to `on_change`."""
+
+    def __init__(self, terms: Callable[[R], Iterable[Term]], reads: set[Term], on_change: Callable[[Term], None]) -> None:
+        self._terms = terms
+        self._reads = reads
+        self._on_change = on_change
+        self._items: dict[Term, dict[Key, R]] = {}
+
+    def update(self, old: R | None, new: R | None) -> None:
+        if old is not None:
+            for term in set(self._terms(old)):
+                del self._items[term][old.key]
+                if not self._items[term]:
+                    del self._items[term]
+                self._on_change(term)
+        if new is not None:
+            for term in self._terms(new):
+                self._items.setdefault(term, {})[new.key] = new
+                self._on_change(term)
+
+    def all(self, term: Term) -> list[R]:
+        """Oldest first."""
+        self._reads.add(term)
+        return sorted(self._items.get(term, {}).values(), key=lambda item: (item.metadata.creation_timestamp or "", item.key))
+
+    def newest(self, term: Term) -> R | None:
+        return next(reversed(self.all(term)), None)
+
+
+class Catalog:
+    def __init__(self, cluster_domain: str, on_change: Callable[[Term], None]) -> None:
+        self._domain = cluster_domain
+        self._reads: set[Term] = set()
+        self.services = Index[Service](lambda service: [service.key, *service.addresses], self._reads, on_change)
+        self.slices = Index(_owning_service, self._reads, on_change)
+        self.pods = Index(_live_addresses, self._reads, on_change)
+        self.routes = Index[HttpRoute](lambda route: [key for key, _ in route.service_parents()], self._reads, on_change)
+
+    def resolve(self, namespace: str, host: str, port: int) -> tuple[Resolution, set[Term]]:
+        """What a destination means to a caller in `namespace`, and the terms whose change could alter that."""
+        self._reads.clear()
+        return self._resolve(namespace, host, port), set(self._reads)
+
+    def translate(self, route: HttpRoute) -> Translation:
+        return Translation(route, lambda backend: self._find_port(backend) is not None)
+
+    def _resolve(self, namespace: str, host: str, number: int) -> Resolution:
+        service = self.services.newest(host) or self._by_name(namespace, host)
+        port = service.port(number) if service is not None else None
+        if service is None or port is None:
+            return Resolution(host, number, identity=self._identity(host, number))
+        info = self._describe(service, port)
+        assert info.cluster_ip is not None
+        if not is_discoverable(service.metadata.annotations):
+            return Resolution(host, number, identity=info.cluster_ip.identity)
+        translations = self._attached_routes(service, port, namespace) or self._attached_routes(service, port, service.metadata.namespace)
+        backends = sorted({backend for translation in translations for backend in translation.backends})
+        services = {str(backend): self._describe(*found) for backend in backends if (found := self._find_port(backend))}
+        if any(translation.unresolved for translation in translations):
+            services[INVALID_BACKEND] = ServiceInfo({}, [])
+        info.config["routes"] = merge_routes(translations)
+        name = str(ServicePort(*service.key, number))
+        return Resolution(host, number, name, info.cluster_ip.identity, {**services, name: info})
+
+    def _by_name(self, namespace: str, host: str) -> Service | None:
+        """Follows the DNS search path of a pod."""
+        name, *rest = host.split(".", 2)
+        if rest[1:] and rest[1] not in ("svc", f"svc.{self._domain}", f"svc.{self._domain}."):
+            return None
+        return self.services.newest((rest[0] if rest else namespace, name))
+
+    def _find_port(self, backend: ServicePort) -> tuple[Service, Port] | None:
+        service = self.services.newest((backend.namespace, backend.name))
+        return (service, port) if service is not None and (port := service.port(backend.port)) else None
+
+    def _attached_routes(self, service: Service, port: Port, namespace: str) -> list[Translation]:
+        translations = [
+            self.translate(route)
+            for route in self.routes.all(service.key)
+            if route.metadata.namespace == namespace
+            and any(key == service.key and ref.selects(port) for key, ref in route.service_parents())
+        ]
+        return [translation for translation in translations if translation.routes]
+
+    def _describe(self, service: Service, port: Port) -> ServiceInfo:
+        config, _ = traffic_policy(service.metadata.annotations)
+        if port.app_protocol in _PROTOCOLS:
+            config["protocol"] = _PROTOCOLS[port.app_protocol]
+        endpoints = self._endpoints(service, port)
+        cluster_ip = Backend(service.addresses[0], port.port, identity=_common_identity({endpoint.identity for endpoint in endpoints}))
+        kube_proxy_decides = service.spec.session_affinity != "None" or service.spec.internal_traffic_policy != "Cluster"
+        if kube_proxy_decides or not is_discoverable(service.metadata.annotations):
+            endpoints = []
+        return ServiceInfo(config, endpoints, cluster_ip)
+
+    def _endpoints(self, service: Service, port: Port) -> list[Backend]:
+        """Like kube-proxy: the ready endpoints, or else those that still serve while terminating."""
+        family = "IPv6" if ":" in service.addresses[0] else "IPv4"
+        ready: dict[tuple[str, int], str] = {}
+        terminating: dict[tuple[str, int], str] = {}
+        for item in self.slices.all(service.key):
+            target = next((one.port for one in item.ports or () if one.name == port.name and one.protocol == "TCP"), 0)
+            if not target or item.address_type != family:
+                continue
+            for endpoint in item.endpoints or ():
+                if endpoint.conditions.ready is not False:
+                    ready[endpoint.addresses[0], target] = endpoint.zone
+                elif endpoint.conditions.terminating and endpoint.conditions.serving is not False:
+                    terminating[endpoint.addresses[0], target] = endpoint.zone
+        return [Backend(*address, zone, self._identity(*address)) for address, zone in sorted((ready or terminating).items())]
+
+    def _identity(self, address: str, port: int) -> str:
+        pod = self.pods.newest(address)
+        if pod is None or port in OWN_PORTS or _is_excluded(pod, port):
+            return ""
+        return f"/ns/{pod.metadata.namespace}/sa/{pod.spec.service_account_name}"
+
+
+def _owning_service(item: EndpointSlice) -> list[Term]:
+    return [(item.metadata.namespace, item.metadata.labels.get("kubernetes.io/service-name", ""))]
+
+
+def _live_addresses(pod: Pod) -> list[Term]:
+    """A finished pod still lists its address, which may belong to another pod by now."""
+    return [] if pod.status.phase in ("Succeeded", "Failed") else [address.ip for address in pod.status.addresses]
+
+
+def _is_excluded(pod: Pod, port: int) -> bool:
+    entries = pod.metadata.annotations.get(PREFIX + "exclude-inbound-ports", "").split(",")
+    try:
+        return any(first <= port <= last for first, last in map(port_range, filter(str.strip, entries)))
+    except ValueError:  # edited after admission
+        return False
+
+
+def _common_identity(identities: set[str]) -> str:
+    """An identity that every backend of a ClusterIP satisfies."""
+    if not identities or "" in identities:
+        return ""
+    if len(identities) == 1:
+        return min(identities)
+    namespaces = {identity.partition("/sa/")[0] for identity in identities}
+    return f"{min(namespaces)}/*" if len(namespaces) == 1 else "/ns/*"

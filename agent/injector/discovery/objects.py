@@ -1,0 +1,101 @@
+"""The fields of Kubernetes objects that discovery reads."""
+
+from typing import Any
+
+from msgspec import Struct, field
+
+from agent.runtime.reflector import Resource
+
+
+class Port(Struct, rename="camel"):
+    port: int = 0
+    name: str = ""
+    protocol: str = "TCP"
+    app_protocol: str = ""
+
+
+class ServiceSpec(Struct, rename="camel"):
+    cluster_ips: list[str] = field(default_factory=list, name="clusterIPs")
+    ports: list[Port] = []
+    session_affinity: str = "None"
+    internal_traffic_policy: str = "Cluster"
+
+
+class Service(Resource):
+    spec: ServiceSpec
+
+    @property
+    def addresses(self) -> list[str]:
+        """Empty for headless and ExternalName Services."""
+        return [address for address in self.spec.cluster_ips if address != "None"]
+
+    def port(self, number: int) -> Port | None:
+        return next((port for port in self.spec.ports if port.port == number and port.protocol == "TCP" and self.addresses), None)
+
+
+class Conditions(Struct, frozen=True):
+    ready: bool | None = None
+    serving: bool | None = None
+    terminating: bool | None = None
+
+
+class Endpoint(Struct):
+    addresses: list[str]
+    conditions: Conditions = Conditions()
+    zone: str = ""
+
+
+class EndpointSlice(Resource):
+    address_type: str
+    endpoints: list[Endpoint] | None = None
+    ports: list[Port] | None = None
+
+
+class PodSpec(Struct, rename="camel"):
+    service_account_name: str = "default"
+
+
+class PodAddress(Struct):
+    ip: str
+
+
+class PodStatus(Struct):
+    phase: str = ""
+    addresses: list[PodAddress] = field(default_factory=list, name="podIPs")
+
+
+class Pod(Resource):
+    spec: PodSpec
+    status: PodStatus
+
+
+class ParentRef(Struct, rename="camel", omit_defaults=True):
+    group: str
+    kind: str
+    name: str
+    namespace: str = ""
+    port: int = 0
+    section_name: str = ""
+
+    def selects(self, port: Port) -> bool:
+        return self.port in (0, port.port) and self.section_name in ("", port.name)
+
+
+class RouteSpec(Struct, rename="camel"):
+    parent_refs: list[ParentRef] = []
+    rules: list[dict[str, Any]] = []
+    """Left untyped, so that one unsupported rule does not hide the others."""
+
+
+class RouteStatus(Struct):
+    parents: list[dict[str, Any]] = []
+
+
+class HttpRoute(Resource):
+    spec: RouteSpec
+    status: RouteStatus = field(default_factory=RouteStatus)
+
+    def service_parents(self) -> list[tuple[tuple[str, str], ParentRef]]:
+        """The references to Services, each with the Service's key."""
+        refs = [ref for ref in self.spec.parent_refs if ref.kind == "Service" and ref.group in ("", "core")]
+        return [((ref.namespace or self.metadata.namespace, ref.name), ref) for ref in refs]

@@ -1,0 +1,213 @@
+"""Serves discovery streams from one set of watches."""
+
+import asyncio
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from aiohttp import WSCloseCode, WSMsgType, web
+
+from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Subscription
+from agent.injector.discovery.catalog import MTLS_LABEL, Catalog, Term
+from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Service
+from agent.injector.discovery.status import GATEWAY_API, StatusWriter
+from agent.runtime.kubernetes import Kubernetes
+from agent.runtime.log import Logger
+from agent.runtime.reflector import Reflector, Resource
+from agent.runtime.runner import make_runner
+
+STALE_S: Final = 10.0
+"""After losing a watch for this long, the replica sends its agents away."""
+BATCH_S: Final = 0.05
+"""Changes within this time are sent as one."""
+
+Query = tuple[str, str, int]
+"""The caller's namespace, and the destination's host and port."""
+
+
+class _Topic:
+    """A destination, resolved and encoded once for all of its subscribers."""
+
+    def __init__(self, query: Query) -> None:
+        self.query = query
+        self.message = b""
+        self.terms: set[Term] = set()
+        self.streams: set[_Stream] = set()
+
+
+class _Stream:
+    """One agent. A slow reader skips intermediate states instead of queueing them."""
+
+    def __init__(self) -> None:
+        self.socket = web.WebSocketResponse(heartbeat=60, max_msg_size=4096, compress=False, timeout=1)
+        self.queries: set[Query] = set()
+        self.unsent: dict[Query, bytes] = {}
+        self._wake = asyncio.Event()
+
+    def push(self, topic: _Topic) -> None:
+        self.unsent[topic.query] = topic.message
+        self._wake.set()
+
+    async def send(self, hello: Hello) -> None:
+        with suppress(ConnectionError):
+            await self.socket.send_bytes(msgspec.json.encode(hello))
+            while await self._wake.wait():
+                self._wake.clear()
+                while self.unsent:
+                    await self.socket.send_bytes(self.unsent.pop(next(iter(self.unsent))))
+
+
+class DiscoveryServer:
+    def __init__(self, api: Kubernetes, log: Logger) -> None:
+        catalog = self._catalog = Catalog(cluster_domain(), self._invalidate)
+        self._status = StatusWriter(api, catalog, log)
+        self._nodes = Reflector(api, "/api/v1/nodes", Resource, log)
+        self._routes = Reflector(api, f"{GATEWAY_API}/httproutes", HttpRoute, log, self._route_changed)
+        self._reflectors = (
+            Reflector(api, "/api/v1/services", Service, log, self._service_changed),
+            Reflector(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice, log, catalog.slices.update),
+            Reflector(api, "/api/v1/pods", Pod, log, catalog.pods.update, {"labelSelector": f"{MTLS_LABEL}=true"}),
+            self._nodes,
+            self._routes,
+        )
+        self._topics: dict[Query, _Topic] = {}
+        self._dependents: dict[Term, set[_Topic]] = {}
+        self._outdated: set[_Topic] = set()
+        self._changed = asyncio.Event()
+        self._stopping = False
+        self.streams: set[_Stream] = set()
+        app = web.Application()
+        app.router.add_get(PATH, self.handle)
+        self._runner = make_runner(app, handle_signals=False, shutdown_timeout=1)
+
+    @property
+    def current(self) -> bool:
+        """Whether the watches reflect the cluster."""
+        return all(reflector.synced and reflector.stale_for() < STALE_S for reflector in self._reflectors)
+
+    async def listen(self, address: str) -> str:
+        """Returns the bound address. Raises OSError."""
+        await self._runner.setup()
+        host, _, port = address.rpartition(":")
+        await web.TCPSite(self._runner, host.strip("[]"), int(port)).start()
+        return f"{host}:{self._runner.addresses[0][1]}"
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            for work in (*(reflector.run() for reflector in self._reflectors), self._publish(), self._write_status()):
+                tasks.create_task(work)
+            while True:
+                await asyncio.sleep(1)
+                if not self.current:
+                    await self._close_streams()
+
+    async def stop(self) -> None:
+        self._stopping = True
+        await self._close_streams()
+        await self._runner.cleanup()
+
+    async def _close_streams(self) -> None:
+        await asyncio.gather(*(stream.socket.close(code=WSCloseCode.TRY_AGAIN_LATER, drain=False) for stream in self.streams))
+
+    async def handle(self, request: web.Request) -> web.StreamResponse:
+        if self._stopping or not self.current:
+            raise web.HTTPServiceUnavailable(text="not synchronized with the API server")
+        namespace = request.query.get("namespace", "")[:63]
+        node = self._nodes.items.get(("", request.query.get("node", "")))
+        stream = _Stream()
+        await stream.socket.prepare(request)
+        self.streams.add(stream)
+        sender = asyncio.create_task(stream.send(Hello(node.metadata.labels.get("topology.kubernetes.io/zone", "") if node else "")))
+        try:
+            async for message in stream.socket:
+                if message.type is WSMsgType.ERROR:
+                    break
+                subscription = msgspec.json.decode(message.data, type=Subscription)
+                change = self._unsubscribe if subscription.cancel else self._subscribe
+                change(stream, (namespace, subscription.host, subscription.port))
+        except ValueError as error:
+            await stream.socket.close(code=WSCloseCode.POLICY_VIOLATION, message=str(error).encode("ascii", "replace")[:120])
+        finally:
+            sender.cancel()
+            self.streams.discard(stream)
+            for query in list(stream.queries):
+                self._unsubscribe(stream, query)
+        return stream.socket
+
+    def _subscribe(self, stream: _Stream, query: Query) -> None:
+        if query not in stream.queries and len(stream.queries) >= SUBSCRIPTIONS_MAX:
+            raise ValueError(f"more than {SUBSCRIPTIONS_MAX} subscriptions")
+        topic = self._topics.get(query)
+        if topic is None:
+            topic = self._topics[query] = _Topic(query)
+            self._refresh(topic)
+        topic.streams.add(stream)
+        stream.queries.add(query)
+        stream.push(topic)
+
+    def _unsubscribe(self, stream: _Stream, query: Query) -> None:
+        if query in stream.queries:
+            stream.queries.remove(query)
+            stream.unsent.pop(query, None)
+            topic = self._topics[query]
+            topic.streams.remove(stream)
+            if not topic.streams:
+                del self._topics[query]
+                self._outdated.discard(topic)
+                self._track(topic, set())
+
+    def _service_changed(self, old: Service | None, new: Service | None) -> None:
+        self._catalog.services.update(old, new)
+        self._status.service_changed(old, new)
+
+    def _route_changed(self, old: HttpRoute | None, new: HttpRoute | None) -> None:
+        self._catalog.routes.update(old, new)
+        self._status.route_changed()
+
+    def _invalidate(self, term: Term) -> None:
+        if term in self._dependents:
+            self._outdated |= self._dependents[term]
+            self._changed.set()
+
+    async def _publish(self) -> None:
+        while await self._changed.wait():
+            await asyncio.sleep(BATCH_S)
+            self._changed.clear()
+            while self._outdated:
+                self._refresh(self._outdated.pop())
+                await asyncio.sleep(0)
+
+    def _refresh(self, topic: _Topic) -> None:
+        resolution, terms = self._catalog.resolve(*topic.query)
+        self._track(topic, terms)
+        message = msgspec.json.encode(resolution)
+        if message != topic.message:
+            topic.message = message
+            for stream in topic.streams:
+                stream.push(topic)
+
+    def _track(self, topic: _Topic, terms: set[Term]) -> None:
+        for term in topic.terms - terms:
+            self._dependents[term].remove(topic)
+            if not self._dependents[term]:
+                del self._dependents[term]
+        for term in terms - topic.terms:
+            self._dependents.setdefault(term, set()).add(topic)
+        topic.terms = terms
+
+    async def _write_status(self) -> None:
+        while True:
+            await asyncio.sleep(0.5)
+            if self.current:
+                await self._status.flush(self._routes.items)
+
+
+def cluster_domain() -> str:
+    """Read from the search path that the kubelet gives every pod."""
+    with suppress(OSError):
+        if match := re.search(r"^search\b.*?[ \t]svc\.(\S+)", Path("/etc/resolv.conf").read_text(encoding="latin-1"), re.MULTILINE):
+            return match[1].rstrip(".")
+    return "cluster.local"

@@ -1,0 +1,127 @@
+"""Reports back to users: conditions on HTTPRoutes, and Events for invalid Service annotations.
+
+Every injector replica computes the same reports, and writes are conditional, so no leader is needed.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from hashlib import sha256
+from typing import Any, Final
+
+import msgspec
+
+from agent.injector.discovery.annotations import is_discoverable, traffic_policy
+from agent.injector.discovery.catalog import Catalog
+from agent.injector.discovery.http_routes import Translation
+from agent.injector.discovery.objects import HttpRoute, ParentRef, Service
+from agent.runtime.kubernetes import Kubernetes, KubernetesError
+from agent.runtime.log import Logger
+from agent.runtime.reflector import Key
+
+GATEWAY_API: Final = "/apis/gateway.networking.k8s.io/v1"
+CONTROLLER: Final = "pilotfish.io/mesh"
+
+
+class StatusWriter:
+    def __init__(self, api: Kubernetes, catalog: Catalog, log: Logger) -> None:
+        self._api = api
+        self._catalog = catalog
+        self._log = log
+        self._unchecked: dict[Key, Service] = {}
+        self._outdated = False
+
+    def service_changed(self, old: Service | None, new: Service | None) -> None:
+        self._outdated = True
+        if new is not None and (old is None or old.metadata.annotations != new.metadata.annotations):
+            self._unchecked[new.key] = new
+
+    def route_changed(self) -> None:
+        self._outdated = True
+
+    async def flush(self, routes: Mapping[Key, HttpRoute]) -> None:
+        """Write what has changed. The next call retries failed status updates."""
+        while self._unchecked:
+            _, service = self._unchecked.popitem()
+            for problem in traffic_policy(service.metadata.annotations)[1]:
+                self._log.warning("invalid Service annotation", service="/".join(service.key), error=problem)
+                await self._write("POST", f"/api/v1/namespaces/{service.metadata.namespace}/events", _event(service, problem))
+        if not self._outdated:
+            return
+        self._outdated = False
+        for route in list(routes.values()):
+            await asyncio.sleep(0)  # admission reviews share the event loop
+            ours = self._parent_statuses(route)
+            if ours != [parent for parent in route.status.parents if parent.get("controllerName") == CONTROLLER]:
+                others = [parent for parent in route.status.parents if parent.get("controllerName") != CONTROLLER]
+                patch = {"metadata": {"resourceVersion": route.metadata.resource_version}, "status": {"parents": others + ours}}
+                path = f"{GATEWAY_API}/namespaces/{route.metadata.namespace}/httproutes/{route.metadata.name}/status"
+                await self._write("PATCH", path, patch)
+
+    async def _write(self, method: str, path: str, body: dict[str, Any]) -> None:
+        try:
+            await self._api.ask(method, path, body, "application/merge-patch+json" if method == "PATCH" else "application/json")
+        except KubernetesError as error:
+            if error.status not in (404, 409):  # deleted or changed meanwhile, which the watch reports
+                self._log.warning("cannot write status", error=str(error))
+                self._outdated = True
+                await asyncio.sleep(max(error.retry_after_s, 1))
+
+    def _parent_statuses(self, route: HttpRoute) -> list[dict[str, Any]]:
+        statuses = []
+        for key, ref in route.service_parents():
+            identity = {"controllerName": CONTROLLER, "parentRef": msgspec.to_builtins(ref)}
+            previous = next((parent for parent in route.status.parents if all(parent.get(k) == v for k, v in identity.items())), {})
+            since = {(one.get("type"), one.get("status")): one.get("lastTransitionTime") for one in previous.get("conditions", ())}
+            conditions = [
+                {
+                    "type": kind,
+                    "status": str(holds),
+                    "reason": reason,
+                    "message": message[:4096],
+                    "observedGeneration": route.metadata.generation,
+                    "lastTransitionTime": since.get((kind, str(holds))) or _now(),
+                }
+                for kind, holds, reason, message in _conditions(self._catalog.translate(route), self._catalog.services.newest(key), ref)
+            ]
+            statuses.append({**identity, "conditions": conditions})
+        return statuses
+
+
+def _conditions(translation: Translation, service: Service | None, ref: ParentRef) -> list[tuple[str, bool, str, str]]:
+    resolved = ("ResolvedRefs", True, "ResolvedRefs", "")
+    if translation.unresolved:
+        resolved = ("ResolvedRefs", False, translation.unresolved[0][0], "; ".join(message for _, message in translation.unresolved))
+    unsupported = "; ".join(translation.unsupported)
+    if service is None or not service.addresses or not any(map(ref.selects, service.spec.ports)):
+        return [("Accepted", False, "NoMatchingParent", "no Service with a ClusterIP has this name and port"), resolved]
+    if not is_discoverable(service.metadata.annotations):
+        return [("Accepted", False, "NoMatchingParent", "the Service has turned discovery off"), resolved]
+    if not translation.routes:
+        return [("Accepted", False, "UnsupportedValue", unsupported or "the route has no rules"), resolved]
+    partial = [("PartiallyInvalid", True, "UnsupportedValue", f"Dropped Rule {unsupported}")] if unsupported else []
+    return [("Accepted", True, "Accepted", ""), resolved, *partial]
+
+
+def _event(service: Service, problem: str) -> dict[str, Any]:
+    metadata = service.metadata
+    return {
+        "metadata": {"name": f"{metadata.name}.{sha256((metadata.uid + problem).encode()).hexdigest()[:16]}"},
+        "involvedObject": {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "namespace": metadata.namespace,
+            "name": metadata.name,
+            "uid": metadata.uid,
+        },
+        "type": "Warning",
+        "reason": "InvalidAnnotation",
+        "message": f"{problem}; the Service's traffic policy is ignored",
+        "source": {"component": "pilotfish"},
+        "firstTimestamp": _now(),
+        "lastTimestamp": _now(),
+    }
+
+
+def _now() -> str:
+    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
