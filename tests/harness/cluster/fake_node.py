@@ -12,10 +12,9 @@ import msgspec
 from agent.admin.server import AdminServer
 from agent.app.agent import Agent
 from agent.app.settings import load
-from agent.features.cluster.feature import ClusterFeature
 from agent.features.cluster.spec import CLUSTER
 from agent.features.cluster.spec import SPEC as CLUSTER_SPEC
-from agent.framework.feature import Feature
+from agent.framework.spec import FeatureSpec
 from agent.runtime.log import Logger
 
 KEY = "c2l4dGVlbiBvY3RldHMhIQ=="
@@ -138,10 +137,6 @@ class FakeFabric:
             callback({"at": at, "kind": kind, "member": name, "detail": detail})
 
 
-class FakeClusterFeature(Feature):
-    status = ClusterFeature.status
-
-
 class AdminThread:
     """An agent and its admin port in a thread. `do` runs a function on its loop. A context manager."""
 
@@ -172,12 +167,13 @@ class AdminThread:
         async def reload(cause: str) -> dict[str, object]:
             return dict(self.agent.reload)
 
-        features = self.agent.features if self.fabric is None else [*self.agent.features, FakeClusterFeature(self.agent)]
-        self.server = AdminServer(self.agent, features, reload)
+        self.server = AdminServer(self.agent, self.agent.features, reload)
         self.cluster_api = self.server.api(CLUSTER_SPEC)
         await self.agent.start()
         await self.server.start(settings.listen.admin)
         self.address = self.server.address
+        if self.fabric is not None:  # the real cluster feature would report this
+            self.agent.specs = (*self.agent.specs, FeatureSpec(name="fake", enabled=lambda _: False, status={"clustered": True}))
 
     async def _stop(self) -> None:
         await self.agent.drain()
