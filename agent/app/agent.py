@@ -22,7 +22,7 @@ from agent.framework.context import AgentContext
 from agent.framework.feature import Feature, FeatureSet
 from agent.framework.spec import FeatureSpec, StopPhase
 from agent.proxy.downstream.listener import Listener
-from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, ListenerContext
+from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TCP, TRANSPARENT, ListenerContext
 from agent.proxy.passthrough import Passthrough
 from agent.proxy.telemetry.access_log import AccessLogger
 from agent.proxy.telemetry.counters import ListenerCounters
@@ -53,6 +53,7 @@ class Agent(AgentContext):
         settings = self.settings
         self.plugins.load(settings.plugins)
         self.path.agent_id = self.agent_id
+        self.path.connector.log = self.log
         self.path.zone = settings.agent.zone
         self._make_gates(settings)
         self.path.passthrough = Passthrough(self.path, settings.agent.zone)
@@ -67,7 +68,7 @@ class Agent(AgentContext):
         for listener in self.listeners:
             await listener.open(self.loop)
             own.update(own_places(listener.host, listener.port))
-            self.addresses.setdefault(KIND_NAMES[listener.gate.kind], []).append(listener.address())
+            self.addresses.setdefault(listener.gate.counters.name, []).append(listener.address())
         for gate in self.gates:
             gate.own_addresses = frozenset(own)
         await self.features.start()
@@ -83,12 +84,14 @@ class Agent(AgentContext):
 
     def _make_gates(self, settings: Settings) -> None:
         listen = settings.listen
-        for kind, value in ((EGRESS, listen.egress), (INGRESS, listen.ingress), (TRANSPARENT, listen.transparent)):
+        http = (EGRESS, "", listen.egress), (INGRESS, "", listen.ingress), (TRANSPARENT, "", listen.transparent)
+        for kind, service, value in (*http, *((TCP, name, address) for name, address in listen.tcp.items())):
             addresses = listen_addresses(value)
             if not addresses:
                 continue
-            counters = ListenerCounters(KIND_NAMES[kind])
+            counters = ListenerCounters(f"tcp:{service}" if service else KIND_NAMES[kind])
             gate = ListenerContext(self.path, kind, self.path.table, counters)
+            gate.service = service
             self.path.listeners.append(counters)
             self.gates.append(gate)
             for address in addresses:
@@ -124,9 +127,9 @@ class Agent(AgentContext):
             self.application = clusters[name]
         for name, old in path.clusters.items():
             if clusters.get(name) is not old:
-                kept = {endpoint.address for endpoint in clusters[name].endpoints} if name in clusters else set()
+                kept = {endpoint.pool for endpoint in clusters[name].endpoints} if name in clusters else set()
                 for endpoint in old.endpoints:
-                    if endpoint.address not in kept and isinstance(endpoint.pool, Pool):
+                    if endpoint.pool not in kept and isinstance(endpoint.pool, Pool):
                         endpoint.pool.close()
                 if name not in clusters:
                     self._stop_background(name)
@@ -197,7 +200,7 @@ class Agent(AgentContext):
         if len(ready) != len(specs):
             tasks.append(self.loop.create_task(keep_resolved(cluster, specs, sources.take_fixed)))
         if service.health.path or service.health.tcp or service.health.grpc:
-            tasks.append(self.loop.create_task(check_health(cluster, self.random)))
+            tasks.append(self.loop.create_task(check_health(cluster, self.random, self.path.connector)))
         return cluster
 
     def _stop_background(self, name: str) -> None:

@@ -4,6 +4,7 @@ import re
 from typing import Any, Final
 
 _HTTP_URL: Final = re.compile(r"http://(\[[^/\]]+\]|[^/:@?#]+)(:[0-9]+)?/?", re.IGNORECASE)
+_HTTPS_URL: Final = re.compile(_HTTP_URL.pattern.replace("http", "https"), re.IGNORECASE)
 _WILDCARDS: Final = ("/*", "/**")
 
 
@@ -15,6 +16,7 @@ def normalize(document: dict[str, Any]) -> list[tuple[str, str]]:
         if not service:
             continue
         if "endpoints" in service:
+            _https_endpoints(service)
             service["endpoints"] = [_endpoint(item) for item in service["endpoints"]]
         for index, route in enumerate(service.get("routes", ())):
             if route and route.get("match"):
@@ -25,6 +27,17 @@ def normalize(document: dict[str, Any]) -> list[tuple[str, str]]:
                     if "*" in route["match"].get(field, "")
                 ]
     return warnings
+
+
+def _https_endpoints(service: dict[str, Any]) -> None:
+    """Turn on TLS if every endpoint is an https URL. Validation rejects a mixture."""
+    items = service["endpoints"]
+    urls = [url for item in items if (url := _HTTPS_URL.fullmatch(str(item.get("address") if isinstance(item, dict) else item)))]
+    if not urls or len(urls) < len(items):
+        return
+    addresses = [url[1] + (url[2] or ":443") for url in urls]
+    service["endpoints"] = [{**item, "address": new} if isinstance(item, dict) else new for item, new in zip(items, addresses, strict=True)]
+    service["tls"] = {"host": addresses[0].removesuffix(":443") if len(addresses) == 1 else "", **(service.get("tls") or {})}
 
 
 def _endpoint(item: Any) -> Any:

@@ -8,6 +8,8 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
     resolve(f"agent.features.{name}.spec:SPEC")
     for name in (
         "tracing",
+        "tcp",
+        "identity",
         "cluster",
         "consensus",
         "prefetch",

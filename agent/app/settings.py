@@ -22,6 +22,7 @@ from agent.app.config_shorthand import normalize
 from agent.app.registry import FEATURES
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
+from agent.core.identity.config import IdentityConfig
 from agent.core.layered import mark_explicit
 from agent.core.routing.effective import with_effective_routes
 from agent.core.routing.overrides import parse_overrides
@@ -250,6 +251,9 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
             continue
         if not text and name in OVERRIDES:
             continue  # as Kubernetes gives a label that a pod does not have
+        if name == "PILOTFISH_IDENTITY":
+            _override_identity(walker, document, text)
+            continue
         if name in POLICY_OVERRIDES:
             _override_policy(walker, document, name, text)
             continue
@@ -282,6 +286,21 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
             walker.templates.pop(f"{section}.{field}", None)
             origins[f"{section}.{field}"] = name
     return origins
+
+
+def _override_identity(walker: Walker, document: dict[str, Any], text: str) -> None:
+    """Merge the injector's JSON into the `identity` section. The file's certificate replaces the issuer, and rules add up."""
+    try:
+        msgspec.json.decode(text, type=IdentityConfig)
+    except msgspec.DecodeError as error:
+        walker.problems.append(Problem("$PILOTFISH_IDENTITY", str(error)))
+        return
+    given, written = msgspec.json.decode(text), document.get("identity") or {}
+    if written.get("certificate"):
+        given.pop("issuer", None)
+    if given.get("authorization") and (policy := written.get("authorization")):
+        given["authorization"] = {**policy, "rules": [*policy.get("rules", ()), *given["authorization"].get("rules", ())]}
+    document["identity"] = written | given
 
 
 def _override_policy(walker: Walker, document: dict[str, Any], name: str, text: str) -> None:

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from agent.app.registry import FEATURES
+from agent.core.identity.policy import pattern_problem
 from agent.core.routing.config import Service
 from agent.core.routing.table import conflicts
 from agent.framework.addresses import listen_addresses, parse_address
@@ -24,17 +25,19 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
     found.extend(_loops(settings))
     for name, service in settings.services.items():
         found.extend(_endpoints(service, f"services.{name}"))
+        found.extend(_security(settings, service, f"services.{name}"))
         if service.discovered and settings.cluster is None:
             found.append((f"services.{name}.discovered", "is set, but `cluster` is not: there are no members that could announce any"))
     found.extend(conflicts(settings.services))
     if settings.application is not None:
         found.extend(_endpoints(settings.application, "application"))
+        found.extend(_security(settings, settings.application, "application"))
         found.extend((path[1:], message) for path, message in conflicts({"application": settings.application}, ""))
         if settings.listen.ingress is None:
             found.append(("application", "is set, but listen.ingress is not: nothing would ever reach it"))
         if "application" in settings.services:
             found.append(("services.application", "has the name of what is behind listen.ingress, which would get its requests"))
-    elif settings.listen.ingress is not None:
+    elif settings.listen.ingress is not None and not (settings.identity and settings.identity.all_ports):
         found.append(("listen.ingress", "is set, but application (where to send its requests) is not"))
     # The store caps the default object limit at the cache size.
     if settings.cache.size < settings.cache.object_bytes_max != Settings().cache.object_bytes_max:
@@ -49,6 +52,24 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
         if plugin.name in names:
             found.append((f"plugins[{index}].name", f"{plugin.name!r} is there twice"))
         names.add(plugin.name)
+    return found
+
+
+def _security(settings: Settings, service: Service, path: str) -> list[tuple[str, str]]:
+    found = []
+    identities = {f"{path}.endpoints[{index}]": one.identity for index, one in enumerate(service.endpoints) if not isinstance(one, str)}
+    for where, identity in (identities | {path: service.identity}).items():
+        if identity and settings.identity is None:
+            found.append((f"{where}.identity", "is set, but the identity section is not: this agent has no certificate"))
+        elif identity and (problem := pattern_problem(identity)):
+            found.append((f"{where}.identity", problem))
+    if tls := service.tls:
+        if tls.key and not tls.certificate:
+            found.append((f"{path}.tls.key", "is set, but certificate is not"))
+        if tls.server_name and not (parse_address(f"{tls.server_name}:443") or parse_address(f"[{tls.server_name}]:443")):
+            found.append((f"{path}.tls.server_name", f"found {tls.server_name[:60]!r}, expected a host name"))
+        if tls.host and ("/" in tls.host or not (parse_address(tls.host) or parse_address(f"{tls.host}:443"))):
+            found.append((f"{path}.tls.host", f"found {tls.host[:60]!r}, expected host or host:port"))
     return found
 
 
@@ -72,8 +93,9 @@ def _sharing(settings: Settings) -> list[tuple[str, str]]:
 def _listeners(settings: Settings) -> list[tuple[str, str]]:
     found = []
     taken: dict[str, str] = {}
-    for field in _LISTENERS:
-        for address in listen_addresses(getattr(settings.listen, field)):
+    listeners = {field: getattr(settings.listen, field) for field in _LISTENERS}
+    for field, value in (listeners | {f"tcp.{name}": address for name, address in settings.listen.tcp.items()}).items():
+        for address in listen_addresses(value):
             path = f"listen.{field}"
             if parse_address(address, 0) is None:
                 found.append((path, f"found {address!r}, expected host:port, [v6]:port or unix:/path"))
@@ -132,7 +154,10 @@ def _endpoints(service: Service, path: str) -> list[tuple[str, str]]:
     seen: set[str] = set()
     for index, item in enumerate(service.endpoints):
         address = item if isinstance(item, str) else item.address
-        if parse_address(address) is None:
+        if address.lower().startswith("https://"):
+            expected = "https://host[:port] without a path, and https for all of the service's endpoints"
+            found.append((f"{path}.endpoints[{index}]", f"found {address!r}, expected {expected}"))
+        elif parse_address(address) is None:
             found.append((f"{path}.endpoints[{index}]", f"found {address!r}, expected host:port, [v6]:port or unix:/path"))
         if address in seen:
             found.append((f"{path}.endpoints[{index}]", f"{address} is there twice; give it a weight instead"))

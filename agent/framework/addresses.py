@@ -43,5 +43,5 @@ def endpoint_specs(service: Service) -> list[EndpointSpec]:
         config = item if isinstance(item, EndpointConfig) else EndpointConfig(address=item)
         place = parse_address(config.address)
         if place is not None:
-            specs.append(EndpointSpec(place[0], place[1], config.weight, config.zone, config.region))
+            specs.append(EndpointSpec(place[0], place[1], config.weight, config.zone, config.region, identity=config.identity))
     return specs

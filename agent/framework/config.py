@@ -11,6 +11,7 @@ from agent.coordinator.config import CoordinatorConfig
 from agent.core.cache.config import CacheStore
 from agent.core.discovery.config import ServiceDiscovery
 from agent.core.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
+from agent.core.identity.config import IdentityConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.routing.config import Service
 from agent.core.units import Duration, Positive
@@ -66,6 +67,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The local application behind `listen.ingress`."""
     announce: tuple[Announcement, ...] = ()
     """What this agent tells the members of its cluster to send here."""
+    identity: IdentityConfig | None = None
+    """Absent: no mTLS between sidecars."""
     egress: Egress = Egress()
     discovery: ServiceDiscovery = ServiceDiscovery()
     cache: CacheStore = CacheStore()

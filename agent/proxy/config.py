@@ -8,6 +8,17 @@ from agent.core.routing.config import HealthCheck, TrafficPolicy
 from agent.core.units import Address, Positive, Share
 
 
+class ListenerTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """TLS termination. Files are PEM, and are reloaded when they change."""
+
+    certificate: str
+    """The server certificate and its chain."""
+    key: str = ""
+    """Default: the key in the certificate's file."""
+    authorities: str = ""
+    """If set, clients must present a certificate from one of these CAs."""
+
+
 class Listen(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Where the agent listens. Changing any of these needs a restart."""
 
@@ -18,6 +29,10 @@ class Listen(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     transparent: Address | tuple[Address, ...] | None = None
     """Connections redirected here by iptables or nftables; where no service claims the Host, the original destination
     decides (SO_ORIGINAL_DST)."""
+    tcp: dict[str, Address] = {}
+    """Local addresses by service name. Connections are relayed to the service's endpoints without being parsed."""
+    tls: ListenerTls | None = None
+    """Terminate TLS on `ingress`."""
     admin: Address = "127.0.0.1:15020"
     """Health, metrics, status and purging, for operators."""
     health: Address | tuple[Address, ...] | None = None

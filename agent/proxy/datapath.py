@@ -28,6 +28,7 @@ from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
+from agent.proxy.upstream.dialer import Connector
 from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.wheel import TimerWheel
 
@@ -65,6 +66,8 @@ class RoutePolicy:
         self.counters = counters
         settings = target.settings_toward(destination or target)
         self.settings = settings
+        self.host = cluster.service.tls.host.encode() if cluster.service.tls is not None else b""
+        """Replaces the Host header, if set."""
         self.key_prefix = target.key_prefix(cluster.name, destination or target)
         self.breaker: CircuitBreaker | None = None
         """The route's own breaker, if it has one."""
@@ -121,6 +124,7 @@ class DataPath:
         self.wheel = wheel
         self.store = store
         self.plugins = plugins
+        self.connector = Connector()
         self.agent_id = "pilotfish"
         self.zone = ""
         self.http = HttpLimits()
@@ -314,6 +318,7 @@ class DataPath:
     def make_pool(self, cluster: Cluster, endpoint: Endpoint) -> Pool:
         """The pool of an endpoint, made at its first use."""
         pool = Pool(self.loop, self.wheel, endpoint.host, endpoint.port, self.pool_limits(cluster))
+        pool.dialer = self.connector.dialer(cluster.service, endpoint)
         endpoint.pool = pool
         return pool
 

@@ -25,8 +25,10 @@ DRAINING: Final = "DR"
 DEADLINE: Final = "DE"
 SHARD_ELSEWHERE: Final = "SE"
 SHARD_MOVING: Final = "SM"
+DENIED: Final = "AD"
 
 MEANING: Final[dict[str, str]] = {
+    DENIED: "the mTLS mode or the authorization rules deny the caller",
     NO_ROUTE: "no service or route matches the request",
     NO_HEALTHY: "the service has no healthy endpoint",
     OVERFLOW: "a bound of the service (requests, connections, waiting) is reached",

@@ -1,15 +1,18 @@
 """What the connections of one listener share, and what the data path derives from a request head once."""
 
+from collections.abc import Callable
 from typing import Final
 
 from agent.core.routing.table import RouteTable, RouteTarget
+from agent.proxy.authorization import Authorizer
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.telemetry.counters import ListenerCounters
 
 EGRESS: Final = 0
 INGRESS: Final = 1
 TRANSPARENT: Final = 2
-KIND_NAMES: Final = ("egress", "ingress", "transparent")
+TCP: Final = 3
+KIND_NAMES: Final = ("egress", "ingress", "transparent", "tcp")
 
 
 class ListenerContext:
@@ -20,6 +23,11 @@ class ListenerContext:
         self.kind = kind
         self.table = table
         self.counters = counters
+        self.service = ""
+        """The service of a TCP listener."""
+        self.acceptor: Callable[[], object] | None = None
+        """Creates the protocol of a new connection, unless the listener serves only plain HTTP."""
+        self.authorizer: Authorizer | None = None
         self.own_addresses: frozenset[tuple[str, int]] = frozenset()
         """Where this agent listens: a transparent connection to one of these would loop."""
         self.plans: dict[bytes, Plan] = {}

@@ -12,6 +12,7 @@ from agent.core.routing.table import RouteTable
 from agent.proxy.callers import is_local
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.upstream.connection import UpstreamConnection
+from agent.proxy.upstream.dialer import Dialer
 from agent.proxy.upstream.pinned_pool import PinnedPool
 from agent.proxy.upstream.pool import Pool
 
@@ -26,7 +27,7 @@ class Passthrough:
         self._zone = zone
         self._pinned = True
         self._service = Service(endpoints=())
-        self._policies: OrderedDict[tuple[str, int, bool], RoutePolicy] = OrderedDict()
+        self._policies: OrderedDict[tuple[str, int, bool, bool], RoutePolicy] = OrderedDict()
         table = RouteTable({"passthrough": self._service})
         self._target = table.services["passthrough"].default
 
@@ -60,10 +61,10 @@ class Passthrough:
                 return ""
         return "remote clients must reach the application through the ingress listener"
 
-    def policy(self, host: str, port: int, client: bytes = b"") -> RoutePolicy:
+    def policy(self, host: str, port: int, client: bytes = b"", inbound: bool = False) -> RoutePolicy:
         """Remote clients get separate connections to the application's port, so that each can be checked when it opens."""
         guarded = not is_local(client) and bool(self._application_hosts(port))
-        key = (host, port, guarded)
+        key = (host, port, guarded, inbound)
         known = self._policies.get(key)
         if known is not None:
             self._policies.move_to_end(key)
@@ -73,9 +74,11 @@ class Passthrough:
         cluster.update([EndpointSpec(host, port)], self._path.loop.time())
         if self._pinned:
             cluster.endpoints[0].pool = PinnedPool(self._path.loop, self._path.wheel, host, port, self._path.pool_limits(cluster))
+        pool = cluster.endpoints[0].pool or self._path.make_pool(cluster, cluster.endpoints[0])
+        assert isinstance(pool, Pool)
+        if not inbound:
+            pool.dialer = Dialer(self._path.connector, identity=None)
         if guarded:
-            pool = cluster.endpoints[0].pool or self._path.make_pool(cluster, cluster.endpoints[0])
-            assert isinstance(pool, Pool)
             pool.veto = self._veto_application
         policy = RoutePolicy(self._target, cluster, self._path.service_counters("passthrough"))
         if len(self._policies) >= PASSTHROUGH_MAX:

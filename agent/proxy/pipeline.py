@@ -20,7 +20,7 @@ from agent.proxy.cache.lookup import Lookup, start_forward
 from agent.proxy.callers import caller_of, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
-from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TRANSPARENT, ListenerContext, Plan
+from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, Plan
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.reply import Downstream
 from agent.proxy.shards.ownership import refused
@@ -105,6 +105,7 @@ def _plan(gate: ListenerContext, head: RequestHead) -> Plan:
             and head.minor == 1
             and head.keep_alive
             and not head.flags & _NOT_PLAIN
+            and gate.authorizer is None
             and not target.limits
             and target.fault is None
             and target.response_edits is None
@@ -130,6 +131,11 @@ def prepare(exchange: Exchange) -> Exchange:
     head = exchange.head
     started = exchange.started
     path = exchange.path
+    peer = connection.peer
+    if peer is not None and connection.gate.authorizer is not None:
+        head = exchange.head = peer.stamp(head)
+        exchange.plan = plan_for(connection.gate, head)  # routes and cache keys may use the header
+        exchange.policy = exchange.plan.policy
     if path.tells:
         exchange.story = RequestRecord(head, connection.gate.table, started)
         if path.tracer is not None:
@@ -144,6 +150,12 @@ def prepare(exchange: Exchange) -> Exchange:
 
 def run(exchange: Exchange) -> None:
     """The layers, in order."""
+    authorizer = exchange.gate.authorizer
+    if authorizer is not None:
+        peer = exchange.connection.peer
+        if peer is None or not authorizer.admits_request(peer, exchange.head):
+            exchange.fail(Failure(403, flags.DENIED, "the caller is not authorized"))
+            return
     if _plugins_answered(exchange):
         return
     if _no_route(exchange) or _looped(exchange):
@@ -273,7 +285,7 @@ def _pass_target(exchange: Exchange) -> Plan | None:
     gate = exchange.gate
     path = exchange.path
     original = exchange.connection.original_destination
-    if gate.kind == TRANSPARENT and original is not None:
+    if original is not None:
         if original in gate.own_addresses:
             exchange.fail(Failure(508, flags.LOOP, "the connection was made to the agent's own listener"))
             return None
@@ -292,7 +304,7 @@ def _pass_target(exchange: Exchange) -> Plan | None:
             return None
     else:
         return None
-    policy = path.passthrough.policy(host, port, exchange.connection.client)
+    policy = path.passthrough.policy(host, port, exchange.connection.client, gate.kind == INGRESS)
     exchange.plan = Plan(policy.target, policy)
     return exchange.plan
 

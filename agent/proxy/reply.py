@@ -10,6 +10,7 @@ from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH,
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE, RequestHead, ResponseHead
 from agent.hooks import RequestView
 from agent.proxy import error_responses, flags
+from agent.proxy.authorization import Peer
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.listener_context import KIND_NAMES, ListenerContext, Plan
 from agent.proxy.plugins.host import RequiredPluginFault
@@ -41,11 +42,14 @@ class Downstream:
         self.asked = False
         """Whether there is still somebody (`agent.proxy.downstream.half_close`)."""
         self.original_destination: tuple[str, int] | None = None
+        self.peer: Peer | None = None
+        """Set on inbound connections that passed the connection layer."""
         self.pinned: PinnedConnections | None = None
 
     def inherit(self, parent: "Downstream") -> None:
         """Copy what an HTTP/2 stream shares with its connection."""
         self.client = parent.client
+        self.peer = parent.peer
         self.original_destination = parent.original_destination
 
     def pinned_connections(self) -> PinnedConnections:

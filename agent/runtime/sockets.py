@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import errno
+import ipaddress
 import os
 import resource
 import socket
 import struct
 import sys
+from collections.abc import Callable
 from typing import Any, Final
 
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
@@ -34,7 +36,20 @@ def read_remaining(transport: asyncio.BaseTransport) -> bytes:
     with contextlib.suppress(OSError):
         while sock is not None and (piece := os.read(sock.fileno(), 262_144)):
             pieces.append(piece)
-    return b"".join(pieces)
+    decrypt: Callable[[bytes], bytes] | None = transport.get_extra_info("decrypt")
+    return decrypt(b"".join(pieces)) if decrypt is not None else b"".join(pieces)
+
+
+def is_own_address(host: str) -> bool:
+    """Whether this host has the IP address on an interface other than loopback. Sends nothing."""
+    try:
+        if ipaddress.ip_address(host).is_loopback:
+            return False
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.connect((host, 9))  # only selects a route and a source address
+            return bool(sock.getsockname()[0] == host)
+    except (OSError, ValueError):
+        return False
 
 
 def reset(transport: Any) -> None:

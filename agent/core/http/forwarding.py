@@ -37,6 +37,7 @@ def request_prefix(
     extra: list[Field],
     strip_conditionals: bool,
     removed: frozenset[bytes] = _NO_OPTIONS,
+    https: bool = False,
 ) -> bytes:
     """Request line and fields for the upstream, each ending in CRLF, without the empty line: the caller adds what differs
     from request to request.
@@ -80,20 +81,20 @@ def request_prefix(
     elif head.flags & f.TE and b"trailers" in (head.get(b"te") or b"").lower():
         lines.append(b"Connection: TE")
         lines.append(b"TE: trailers")
-    if head.minor == 1 and not head.flags & (f.VIA | f.FORWARDED):
+    if head.minor == 1 and not https and not head.flags & (f.VIA | f.FORWARDED):
         lines.append(_tails.tail(head, policy, client))
         return _CRLF.join(lines)
-    _add_tail(lines, head, policy, client)
+    _add_tail(lines, head, policy, client, b"https" if https else b"http")
     lines.append(b"")
     return _CRLF.join(lines)
 
 
-def _add_tail(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, client: bytes) -> None:
+def _add_tail(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, client: bytes, scheme: bytes) -> None:
     if policy.via:
         lines.append(_via(head.get(b"via") if head.flags & f.VIA else None, head.minor, policy.via))
     elif head.flags & f.VIA:
         lines.append(b"Via: " + (head.get(b"via") or b""))
-    _forwarded(lines, head, policy, client)
+    _forwarded(lines, head, policy, client, scheme)
 
 
 TAILS_MAX: Final = 1024
@@ -120,7 +121,7 @@ class Tails:
         tail = self.known.get(key)
         if tail is None:
             lines: list[bytes] = []
-            _add_tail(lines, head, policy, client)
+            _add_tail(lines, head, policy, client, b"http")
             lines.append(b"")
             tail = _CRLF.join(lines)
             self.known[key] = tail
@@ -160,7 +161,7 @@ def _own_via(pseudonym: str) -> bytes:
     return line
 
 
-def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, client: bytes) -> None:
+def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, client: bytes, scheme: bytes) -> None:
     """X-Forwarded-* (the names that proxies agree on) and Forwarded (RFC 7239)."""
     mode = policy.forwarded
     keep = policy.trust_forwarded and head.flags & f.FORWARDED != 0
@@ -176,13 +177,13 @@ def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clie
             lines.append(b"X-Forwarded-For: " + (earlier + b", " + client if earlier else client))
         elif earlier:
             lines.append(b"X-Forwarded-For: " + earlier)
-        lines.append(b"X-Forwarded-Proto: " + ((head.get(b"x-forwarded-proto") if keep else None) or b"http"))
+        lines.append(b"X-Forwarded-Proto: " + ((head.get(b"x-forwarded-proto") if keep else None) or scheme))
         host = (head.get(b"x-forwarded-host") if keep else None) or head.authority
         if host:
             lines.append(b"X-Forwarded-Host: " + host)
     if mode == "forwarded" or mode == "both":
         node = b'"[%b]"' % client if b":" in client else client or b"unknown"
-        own = b"for=%b;proto=http" % node
+        own = b"for=%b;proto=%b" % (node, scheme)
         if head.authority:
             own += b';host="%b"' % head.authority
         earlier = head.get(b"forwarded") if keep else None

@@ -164,6 +164,22 @@ class RequestHead(Head):
         """The head for the upstream up to what differs for each request, made for `prefix_client`; valid as `memo` is."""
         self.prefix_client = b""
 
+    def with_fields(self, fields: list[Field]) -> "RequestHead":
+        """A copy with other fields, which must have the same flags. Nothing memoised is copied."""
+        head = RequestHead(self.minor, fields, self.flags, self.method, self.target)
+        head.keep_alive = self.keep_alive
+        head.content_length = self.content_length
+        head.length_line = self.length_line
+        head.options = self.options
+        head.authority = self.authority
+        head.absolute = self.absolute
+        head.chunked = self.chunked
+        head.upgrade = self.upgrade
+        head.line = self.line
+        head.http2 = self.http2
+        head.grpc = self.grpc
+        return head
+
     @property
     def path(self) -> bytes:
         return self.target.partition(b"?")[0]
@@ -240,6 +256,9 @@ def complaint_of_beginning(data: bytes) -> str:
         return "bare CR in the request head; lines end in CRLF"
     if data[:1] < b"!" and data[:1] != b"\r":
         return f"{data[:8]!r} is not the beginning of a request"
+    line, ended, _ = data.partition(b"\r\n")
+    if (line and ended and b" HTTP/" not in line) or b"\0" in line:
+        return f"{line[:8]!r} is not the beginning of a request"
     return ""
 
 

@@ -69,9 +69,10 @@ class Cluster(EndpointSet):
         self.limit.limit = min(max(old.limit.limit, self.limit.config.limit_min), self.limit.config.limit_max)
         self.limit.overload = old.limit.overload
         self.latency = old.latency
-        earlier = {endpoint.address: endpoint for endpoint in old.endpoints}
+        same_security = old.service.tls == self.service.tls and old.service.identity == self.service.identity
+        earlier = {(one.address, one.identity, one.name): one for one in old.endpoints if same_security}
         for endpoint in self.endpoints:
-            before = earlier.get(endpoint.address)
+            before = earlier.get((endpoint.address, endpoint.identity, endpoint.name))
             if before is not None:
                 endpoint.inherit(before, self.service.balance.slow_start > 0.0)
             elif earlier:

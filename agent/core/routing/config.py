@@ -17,6 +17,23 @@ class EndpointConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     zone: str = ""
     region: str = ""
     """The agent's own where empty."""
+    identity: str = ""
+    """Overrides the service's `identity`."""
+
+
+class UpstreamTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """TLS to a service's endpoints. The server is always verified. Files are PEM, and are reloaded when they change."""
+
+    authorities: str = ""
+    """The CAs to trust. Default: the system's."""
+    server_name: str = ""
+    """Sent as SNI and expected in the certificate. Default: the endpoint's host."""
+    host: str = ""
+    """Replaces the Host header, unless a route rewrites it. Default: the endpoint's authority, if it is a single ``https://`` URL."""
+    certificate: str = ""
+    """A client certificate and its chain."""
+    key: str = ""
+    """Default: the key in the certificate's file."""
 
 
 class Balance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -351,6 +368,10 @@ class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     protocol: Literal["auto", "http1", "http2", "tcp"] = "auto"
     """What the endpoints speak. ``auto`` uses the client's HTTP version; if an endpoint rejects HTTP/2, requests other than gRPC fall
     back to HTTP/1.1. ``tcp`` relays connections without parsing them."""
+    tls: UpstreamTls | None = None
+    """Connect with TLS. Implied by ``https://host[:port]`` endpoints."""
+    identity: str = ""
+    """The endpoints are sidecars: connect with mTLS and expect this SPIFFE ID or path (``/ns/shop/sa/web``, ``/ns/shop/*``)."""
     discovered: bool = False
     """Whether what members of the cluster announce under this service's name joins `endpoints`, which may then be empty."""
     shards: ShardRouting | None = None

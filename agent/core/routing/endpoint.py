@@ -46,9 +46,23 @@ FAILURE_LEAST_S: Final = 0.5
 class EndpointSpec:
     """An address as configuration, DNS or a member of the mesh gives it."""
 
-    __slots__ = ("host", "origin", "port", "region", "weight", "zone")
+    __slots__ = ("host", "identity", "name", "origin", "port", "region", "weight", "zone")
 
-    def __init__(self, host: str, port: int, weight: int = 1, zone: str = "", region: str = "", origin: str = "static") -> None:
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        weight: int = 1,
+        zone: str = "",
+        region: str = "",
+        origin: str = "static",
+        identity: str = "",
+        name: str = "",
+    ) -> None:
+        self.identity = identity
+        """If set, connect with mTLS and expect this identity."""
+        self.name = name
+        """The DNS name that resolved to `host`, for TLS."""
         self.host = host
         self.port = port
         """0 for a Unix socket, whose path is `host`."""
@@ -85,6 +99,8 @@ class Endpoint:
         self.zone = spec.zone
         self.region = spec.region
         self.origin = spec.origin
+        self.identity = spec.identity
+        self.name = spec.name
         self.pool: object | None = None
         """The data path's connections to it."""
         self.share = 1.0

@@ -58,14 +58,16 @@ class EndpointSet:
     def update(self, specs: list[EndpointSpec], now: float) -> list[Endpoint]:
         """Take these addresses; endpoints that stay keep their state. Returns those that left."""
         known = {endpoint.address: endpoint for endpoint in self.endpoints}
-        wanted = {spec.address: (spec.weight, spec.zone, spec.region, spec.origin) for spec in specs}
-        if wanted == {e.address: (e.weight, e.zone, e.region, e.origin) for e in self.endpoints}:
+        wanted = {spec.address: (spec.weight, spec.zone, spec.region, spec.origin, spec.identity, spec.name) for spec in specs}
+        if wanted == {e.address: (e.weight, e.zone, e.region, e.origin, e.identity, e.name) for e in self.endpoints}:
             return []
         first = not self.endpoints
         kept: list[Endpoint] = []
         for spec in sorted(specs, key=lambda spec: spec.address):
-            endpoint = known.pop(spec.address, None)
-            if endpoint is None:
+            endpoint = known.get(spec.address)
+            if endpoint is not None and endpoint.identity == spec.identity and endpoint.name == spec.name:
+                del known[spec.address]
+            else:
                 service = self.service
                 endpoint = Endpoint(spec, service.balance, service.breaker, service.outlier, self._board, now)
                 if not first:

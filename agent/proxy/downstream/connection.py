@@ -53,7 +53,7 @@ class ClientConnection(Downstream):
             counters.refused += 1
             self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has its {self.path.http.connections_max} connections")
             return
-        if self.gate.kind == 2:
+        if self.gate.kind == 2 and self.original_destination is None:
             self.original_destination = original_destination(transport.get_extra_info("socket"))
         self.path.connections.add(self)
         if self.path.client_timeouts.keep_alive > 0.0:
@@ -185,6 +185,10 @@ class ClientConnection(Downstream):
             return
         complaint = complaint_of_beginning(data)
         if complaint:
+            reason = "the client does not speak HTTP, and there is no destination to relay to; see listen.tcp and application.protocol"
+            self.path.connector.log.warning(
+                "connection refused", listener=self.gate.counters.name, client=self.client.decode(), reason=reason
+            )
             self._refuse(400, flags.DOWNSTREAM_PROTOCOL_ERROR, complaint)
             return
         if self.eof:

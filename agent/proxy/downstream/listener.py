@@ -58,8 +58,9 @@ class Listener:
         except OSError as error:
             raise ListenError(f"cannot listen on {self.address()}: {error.strerror or error}") from error
 
-    def _protocol(self) -> ClientConnection:
-        return ClientConnection(self.gate)
+    def _protocol(self) -> object:
+        acceptor = self.gate.acceptor
+        return ClientConnection(self.gate) if acceptor is None else acceptor()
 
     def address(self) -> str:
         """Where it listens, with the port that the kernel chose where the configuration said 0."""

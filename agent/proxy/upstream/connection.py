@@ -166,10 +166,6 @@ class UpstreamConnection(Timed):
         self.limit_reason = ""
         """What `deadline` stands for, for the error message."""
 
-    def itself(self) -> "UpstreamConnection":
-        """The protocol factory of this one connection."""
-        return self
-
     # -- transport callbacks
 
     def connection_made(self, transport: Any) -> None:

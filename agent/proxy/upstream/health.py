@@ -6,6 +6,7 @@ from collections.abc import Callable
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import HealthCheck
 from agent.core.routing.endpoint import Endpoint, EndpointSpec
+from agent.proxy.upstream.dialer import PLAIN, Connector, Dialer
 from agent.proxy.upstream.resolver import Lookup, is_name, system_lookup
 from agent.runtime.sockets import SHORTAGES
 
@@ -17,14 +18,11 @@ RETRY_S = 1.0
 """How soon names are asked for again while none has been resolved."""
 
 
-async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bool = False) -> bool | None:
+async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bool = False, dialer: Dialer = PLAIN) -> bool | None:
     """One check of one endpoint: a connection, or a GET that is answered 2xx. None: it could not be made, for want of descriptors here."""
     try:
         async with asyncio.timeout(check.timeout):
-            if endpoint.port == 0:
-                reader, writer = await asyncio.open_unix_connection(endpoint.host)
-            else:
-                reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
+            reader, writer = await dialer.open_stream(endpoint.host, endpoint.port, "h2" if check.grpc or http2 else "")
             try:
                 if check.grpc or (http2 and check.path):
                     from agent.runtime.http2.health import is_healthy
@@ -32,7 +30,7 @@ async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bo
                     return await is_healthy(reader, writer, check, check.host or (endpoint.address if endpoint.port else "localhost"))
                 if not check.path:
                     return True
-                host = check.host or endpoint.address
+                host = check.host or dialer.host or endpoint.address
                 writer.write(
                     f"GET {check.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: pilotfish-health\r\nConnection: close\r\n\r\n".encode(
                         "latin-1"
@@ -63,7 +61,7 @@ class Streak:
         return False
 
 
-async def check_health(cluster: Cluster, share: Callable[[], float]) -> None:
+async def check_health(cluster: Cluster, share: Callable[[], float], connector: Connector) -> None:
     """Check every endpoint of a cluster, each interval, until cancelled.
 
     share: a random number from 0 to 1. Intervals are spread by a tenth either way, so that the agents of a fleet that started
@@ -76,7 +74,9 @@ async def check_health(cluster: Cluster, share: Callable[[], float]) -> None:
 
     async def one(endpoint: Endpoint) -> bool | None:
         async with places:
-            return await probe(endpoint, check, http2=cluster.service.protocol == "http2")
+            return await probe(
+                endpoint, check, http2=cluster.service.protocol == "http2", dialer=connector.dialer(cluster.service, endpoint)
+            )
 
     while True:
         endpoints = list(cluster.endpoints)
@@ -110,7 +110,9 @@ class Names:
             hosts = self._known.get((spec.host, spec.port), []) if (spec.host, spec.port) in names else [spec.host]
             for host in hosts:
                 origin = "dns" if host != spec.host else spec.origin
-                one = EndpointSpec(host, spec.port, spec.weight, spec.zone, spec.region, origin)
+                one = EndpointSpec(
+                    host, spec.port, spec.weight, spec.zone, spec.region, origin, spec.identity, spec.host if host != spec.host else ""
+                )
                 found.setdefault(one.address, one)
         return list(found.values())
 

@@ -5,12 +5,13 @@ from collections import deque
 from collections.abc import Callable
 from random import random
 from time import perf_counter
-from typing import Any, Final
+from typing import Final
 
 from agent.core.routing import endpoint as outcome
 from agent.proxy.upstream.connection import CLOSED, ConnectionHome, Multiplexer, Try, UpstreamConnection
+from agent.proxy.upstream.dialer import PLAIN
 from agent.proxy.upstream.resolver import CachedName, is_name
-from agent.runtime.sockets import SHORTAGES, enable_keepalive
+from agent.runtime.sockets import SHORTAGES
 from agent.runtime.wheel import TimerWheel
 
 DIALS_MAX: Final = 512
@@ -60,6 +61,7 @@ class Pool(ConnectionHome):
         self.port = port
         self.address = f"unix:{host}" if port == 0 else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.limits = limits
+        self.dialer = PLAIN
         self.name: CachedName | None = CachedName(host, port) if port and is_name(host) else None
         self.idle: list[UpstreamConnection] = []
         self.open: set[UpstreamConnection] = set()
@@ -234,12 +236,7 @@ class Pool(ConnectionHome):
 
     async def _open(self, user: Try, host: str) -> UpstreamConnection:
         connection = self._new_connection(user)
-        factory: Any = connection.itself
-        timeout_s = self.limits.connect_timeout_s or None
-        if self.port == 0:
-            await asyncio.wait_for(self.loop.create_unix_connection(factory, host), timeout_s)
-        else:
-            await asyncio.wait_for(self.loop.create_connection(factory, host, self.port), timeout_s)
-            if connection.state != CLOSED:
-                enable_keepalive(connection.transport.get_extra_info("socket"))
+        alpn = "h2,http/1.1" if user.wants_http2() else "http/1.1"
+        dialer = self.dialer.without_tls() if user.wants_tunnel() else self.dialer
+        await asyncio.wait_for(dialer.connect(connection, host, self.port, alpn), self.limits.connect_timeout_s or None)
         return connection

@@ -23,8 +23,8 @@ def upstream_wire(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
     special = (
         strip_conditionals or bool(exchange.extra_request_fields) or bool(exchange.removed_request_fields) or exchange.rewritten is not None
     )
-    if special:
-        prefix = _prefix(exchange, strip_conditionals)
+    if special or policy.host:
+        prefix = _prefix(exchange, strip_conditionals, policy.host)
     elif head.prefix and head.prefix_client == exchange.connection.client and head.memo is plan:
         prefix = head.prefix
     else:
@@ -52,11 +52,14 @@ def upstream_wire(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
     return prefix + tail + b"\r\n"
 
 
-def _prefix(exchange: Exchange, strip_conditionals: bool) -> bytes:
+def _prefix(exchange: Exchange, strip_conditionals: bool, host: bytes = b"") -> bytes:
     target = exchange.plan.target
     edits = target.request_edits if target is not None else None
     rewritten = exchange.rewritten
     authority = rewritten[1] if rewritten is not None else exchange.head.authority
+    if host and authority == exchange.head.authority:
+        authority = host
+    peer = exchange.connection.peer
     return request_prefix(
         exchange.head,
         exchange.path.headers,
@@ -67,6 +70,7 @@ def _prefix(exchange: Exchange, strip_conditionals: bool) -> bytes:
         exchange.extra_request_fields,
         strip_conditionals,
         exchange.removed_request_fields,
+        peer is not None and peer.https,
     )
 
 

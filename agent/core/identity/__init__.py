@@ -1,0 +1,1 @@
+"""Workload identity: configuration, authorization rules and the certificate authority."""

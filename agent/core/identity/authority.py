@@ -1,0 +1,133 @@
+"""The built-in certificate authority: signs X509-SVIDs and rotates its own roots. Times are Unix seconds.
+
+A new root is published for one certificate lifetime before it signs, so every agent with a valid certificate trusts it by then. The old
+root stays for another lifetime, until its last certificate has expired.
+"""
+
+from datetime import UTC, datetime
+from typing import Annotated, Final, Literal
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec import Meta, Struct
+
+ISSUER_NAME: Final = "issuer.pilotfish.internal"
+"""The issuer's TLS name. Workload certificates have no DNS name, so none can impersonate it."""
+CERTIFICATES_PATH: Final = "/v1/certificates"
+CLOCK_SKEW_S: Final = 300.0
+_PEM: Final = serialization.Encoding.PEM
+
+
+class Issued(Struct, frozen=True):
+    """The issuer's response, in PEM."""
+
+    certificate: str
+    trust_bundle: str
+    renew_after_s: Annotated[float, Meta(gt=0)]
+
+
+class Root(Struct, frozen=True):
+    certificate: str
+    key: str
+    created: float
+    signs_from: float
+    expires: float
+
+
+class Authority(Struct, frozen=True):
+    """The stored state. Roots are ordered oldest first."""
+
+    roots: Annotated[tuple[Root, ...], Meta(min_length=1)]
+    generation: int
+    overlap_s: float
+    """The longest certificate lifetime used so far, plus a margin. Shortening the lifetime must not shorten a rotation."""
+    version: Literal[1] = 1
+
+    def bundle(self) -> str:
+        return "".join(root.certificate for root in self.roots)
+
+    def signer(self, now: float) -> Root:
+        return next((root for root in reversed(self.roots) if root.signs_from <= now), self.roots[0])
+
+
+def advance(state: Authority | None, now: float, generation: int, root_life_s: float, overlap_s: float) -> Authority:
+    """Drop retired roots. Add one if there is none, the newest is past half its life, or the operator raised the generation."""
+    roots = [root for root in state.roots if root.expires > now] if state is not None else []
+    if state is None or not roots:
+        return Authority((_new_root(now, now, root_life_s),), generation, overlap_s)
+    overlap_s = max(overlap_s, state.overlap_s)
+    while len(roots) > 1 and now > roots[1].signs_from + overlap_s:
+        del roots[0]
+    if generation > state.generation or now > (roots[-1].created + roots[-1].expires) / 2:
+        roots.append(_new_root(now, now + overlap_s, root_life_s))
+    return Authority(tuple(roots), max(generation, state.generation), overlap_s)
+
+
+def new_request() -> tuple[bytes, bytes]:
+    """A new private key and its signing request, in PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    return _key_pem(key), request.public_bytes(_PEM)
+
+
+def sign(root: Root, request_pem: bytes, name: str, now: float, life_s: float) -> str:
+    """Certify the request's key for a SPIFFE ID or `ISSUER_NAME`, ignoring the names that it asks for. Raises ValueError."""
+    try:
+        request = x509.load_pem_x509_csr(request_pem)
+        public_key = request.public_key()
+        if not isinstance(public_key, ec.EllipticCurvePublicKey) or public_key.curve.name != "secp256r1" or not request.is_signature_valid:
+            raise ValueError
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+        raise ValueError("expected a PEM certificate signing request for an ECDSA P-256 key") from None
+    key = serialization.load_pem_private_key(root.key.encode(), None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    alternative = x509.DNSName(name) if name == ISSUER_NAME else x509.UniformResourceIdentifier(name)
+    certificate = (
+        _builder(public_key, now, min(now + life_s, root.expires), is_ca=False)
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "Pilotfish")]))
+        .issuer_name(x509.load_pem_x509_certificate(root.certificate.encode()).subject)
+        .add_extension(x509.SubjectAlternativeName([alternative]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return certificate.public_bytes(_PEM).decode()
+
+
+def _new_root(now: float, signs_from: float, life_s: float) -> Root:
+    key = ec.generate_private_key(ec.SECP256R1())
+    suffix = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest[:6].hex()
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Pilotfish CA {suffix}")])
+    certificate = _builder(key.public_key(), now, now + life_s, is_ca=True).subject_name(name).issuer_name(name).sign(key, hashes.SHA256())
+    return Root(certificate.public_bytes(_PEM).decode(), _key_pem(key).decode(), now, signs_from, now + life_s)
+
+
+def _builder(public_key: ec.EllipticCurvePublicKey, now: float, expires: float, is_ca: bool) -> x509.CertificateBuilder:
+    usage = x509.KeyUsage(
+        digital_signature=not is_ca,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .public_key(public_key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime.fromtimestamp(now - CLOCK_SKEW_S, UTC))
+        .not_valid_after(datetime.fromtimestamp(expires, UTC))
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+    )
+
+
+def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())

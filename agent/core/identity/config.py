@@ -1,0 +1,60 @@
+"""The `identity:` configuration section."""
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+TrustDomain = Annotated[str, Meta(pattern=r"^[a-z0-9._-]{1,255}$")]
+
+
+class AuthorizationRule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Allows traffic that matches every field set. A rule with `methods` or `paths` never allows non-HTTP traffic."""
+
+    callers: tuple[str, ...]
+    """SPIFFE IDs or their paths (``/ns/shop/sa/web``), optionally ending in ``/*``. ``/*`` is any verified caller, and ``anonymous`` a
+    caller without mTLS."""
+    ports: tuple[Annotated[int, Meta(ge=1, le=65535)], ...] = ()
+    """The application's ports."""
+    methods: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    """Exact paths, or prefixes ending in ``/*``. A gRPC path is ``/package.Service/Method``."""
+
+
+class Authorization(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Inbound traffic is denied unless a rule allows it."""
+
+    rules: tuple[AuthorizationRule, ...] = ()
+    dry_run: bool = False
+    """Log and count denials without enforcing them."""
+
+
+class IssuerClientConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """How to obtain certificates from the built-in issuer. The injector sets this."""
+
+    url: str
+    trust_bundle: str
+    """PEM text of the CAs that verify the issuer until it has sent a newer bundle."""
+    token_file: str = "/var/run/secrets/pilotfish/token"
+    """A ServiceAccount token for the audience ``pilotfish``."""
+    directory: str = "/var/lib/pilotfish/identity"
+    """Holds the key and certificates, so that the agent can restart during an issuer outage."""
+
+
+class IdentityConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """mTLS between sidecars. `mode` and `authorization` can be reloaded."""
+
+    mode: Literal["permissive", "strict"] = "strict"
+    """Whether `listen.ingress` also accepts callers without mTLS (``permissive``)."""
+    trust_domain: TrustDomain = "cluster.local"
+    certificate: str = ""
+    """PEM file with an X509-SVID and its chain, for example from cert-manager or SPIRE. Reloaded when it changes."""
+    key: str = ""
+    """PEM file."""
+    authorities: str = ""
+    """PEM file with the trust bundle."""
+    issuer: IssuerClientConfig | None = None
+    """Replaces the three files."""
+    all_ports: bool = False
+    """Every inbound port is redirected to `listen.ingress`. Ports other than `application`'s are delivered to their original address."""
+    authorization: Authorization | None = None
+    """Absent: every caller that `mode` accepts is allowed."""

@@ -1,0 +1,1 @@
+"""mTLS between sidecars, and authorization of callers."""

@@ -1,0 +1,84 @@
+"""Loads the workload's certificate, keeps it current, and guards the ingress listener."""
+
+import socket
+import ssl
+from time import time
+from typing import Any
+
+from agent.features.identity.renewal import Renewal
+from agent.features.tcp.spec import CONNECTIONS
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.proxy.authorization import Authorizer
+from agent.proxy.listener_context import INGRESS
+from agent.proxy.tcp.acceptor import Acceptor
+from agent.runtime.sockets import is_own_address
+from agent.runtime.tls.contexts import POST_QUANTUM, WorkloadTls
+from agent.runtime.transport.tls import TlsFiles
+
+
+class IdentityFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        agent, config = self.agent, settings.identity
+        assert config is not None
+        self._connector = connector = agent.path.connector
+        self._authorizer = Authorizer(config, agent.log)
+        self._renewal = Renewal(config.issuer, config.trust_domain, connector) if config.issuer is not None else None
+        if self._renewal is not None:
+            agent.tasks.append(agent.loop.create_task(self._renewal.run()))
+        else:
+            try:
+                connector.workload = WorkloadTls(TlsFiles(config.certificate, config.key, config.authorities), config.trust_domain)
+            except OSError as error:
+                raise OSError(f"identity: cannot load the certificate, key and authorities: {error}") from error
+            agent.tasks.append(agent.loop.create_task(connector.workload.watch(agent.log)))
+        for gate in agent.gates:
+            if gate.kind == INGRESS:
+                self._ingress = gate
+                gate.authorizer = self._authorizer
+                connector.hairpin = self._hairpin if config.all_ports else None
+
+    async def _hairpin(self, host: str, port: int) -> socket.socket | None:
+        if not is_own_address(host) or (host, port) in self._ingress.own_addresses:
+            return None
+        near, far = socket.socketpair()
+        acceptor: Any = Acceptor(self.agent.require(CONNECTIONS), self._ingress, (host, port))  # a protocol by duck typing
+        await self.agent.loop.connect_accepted_socket(lambda: acceptor, far)
+        return near
+
+    def reconfigure(self, settings: Settings) -> None:
+        if settings.identity is not None and settings.identity != self._authorizer.config:
+            self._authorizer.config = settings.identity
+            for connection in list(self.agent.path.connections):
+                if isinstance(connection, Acceptor):
+                    connection.reauthorize()
+
+    def not_ready(self) -> str:
+        workload = self._connector.workload
+        if workload is None:
+            return "waiting for a certificate from the issuer"
+        return "the workload certificate has expired" if workload.expires < time() else ""
+
+    def collect(self, families: Families) -> None:
+        workload = self._connector.workload
+        if workload is not None:
+            families.add("pilotfish_identity_expiry_timestamp_seconds", (), workload.expires)
+        if source := self._renewal or workload:
+            families.add("pilotfish_identity_renewals", ("ok",), source.reloads)
+            families.add("pilotfish_identity_renewals", ("failed",), source.reload_failures)
+        for reason, count in self._authorizer.denials.items():
+            families.add("pilotfish_identity_denials", (reason,), count)
+
+    def status(self) -> dict[str, object]:
+        workload = self._connector.workload
+        return {
+            "identity": {
+                "id": workload.identity if workload else "",
+                "mode": self._authorizer.config.mode,
+                "expires_in_s": round(workload.expires - time(), 1) if workload else 0.0,
+                "renewal_error": self._renewal.error if self._renewal else "",
+                "openssl": ssl.OPENSSL_VERSION,
+                "post_quantum": POST_QUANTUM,
+            }
+        }

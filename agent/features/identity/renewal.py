@@ -1,0 +1,83 @@
+"""Obtains and renews the workload certificate from the issuer. While the issuer is down, the last certificate stays in use."""
+
+import asyncio
+import ssl
+from contextlib import suppress
+from pathlib import Path
+from random import uniform
+from typing import Final
+
+import aiohttp
+import msgspec
+
+from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Issued, new_request
+from agent.core.identity.config import IssuerClientConfig
+from agent.proxy.upstream.dialer import Connector
+from agent.runtime import atomic_file
+from agent.runtime.tls.contexts import WorkloadTls
+from agent.runtime.transport.tls import TlsFiles
+
+RETRY_MIN_S: Final = 0.25
+RETRY_MAX_S: Final = 15.0
+TIMEOUT_S: Final = 15.0
+
+
+class Renewal:
+    """Keeps `Connector.workload` current."""
+
+    def __init__(self, config: IssuerClientConfig, trust_domain: str, connector: Connector) -> None:
+        self._config = config
+        self._trust_domain = trust_domain
+        self._connector = connector
+        self._pair = Path(config.directory, "svid.pem")  # one file, so that certificate and key change together
+        self._bundle = Path(config.directory, "bundle.pem")
+        self.reloads = 0
+        self.reload_failures = 0
+        self.error = ""
+        with suppress(OSError):  # first start
+            connector.workload = self._load()
+
+    async def run(self) -> None:
+        log, retry_s = self._connector.log, RETRY_MIN_S
+        while True:
+            try:
+                key, request = new_request()
+                issued = await self._request(request)
+                workload = self._connector.workload = await asyncio.to_thread(self._store, key, issued)
+            except (OSError, ValueError, aiohttp.ClientError, msgspec.DecodeError) as error:
+                self.reload_failures += 1
+                self.error = str(error) or type(error).__name__
+                log.warning("certificate renewal failed", issuer=self._config.url, error=self.error)
+                wait_s, retry_s = retry_s, min(retry_s * 2, RETRY_MAX_S)
+            else:
+                self.reloads += 1
+                self.error = ""
+                log.info("certificate issued", identity=workload.identity, expires=workload.expires)
+                wait_s, retry_s = issued.renew_after_s, RETRY_MIN_S
+            await asyncio.sleep(wait_s * uniform(0.7, 1.0))
+
+    async def _request(self, request: bytes) -> Issued:
+        token, context = await asyncio.to_thread(self._credentials)
+        url = self._config.url.rstrip("/") + CERTIFICATES_PATH
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT_S), headers={"Authorization": f"Bearer {token}"}) as session,
+            session.post(url, data=request, ssl=context, server_hostname=ISSUER_NAME, allow_redirects=False) as response,
+        ):
+            body = await response.read()
+        if response.status != 200:
+            raise OSError(f"the issuer responded {response.status}: {body[:300].decode(errors='replace')}")
+        return msgspec.json.decode(body, type=Issued)
+
+    def _credentials(self) -> tuple[str, ssl.SSLContext]:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(cadata=self._bundle.read_text() if self._bundle.exists() else self._config.trust_bundle)
+        return Path(self._config.token_file).read_text().strip(), context
+
+    def _store(self, key: bytes, issued: Issued) -> WorkloadTls:
+        self._pair.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        atomic_file.write(self._bundle, issued.trust_bundle.encode())
+        atomic_file.write(self._pair, issued.certificate.encode() + key)
+        return self._load()
+
+    def _load(self) -> WorkloadTls:
+        return WorkloadTls(TlsFiles(str(self._pair), str(self._pair), str(self._bundle)), self._trust_domain)

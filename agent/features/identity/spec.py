@@ -1,0 +1,18 @@
+"""Registers the `identity` feature."""
+
+from agent.framework.spec import FeatureSpec
+
+SPEC = FeatureSpec(
+    name="identity",
+    enabled=lambda settings: settings.identity is not None,
+    requires=("tcp",),
+    factory="agent.features.identity.feature:IdentityFeature",
+    validate="agent.features.identity.validation:validate",
+    sections=("identity",),
+    reloadable=("identity.mode", "identity.authorization"),
+    # Not secret, but it differs between pods injected before and after a CA rotation, which is not configuration drift.
+    secrets=("identity.issuer.trust_bundle",),
+    status={"identity": None},
+    openapi="agent.features.identity.openapi",
+    metrics="agent.features.identity.metrics:METRICS",
+)

@@ -1,0 +1,31 @@
+"""Validates the `identity` section."""
+
+import re
+
+from agent.core.identity.policy import ANONYMOUS, pattern_problem
+from agent.framework.config import Settings
+
+
+def validate(settings: Settings) -> list[tuple[str, str]]:
+    config = settings.identity
+    assert config is not None
+    found = []
+    for field in ("certificate", "key", "authorities"):
+        if config.issuer is None and not getattr(config, field):
+            found.append((f"identity.{field}", "found nothing, expected a PEM file (or identity.issuer)"))
+        elif config.issuer is not None and getattr(config, field):
+            found.append((f"identity.{field}", "is set, and so is identity.issuer: use one of them"))
+    if config.issuer is not None and not config.issuer.url.startswith("https://"):
+        found.append(("identity.issuer.url", f"found {config.issuer.url[:80]!r}, expected an https:// URL"))
+    for index, rule in enumerate(config.authorization.rules if config.authorization else ()):
+        where = f"identity.authorization.rules[{index}]"
+        if not rule.callers:
+            found.append((f"{where}.callers", "found none, expected at least one; /* is any verified caller"))
+        found += [(f"{where}.callers", problem) for one in rule.callers if one != ANONYMOUS and (problem := pattern_problem(one))]
+        for method in rule.methods:
+            if not re.fullmatch("[A-Z_-]+", method):
+                found.append((f"{where}.methods", f"found {method[:60]!r}, expected an upper-case method such as GET"))
+        for path in rule.paths:
+            if not re.fullmatch("/[!-~]*", path) or set("*?") & set(path.removesuffix("/*")):
+                found.append((f"{where}.paths", f"found {path[:60]!r}, expected a percent-encoded path such as /orders or /orders/*"))
+    return found

@@ -1,0 +1,1 @@
+"""Protocol detection, TCP relaying and TLS termination."""

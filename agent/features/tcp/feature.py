@@ -1,0 +1,44 @@
+"""Puts the connection layer in front of every listener except egress."""
+
+from functools import partial
+
+from agent.features.tcp.spec import CONNECTIONS
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.proxy.listener_context import EGRESS
+from agent.proxy.tcp.acceptor import Acceptor, ConnectionLayer
+from agent.runtime.tls.contexts import HTTP_ALPN, ServerTls
+from agent.runtime.transport.tls import TlsFiles
+
+
+class TcpFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        agent = self.agent
+        self._layer = layer = agent.provide(CONNECTIONS, ConnectionLayer())
+        if tls := settings.listen.tls:
+            is_tcp = settings.application is not None and settings.application.protocol == "tcp"
+            try:
+                layer.tls = ServerTls(TlsFiles(tls.certificate, tls.key, tls.authorities), () if is_tcp else HTTP_ALPN)
+            except OSError as error:
+                raise OSError(f"listen.tls: cannot load {tls.certificate}: {error}") from error
+            agent.tasks.append(agent.loop.create_task(layer.tls.watch(agent.log)))
+        for gate in agent.gates:
+            if gate.kind != EGRESS:
+                gate.acceptor = partial(Acceptor, layer, gate)
+
+    def reconfigure(self, settings: Settings) -> None:
+        layer = self._layer
+        layer.by_address = {host: name for name, one in settings.services.items() if one.protocol == "tcp" for host in one.hosts}
+        for name in layer.stats.keys() - {"passthrough", *self.agent.path.clusters}:
+            del layer.stats[name]
+
+    def collect(self, families: Families) -> None:
+        for name, stats in self._layer.stats.items():
+            families.add("pilotfish_tcp_connections", (name, "relayed"), stats.relayed)
+            families.add("pilotfish_tcp_connections", (name, "failed"), stats.failed)
+            families.add("pilotfish_tcp_open_connections", (name,), stats.open)
+            families.add("pilotfish_tcp_bytes", (name, "sent"), stats.sent.total)
+            families.add("pilotfish_tcp_bytes", (name, "received"), stats.received.total)
+        for result, count in self._layer.handshakes.items():
+            families.add("pilotfish_tls_handshakes", (result,), count)

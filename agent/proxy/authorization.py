@@ -1,0 +1,99 @@
+"""Enforces the mTLS mode and authorization rules on inbound traffic, and passes the caller's identity to the application."""
+
+from typing import Final
+
+from agent.core.http.fields import Field, parse_line
+from agent.core.http.head import RequestHead
+from agent.core.identity.config import AuthorizationRule, IdentityConfig
+from agent.core.identity.policy import ANONYMOUS, allows_everything, allows_request, rules_for
+from agent.runtime.log import Logger
+
+IDENTITY_HEADER: Final = b"x-pilotfish-identity"
+_TO_HYPHENS: Final = bytes.maketrans(b"!#$%&'*+.^_`|~", b"-" * 14)
+
+
+def header_spelling(text: bytes) -> bytes:
+    """CGI-style servers map case and punctuation variants of a header name to one variable."""
+    return text.lower().translate(_TO_HYPHENS)
+
+
+def without_identity(fields: list[Field]) -> list[Field]:
+    return [field for field in fields if len(field.name) != len(IDENTITY_HEADER) or header_spelling(field.name) != IDENTITY_HEADER]
+
+
+class Peer:
+    """The caller on one inbound connection. `identity` is its verified SPIFFE ID or empty; `port` is the application's."""
+
+    def __init__(self, identity: str, address: str, port: int, https: bool) -> None:
+        self.identity = identity
+        self.address = address
+        self.port = port
+        self.https = https
+        self.field: Field | None = parse_line(b"X-Pilotfish-Identity: " + identity.encode()) if identity else None
+        self.config: IdentityConfig | None = None
+        """The configuration from which `rules` and `unrestricted` were derived."""
+        self.rules: list[AuthorizationRule] = []
+        self.unrestricted = False
+        self._last: RequestHead | None = None
+        self._stamped: RequestHead | None = None
+
+    def stamp(self, head: RequestHead) -> RequestHead:
+        """A copy of the head whose only identity header is the verified one. Parsed heads are shared between connections."""
+        if head is self._last and self._stamped is not None:
+            return self._stamped
+        fields = without_identity(head.fields)
+        if self.field is not None:
+            fields.append(self.field)
+        stamped = head.with_fields(fields)
+        if IDENTITY_HEADER in head.named_by_connection():
+            stamped.options = head.connection_options() - {IDENTITY_HEADER}
+        self._last = head
+        self._stamped = stamped
+        return stamped
+
+
+class Authorizer:
+    """Decides, logs and counts. A reload replaces `config`, which then also applies to open connections."""
+
+    def __init__(self, config: IdentityConfig, log: Logger) -> None:
+        self.config = config
+        self.log = log
+        self.denials = {"plaintext": 0, "rule": 0, "dry_run": 0}
+
+    def _resolve(self, peer: Peer) -> None:
+        config = peer.config = self.config
+        policy = config.authorization
+        accepted = bool(peer.identity) or config.mode == "permissive"
+        peer.rules = rules_for(policy, config.trust_domain, peer.identity, peer.port) if accepted and policy is not None else []
+        peer.unrestricted = accepted and (policy is None or allows_everything(peer.rules))
+
+    def admits_request(self, peer: Peer, head: RequestHead) -> bool:
+        if peer.config is not self.config:
+            self._resolve(peer)
+        if peer.unrestricted:
+            return True
+        method, path = head.method.decode("latin-1"), head.path.decode("latin-1")
+        return allows_request(peer.rules, method, path) or not self._deny(peer, method, path)
+
+    def admits_tcp(self, peer: Peer) -> bool:
+        self._resolve(peer)
+        return peer.unrestricted or not self._deny(peer, "", "")
+
+    def would_admit_tcp(self, peer: Peer) -> bool:
+        """`admits_tcp` without recording a denial."""
+        self._resolve(peer)
+        return peer.unrestricted or self._reason(peer) == "dry_run"
+
+    def _reason(self, peer: Peer) -> str:
+        if not peer.identity and self.config.mode == "strict":
+            return "plaintext"
+        policy = self.config.authorization
+        return "dry_run" if policy is not None and policy.dry_run else "rule"
+
+    def _deny(self, peer: Peer, method: str, path: str) -> bool:
+        """Record a denial, and return whether to enforce it."""
+        reason = self._reason(peer)
+        self.denials[reason] += 1
+        caller = peer.identity or ANONYMOUS
+        self.log.warning("access denied", reason=reason, caller=caller, client=peer.address, port=peer.port, method=method, path=path[:256])
+        return reason != "dry_run"

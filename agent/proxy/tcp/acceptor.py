@@ -1,0 +1,406 @@
+"""Takes a new connection through TLS and protocol detection, then hands it to the HTTP proxy or relays it.
+
+If the client stays silent, the agent connects to the destination, and the side that sends first decides. Server-first protocols therefore
+start quickly, and a slow HTTP client still gets the HTTP proxy.
+"""
+
+import asyncio
+import ssl
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from agent.core.http.detection import client_hello, is_http, is_http2_settings
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.endpoint import EndpointSpec, hash_of
+from agent.core.routing.table import RouteTable
+from agent.proxy.authorization import Peer
+from agent.proxy.callers import is_local
+from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.downstream.phases import BUSY, CLOSED, IDLE, ConnectionTimer
+from agent.proxy.listener_context import INGRESS, TRANSPARENT, ListenerContext
+from agent.proxy.tcp.pipe import EARLY_BYTES_MAX, HttpScreen, PipeEnd
+from agent.proxy.tcp.relay import Relay, TcpStats
+from agent.proxy.upstream.dialer import Destination
+from agent.runtime.sockets import is_own_address, original_destination, reset
+from agent.runtime.tls.contexts import MESH_ALPN, ServerTls, WorkloadTls
+from agent.runtime.tls.transport import TlsTransport
+
+SILENCE_S: Final = 0.025
+"""How long a client may be silent before the agent connects to see whether the server sends first."""
+AMBIGUOUS_S: Final = 0.25
+"""How long to wait for the rest of a possible request line and, in permissive mode, for a sidecar's ClientHello."""
+GRACE_S: Final = 1.0
+"""How long a silent client that cannot be relayed may still start an HTTP request, which might be routed elsewhere."""
+HANDSHAKE_S: Final = 10.0
+_MESH_OFFER: Final = bytes([len(MESH_ALPN)]) + MESH_ALPN.encode()
+
+
+class ConnectionLayer:
+    """State shared by all acceptors."""
+
+    def __init__(self) -> None:
+        self.tls: ServerTls | None = None
+        self.by_address: dict[str, str] = {}
+        """TCP services by the addresses in their `hosts`."""
+        self.stats: defaultdict[str, TcpStats] = defaultdict(TcpStats)
+        self.handshakes = {"ok": 0, "failed": 0}
+        self._unrouted: ListenerContext | None = None
+
+    def unrouted(self, ingress: ListenerContext) -> ListenerContext:
+        """The ingress listener without routes, for ports other than the application's."""
+        if self._unrouted is None:
+            self._unrouted = ListenerContext(ingress.path, INGRESS, RouteTable({}), ingress.counters)
+            self._unrouted.authorizer = ingress.authorizer
+        return self._unrouted
+
+
+class Acceptor:
+    """The asyncio protocol of a connection until its protocol is known. Represents a relayed connection in `DataPath.connections`."""
+
+    def __init__(self, layer: ConnectionLayer, gate: ListenerContext, destination: tuple[str, int] | None = None) -> None:
+        self.layer = layer
+        self.gate = gate
+        self.path = gate.path
+        self.transport: Any = None
+        self.timer = ConnectionTimer(self)
+        self.state = IDLE
+        self.buffer = b""
+        """Always empty, so that the connection limiter can shed any connection that is still undecided."""
+        self._received = b""
+        self._eof = False
+        self._destination = destination
+        self._service = gate.service
+        self._detects = True
+        self._peer: Peer | None = None
+        self._address = ""
+        self._on_input: Callable[[], None] | None = None
+        self._pending: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self._relay: Relay | None = None
+        self._client: PipeEnd | None = None
+        self._linked = False
+
+    # -- transport, timer and drain callbacks
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+        gate, path = self.gate, self.path
+        address = transport.get_extra_info("peername")
+        self._address = str(address[0]) if isinstance(address, tuple) else ""
+        gate.counters.open += 1
+        excess = max(gate.counters.open - path.http.connections_max, len(path.connections) + 1 - path.crowd.clients_max)
+        if excess > 0 and not path.crowd.make_room(path.connections, excess, path.clock()):
+            if gate.authorizer is None and self.layer.tls is None and not gate.service:
+                self._serve_http()  # responds 503
+            else:
+                gate.counters.refused += 1
+                self._refuse("too many connections")
+            return
+        path.connections.add(self)
+        if path.client_timeouts.keep_alive > 0.0:
+            path.wheel.arm(self.timer, path.clock() + path.client_timeouts.keep_alive)
+        if self._destination is None and not gate.service and self._address:
+            original = original_destination(transport.get_extra_info("socket"))
+            if original is not None and original not in gate.own_addresses and original != transport.get_extra_info("sockname")[:2]:
+                self._destination = original
+        if gate.kind == INGRESS:
+            self._accept_inbound()
+        elif gate.kind == TRANSPARENT:
+            self._accept_outbound()
+        else:
+            self._serve_tcp()
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        if self._on_input is not None:
+            self._on_input()
+        elif len(self._received) > EARLY_BYTES_MAX:
+            self.transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        self._eof = True
+        if self._on_input is not None:
+            self._on_input()
+        return True
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        if self.state != CLOSED:
+            self.gate.counters.accepted += 1  # `ClientConnection` counts those that it takes over
+            self._release()
+
+    def pause_writing(self) -> None:
+        """Nothing is written before the hand-over."""
+
+    def resume_writing(self) -> None:
+        """See `pause_writing`."""
+
+    def on_deadline(self, now: float) -> None:
+        if self._relay is not None and self._relay.server is not None and self._peer is None and not self._received:
+            return  # the destination tolerates the silence, so the agent does too
+        self.transport.close()
+
+    def begin_drain(self) -> None:
+        """Relayed connections run until the drain timeout."""
+        if self.state == IDLE and not self._received:
+            self.transport.close()
+
+    def reauthorize(self) -> None:
+        """Reset a relayed connection that the current rules deny."""
+        if self._client is not None and not self._is_authorized():
+            self._client.abort()
+
+    def _expect(self, on_input: Callable[[], None] | None, delay_s: float = 0.0, on_timeout: Callable[[], None] | None = None) -> None:
+        """Replace what the connection is waiting for."""
+        if self._pending is not None:
+            self._pending.cancel()
+        self._on_input = on_input
+        self._pending = self.path.loop.call_later(delay_s, self._timed_out, on_timeout) if on_timeout is not None else None
+
+    def _timed_out(self, callback: Callable[[], None]) -> None:
+        # Timers run before the loop polls. After a stall, let it read what arrived in time.
+        self._pending = self.path.loop.call_later(0.001, callback)
+
+    def _release(self) -> None:
+        self.state = CLOSED
+        self._expect(None)
+        self._drop_relay()
+        self.gate.counters.open -= 1
+        self.path.connections.discard(self)
+        self.path.crowd.gone(self)
+        self.path.wheel.drop(self.timer)
+
+    def _refuse(self, reason: str) -> None:
+        destination = self._service or (EndpointSpec(*self._destination).address if self._destination else "")
+        self.path.connector.log.warning(
+            "connection refused", listener=self.gate.counters.name, client=self._address, destination=destination, reason=reason
+        )
+        self._reset()
+
+    def _reset(self) -> None:
+        self._expect(None)
+        if not self.transport.is_closing():
+            reset(self.transport)
+
+    def _hand_over(self, protocol: ClientConnection | PipeEnd | TlsTransport) -> None:
+        transport, data, self._received = self.transport, self._received, b""
+        if len(data) > EARLY_BYTES_MAX:
+            transport.resume_reading()
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        if data:
+            protocol.data_received(data)
+        if self._eof and not transport.is_closing() and not transport.get_protocol().eof_received():
+            transport.close()
+
+    # -- outbound
+
+    def _accept_outbound(self) -> None:
+        if self._destination is None:
+            self._serve_http()
+            return
+        if known := self.layer.by_address:
+            self._service = known.get(EndpointSpec(*self._destination).address) or known.get(self._destination[0], "")
+        resolve = self.path.connector.resolve
+        if resolve is None or self._service:
+            self._choose_protocol()
+        else:
+            self._pending = self.path.loop.create_task(self._discover(resolve, *self._destination))
+
+    async def _discover(self, resolve: Callable[[str, int], Awaitable[Destination]], host: str, port: int) -> None:
+        self._service = (await resolve(host, port)).service
+        self._pending = None
+        self._choose_protocol()
+
+    # -- inbound
+
+    def _accept_inbound(self) -> None:
+        authorizer, destination = self.gate.authorizer, self._destination
+        application = self.path.clusters.get("application")
+        ports = [endpoint.port for endpoint in application.endpoints] if application is not None else []
+        if authorizer is not None and authorizer.config.all_ports and destination is not None and destination[1] not in ports:
+            if not is_own_address(destination[0]):
+                self._refuse("the destination is not an address of this host")
+                return
+            self.gate = self.layer.unrouted(self.gate)
+            ports = [destination[1]]
+        elif application is None:
+            self._refuse("the connection was not redirected, and no application is configured")
+            return
+        else:
+            self._service = "application"
+            service, plugins = application.service, self.path.plugins
+            has_http_policy = service.routes or service.rate_limits or service.shards or plugins.request_hooks or plugins.route_hooks
+            self._detects = destination is not None and not has_http_policy  # a relay would bypass it
+            self._destination = None
+        self._peer = Peer("", self._address, ports[0] if ports else 0, False)
+        if authorizer is None:
+            self._without_mtls()
+        else:
+            self._expect(self._read_hello, HANDSHAKE_S if authorizer.config.mode == "strict" else AMBIGUOUS_S, self._without_mtls)
+
+    def _is_strict(self) -> bool:
+        return self.gate.authorizer is not None and self.gate.authorizer.config.mode == "strict"
+
+    def _read_hello(self) -> None:
+        hello = client_hello(self._received)
+        if self._eof and not self._received and self._is_strict():
+            self.transport.close()  # a load balancer's health check
+        elif hello is None and not self._eof:
+            return
+        elif not hello or not (_MESH_OFFER in hello or self._is_strict()):
+            self._without_mtls()
+        elif (workload := self.path.connector.workload) is None:
+            self._refuse("this agent has no certificate yet")
+        else:
+            self._start_tls(workload.server_context(), workload)
+
+    def _without_mtls(self) -> None:
+        if self._is_strict() and not self._is_authorized():
+            self._reset()
+        elif self.layer.tls is not None and self._service:
+            self._start_tls(self.layer.tls.context, None)
+        else:
+            self._choose_protocol()
+
+    def _start_tls(self, context: ssl.SSLContext, workload: WorkloadTls | None) -> None:
+        def established(tls: TlsTransport) -> None:
+            assert self._peer is not None
+            identity = workload.check(tls.ssl_object.getpeercert()) if workload is not None else ""
+            tls.is_tunnel = tls.ssl_object.selected_alpn_protocol() == MESH_ALPN
+            self._peer = Peer(identity, self._address, self._peer.port, not tls.is_tunnel)
+            self.layer.handshakes["ok"] += 1
+            self.transport = tls
+            tls.set_protocol(self)
+            self._choose_protocol()
+
+        def failed(error: OSError) -> None:
+            self.layer.handshakes["failed"] += 1
+            level = "warning" if isinstance(error, ssl.SSLError) else "debug"
+            self.path.connector.log.write(level, "TLS handshake failed", client=self._address, error=str(error))
+            self.connection_lost(error)
+
+        self._expect(None, HANDSHAKE_S, self._reset)
+        self._hand_over(TlsTransport(context, "", established, failed))
+
+    def _is_authorized(self) -> bool:
+        authorizer = self.gate.authorizer
+        return authorizer is None or (self._peer is not None and authorizer.admits_tcp(self._peer))
+
+    # -- protocol detection
+
+    def _choose_protocol(self) -> None:
+        if self.transport.is_closing():
+            return
+        cluster = self.path.clusters.get(self._service)
+        protocol = cluster.service.protocol if cluster is not None else "auto"
+        if protocol == "tcp":
+            self._serve_tcp()
+        elif protocol != "auto" or not self._detects:
+            self._serve_http()
+        elif self._received or self._eof:
+            self._detect()
+        else:
+            self._expect(self._detect, SILENCE_S, self._try_server)
+
+    def _detect(self) -> None:
+        http = is_http(self._received)
+        if http:
+            self._serve_http()
+        elif http is None and not self._eof:
+            self._expect(self._detect, AMBIGUOUS_S, self._serve_tcp)
+        elif self._is_late_hello():
+            self._drop_relay()
+            self._expect(self._read_hello, HANDSHAKE_S, self._serve_tcp)
+            self._read_hello()
+        else:
+            self._serve_tcp()
+
+    def _is_late_hello(self) -> bool:
+        """Whether a sidecar's handshake may be arriving after permissive mode stopped waiting for it."""
+        if self.gate.authorizer is None or isinstance(self.transport, TlsTransport) or self._eof:
+            return False
+        hello = client_hello(self._received)
+        return hello is None or _MESH_OFFER in hello
+
+    def _try_server(self) -> None:
+        authorizer, peer = self.gate.authorizer, self._peer
+        if authorizer is None or peer is None or authorizer.would_admit_tcp(peer):
+            self._open_relay()
+        elif not peer.rules:
+            self._expect(self._detect, GRACE_S, self._serve_tcp)  # which logs the denial
+
+    def _serve_http(self) -> None:
+        self._release()
+        connection = ClientConnection(self.gate)
+        connection.peer = self._peer
+        connection.original_destination = self._destination
+        self._hand_over(connection)
+
+    # -- relaying
+
+    def _open_relay(self) -> None:
+        path, client = self.path, self._address.encode()
+        cluster: Cluster | None = path.clusters.get(self._service)
+        if self._destination is not None and (cluster is None or not cluster.endpoints):
+            cluster = path.passthrough.policy(*self._destination, b"", self.gate.kind == INGRESS).cluster
+        if cluster is None:
+            self._refuse("there is no destination to relay to")
+            return
+        key = hash_of(path.agent_id.encode() if is_local(client) else client) if cluster.service.balance.hash_on == "client" else -1
+        self._relay = Relay(path, cluster, self.layer.stats[cluster.name], key, self._relay_changed)
+
+    def _drop_relay(self) -> None:
+        relay, self._relay = self._relay, None
+        if relay is not None:
+            relay.stats.open -= self._linked
+            relay.close(self._linked)
+
+    def _serve_tcp(self) -> None:
+        self._expect(None)
+        if self.transport.is_closing() or not self._is_authorized():
+            self._reset()
+            return
+        if self._relay is None:
+            self._open_relay()
+        if self._relay is not None:
+            self.state = BUSY
+            self.timer.deadline = 0.0
+            client = PipeEnd(self._relay.stats.sent, self._relay_changed)
+            self._hand_over(client)
+            self._client = client
+            self._relay_changed()
+
+    def _relay_changed(self) -> None:
+        relay, client = self._relay, self._client
+        if relay is None:
+            return
+        server = relay.server
+        if client is None:
+            if self.state == IDLE:
+                self._server_went_first(relay)
+        elif client.closed:
+            if client.screen is not None and client.screen.tripped:
+                self._refuse("malformed HTTP with an identity header")
+            self.connection_lost(None)
+        elif relay.error and client.is_open():
+            relay.stats.failed += 1
+            self._refuse(relay.error)
+        elif server is not None and not self._linked:
+            self._linked = True
+            relay.stats.relayed += 1
+            relay.stats.open += 1
+            if self.gate.authorizer is not None:
+                client.screen = HttpScreen(server)
+            client.link(server)
+
+    def _server_went_first(self, relay: Relay) -> None:
+        server = relay.server
+        if relay.error or (server is not None and not server.early and (server.eof or server.closed)):
+            if self._destination is not None and self._destination[1] == 80:
+                self._drop_relay()  # an idle HTTP client
+            else:
+                self._expect(self._detect, GRACE_S, self._serve_tcp)
+        elif server is not None and is_http2_settings(server.early):
+            self._drop_relay()
+        elif server is not None and server.early:
+            self._serve_tcp()

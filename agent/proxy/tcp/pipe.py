@@ -1,0 +1,140 @@
+"""Copies bytes between two transports, with backpressure, half-close and resets."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from agent.proxy.authorization import IDENTITY_HEADER, header_spelling
+from agent.runtime.sockets import read_remaining, reset
+
+EARLY_BYTES_MAX: Final = 65_536
+
+
+class ByteCounter:
+    def __init__(self) -> None:
+        self.total = 0
+
+
+class HttpScreen:
+    """Stops HTTP that is malformed enough to evade detection from carrying a forged identity to a lenient server.
+
+    The client's bytes are searched for the header's name until the server's first bytes show that it does not speak HTTP.
+    """
+
+    def __init__(self, server: "PipeEnd") -> None:
+        self.server = server
+        self.tail = b""
+        self.tripped = False
+
+    def passes(self, data: bytes) -> bool:
+        if not b"HTTP/".startswith(self.server.greeting):
+            return True
+        text = self.tail + header_spelling(data)
+        self.tail = text[-len(IDENTITY_HEADER) :]
+        self.tripped = self.tripped or IDENTITY_HEADER in text
+        return not self.tripped
+
+
+class PipeEnd:
+    """The asyncio protocol of one side. It buffers until `link`. `notify` reports activity before that, and the connection's end."""
+
+    def __init__(self, counter: ByteCounter, notify: Callable[[], None]) -> None:
+        self.counter = counter
+        self.notify: Callable[[], None] | None = notify
+        self.transport: Any = None
+        self.other: PipeEnd | None = None
+        self.screen: HttpScreen | None = None
+        self.early = b""
+        self.greeting = b""
+        """The first few bytes received."""
+        self.eof = False
+        self.closed = False
+        self.broken = False
+
+    def is_open(self) -> bool:
+        return self.transport is not None and not self.closed and not self.transport.is_closing()
+
+    def link(self, other: "PipeEnd") -> None:
+        """Start copying in both directions."""
+        self.other = other
+        other.other = self
+        for end in (self, other):
+            if end.is_open() and not end.eof:
+                end.transport.resume_reading()
+            early = end.early
+            end.early = b""
+            if early:
+                end.data_received(early)
+        for end in (self, other):
+            if end.closed:
+                end.close_other()
+            elif end.eof:
+                end.eof_received()
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        if not self.greeting:
+            self.greeting = data[:5]
+        other = self.other
+        if other is None:
+            self.early += data
+            if len(self.early) > EARLY_BYTES_MAX and self.is_open():
+                self.transport.pause_reading()
+            self._notify()
+        elif self.screen is not None and not self.screen.passes(data):
+            self.abort()
+        elif not other.closed:
+            self.counter.total += len(data)
+            other.transport.write(data)
+
+    def eof_received(self) -> bool:
+        self.eof = True
+        other = self.other
+        if other is None:
+            self._notify()
+        elif other.eof:
+            self.transport.close()
+            other.transport.close()
+        elif other.is_open():
+            other.transport.write_eof()
+        return True
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        self.closed = True
+        self.broken = self.broken or error is not None
+        if isinstance(error, ConnectionError) and not self.eof:
+            last = read_remaining(self.transport)  # typically the server's reason for closing
+            if last:
+                self.data_received(last)
+        self.close_other()
+        self._notify()
+        self.notify = None
+        self.other = None
+
+    def close_other(self) -> None:
+        other = self.other
+        if other is not None and other.is_open():
+            if self.broken and not self.eof and not other.transport.get_write_buffer_size():
+                other.abort()
+            else:
+                other.transport.close()
+
+    def abort(self) -> None:
+        self.broken = True
+        if self.is_open():
+            reset(self.transport)
+
+    def pause_writing(self) -> None:
+        other = self.other
+        if other is not None and other.is_open():
+            other.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        other = self.other
+        if other is not None and other.is_open() and not other.eof:
+            other.transport.resume_reading()
+
+    def _notify(self) -> None:
+        if self.notify is not None:
+            self.notify()

@@ -1,0 +1,102 @@
+"""One relayed TCP connection: chooses an endpoint, connects with retries, and reports the outcome to the balancer."""
+
+import asyncio
+from collections.abc import Callable
+
+from agent.core.routing import endpoint as outcome
+from agent.core.routing.cluster import ADMITTED, Cluster, reason_text
+from agent.core.routing.endpoint import Endpoint
+from agent.proxy.datapath import DataPath
+from agent.proxy.tcp.pipe import ByteCounter, PipeEnd
+from agent.proxy.upstream.pool import Pool
+from agent.runtime.sockets import SHORTAGES
+
+
+class TcpStats:
+    """Counters of one service."""
+
+    def __init__(self) -> None:
+        self.open = 0
+        self.relayed = 0
+        self.failed = 0
+        self.sent = ByteCounter()
+        self.received = ByteCounter()
+
+
+class Relay:
+    """Starts connecting at once. `notify` is called when `server` or `error` is set, and on the server's `PipeEnd` events."""
+
+    def __init__(self, path: DataPath, cluster: Cluster, stats: TcpStats, hash_key: int, notify: Callable[[], None]) -> None:
+        self.stats = stats
+        self.server: PipeEnd | None = None
+        self.error = ""
+        self._path = path
+        self._cluster = cluster
+        self._hash_key = hash_key
+        self._notify = notify
+        self._endpoint: Endpoint | None = None
+        self._latency_s = 0.0
+        self._task = path.loop.create_task(self._run())
+
+    async def _run(self) -> None:
+        try:
+            await self._connect()
+        except OSError as error:
+            self.error = str(error)
+        self._notify()
+
+    async def _connect(self) -> None:
+        cluster, clock = self._cluster, self._path.clock
+        refusal = cluster.admit(clock(), 5)
+        if refusal != ADMITTED:
+            raise OSError(reason_text(refusal)[1])
+        retries = cluster.service.retries
+        endpoint = None
+        code, problem = outcome.LOCAL, f"service {cluster.name} has no healthy endpoint"
+        try:
+            for _ in range(1 + (retries.attempts if "connect-failure" in retries.on else 0)):
+                failed, endpoint = endpoint, cluster.pick(clock(), self._hash_key, endpoint)
+                if endpoint is None:
+                    break
+                started = clock()
+                endpoint.begin(started)
+                code = outcome.CANCELLED
+                try:
+                    await self._dial(endpoint, started)
+                    return
+                except OSError as error:
+                    code = outcome.LOCAL if error.errno in SHORTAGES else outcome.CONNECT_FAILURE
+                    problem = f"cannot connect to {endpoint.address}: {error.strerror or str(error) or 'timed out'}"
+                finally:
+                    if self.server is None:
+                        endpoint.finish(clock(), clock() - started, code)
+                if endpoint is failed or len(cluster.endpoints) == 1:
+                    break
+            raise OSError(problem)
+        finally:
+            if self.server is None:
+                cluster.done(clock(), 0.0, code)
+
+    async def _dial(self, endpoint: Endpoint, started: float) -> None:
+        cluster = self._cluster
+        pool = endpoint.pool or self._path.make_pool(cluster, endpoint)
+        assert isinstance(pool, Pool)
+        server = PipeEnd(self.stats.received, self._notify)
+        async with asyncio.timeout(cluster.service.timeouts.connect or None):
+            await pool.dialer.connect(server, endpoint.host, endpoint.port)
+        now = self._path.clock()
+        self.server, self._endpoint, self._latency_s = server, endpoint, now - started
+        cluster.connected(now, endpoint)
+        endpoint.answered(now, self._latency_s)
+        cluster.answered(now, self._latency_s)
+
+    def close(self, used: bool) -> None:
+        """Release the endpoint. A connection that was never used says nothing about its health."""
+        self._task.cancel()
+        if self.server is not None and self.server.is_open():
+            self.server.transport.close()
+        if self._endpoint is not None:
+            now, code = self._path.clock(), outcome.OK if used else outcome.CANCELLED
+            self._endpoint.finish(now, self._latency_s, code, answered=True)
+            self._cluster.done(now, self._latency_s, code, answered=True)
+            self._endpoint = None

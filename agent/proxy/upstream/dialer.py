@@ -1,0 +1,162 @@
+"""Opens upstream connections: plain, TLS, sidecar mTLS, or TLS inside mTLS."""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from time import monotonic
+from typing import Any, Final, NamedTuple
+
+from agent.core.identity.policy import identity_matches
+from agent.core.routing.config import Service, UpstreamTls
+from agent.core.routing.endpoint import Endpoint
+from agent.runtime.log import Logger
+from agent.runtime.sockets import enable_keepalive
+from agent.runtime.tls.contexts import ClientTls, WorkloadTls
+from agent.runtime.tls.transport import TlsTransport
+
+REFRESH_S: Final = 1.0
+
+
+class Destination(NamedTuple):
+    """What service discovery knows about an address."""
+
+    service: str = ""
+    """The service over whose endpoints TCP connections to it are balanced."""
+    identity: str = ""
+    """The identity to expect when dialling the address itself; empty if it has no sidecar."""
+
+
+class Connector:
+    """The certificates and discovery hooks that all dialers share."""
+
+    def __init__(self) -> None:
+        self.log = Logger()
+        self.workload: WorkloadTls | None = None
+        self.resolve: Callable[[str, int], Awaitable[Destination]] | None = None
+        """Must bound its own wait, and never raise."""
+        self.hairpin: Callable[[str, int], Awaitable[socket.socket | None]] | None = None
+        """Connects to our own ingress if the address is this pod's: such connections bypass the inbound redirect."""
+        self._contexts: dict[tuple[UpstreamTls, str], tuple[ClientTls, float]] = {}
+        self._loading = asyncio.Lock()
+
+    def dialer(self, service: Service, endpoint: Endpoint) -> "Dialer":
+        return Dialer(self, service.tls, endpoint.name or (endpoint.host if endpoint.port else ""), endpoint.identity or service.identity)
+
+    async def client_context(self, config: UpstreamTls, alpn: str) -> ssl.SSLContext:
+        """Reads files in a thread, because parsing the system's CAs takes tens of milliseconds."""
+        async with self._loading:
+            files, checked = self._contexts.get((config, alpn), (None, 0.0))
+            if files is not None and monotonic() - checked < REFRESH_S:
+                return files.context
+            try:
+                if files is None:
+                    files = await asyncio.to_thread(ClientTls, config, alpn)
+                else:
+                    await asyncio.to_thread(files.refresh)
+            except OSError as error:
+                self.log.warning("certificates_unreadable", certificate=config.certificate or config.authorities, text=str(error))
+                if files is None:
+                    raise OSError(f"cannot read the TLS files: {error}") from error
+            self._contexts[config, alpn] = files, monotonic()
+            return files.context
+
+
+class Dialer:
+    """How to connect to one endpoint. An `identity` of None is looked up in service discovery for each connection."""
+
+    def __init__(self, connector: Connector, tls: UpstreamTls | None = None, name: str = "", identity: str | None = "") -> None:
+        self._connector = connector
+        self._tls = tls
+        self._name = name
+        self._identity = identity
+        self.host = tls.host if tls is not None else ""
+        """The configured Host header."""
+
+    def without_tls(self) -> "Dialer":
+        """For a CONNECT tunnel, whose client brings its own TLS."""
+        return Dialer(self._connector, None, "", self._identity)
+
+    async def connect(self, protocol: Any, host: str, port: int, alpn: str = "") -> None:
+        """Connect an asyncio protocol, which sees nothing before the peer is verified. Port 0 means a Unix socket. Raises OSError."""
+        connector = self._connector
+        identity = self._identity
+        if identity is None:
+            identity = (await connector.resolve(host, port)).identity if connector.resolve and connector.workload else ""
+        if self._tls is None and not identity:
+            await _open(protocol, host, port, None)
+            return
+        handshake = _Handshake(protocol)
+        sock = None
+        if self._tls is not None:
+            name = self._tls.server_name or self._name or "localhost"  # a Unix socket has no name
+            handshake.wrap(await connector.client_context(self._tls, alpn), name.removesuffix("."))
+        if identity:
+            workload = connector.workload
+            if workload is None:
+                raise OSError("the endpoint requires mTLS, and this agent has no certificate")
+            handshake.wrap(workload.client_context(), "pilotfish", lambda tls: _verify(tls, workload, identity))
+            sock = await connector.hairpin(host, port) if connector.hairpin is not None else None
+        transport = await _open(handshake.protocol, host, port, sock)
+        try:
+            await handshake.finished.wait()
+        except asyncio.CancelledError:
+            transport.abort()
+            raise
+        if handshake.error is not None:
+            raise OSError(f"TLS handshake failed: {handshake.error}")
+
+    async def open_stream(self, host: str, port: int, alpn: str = "") -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Like `asyncio.open_connection`."""
+        streams: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
+        protocol = asyncio.StreamReaderProtocol(asyncio.StreamReader(), lambda reader, writer: streams.append((reader, writer)))
+        await self.connect(protocol, host, port, alpn)
+        return streams[0]
+
+
+PLAIN: Final = Dialer(Connector())
+
+
+class _Handshake:
+    """Stacks TLS layers under a protocol, innermost first."""
+
+    def __init__(self, protocol: Any) -> None:
+        self.protocol = protocol
+        self.finished = asyncio.Event()
+        self.error: OSError | None = None
+
+    def wrap(self, context: ssl.SSLContext, name: str, verify: Callable[[TlsTransport], None] | None = None) -> None:
+        inner = self.protocol
+
+        def established(tls: TlsTransport) -> None:
+            if verify is not None:
+                verify(tls)
+            tls.set_protocol(inner)
+            inner.connection_made(tls)
+            if not isinstance(inner, TlsTransport):
+                self.finished.set()
+
+        self.protocol = TlsTransport(context, name, established, self._failed)
+
+    def _failed(self, error: OSError) -> None:
+        self.error = error
+        self.finished.set()
+
+
+def _verify(tls: TlsTransport, workload: WorkloadTls, expected: str) -> None:
+    found = workload.check(tls.ssl_object.getpeercert())
+    if not identity_matches(expected, found, workload.trust_domain):
+        raise OSError(f"the peer is {found}, expected {expected}")
+    tls.is_tunnel = True
+
+
+async def _open(protocol: Any, host: str, port: int, sock: socket.socket | None) -> asyncio.Transport:
+    loop = asyncio.get_running_loop()
+    if sock is not None:
+        return (await loop.create_unix_connection(lambda: protocol, sock=sock))[0]
+    if port == 0:
+        return (await loop.create_unix_connection(lambda: protocol, host))[0]
+    transport, _ = await loop.create_connection(lambda: protocol, host, port)
+    if not transport.is_closing():
+        enable_keepalive(transport.get_extra_info("socket"))
+    return transport

@@ -1,0 +1,80 @@
+"""TLS contexts that follow their files. New connections use the new certificates, and open ones are unaffected.
+
+No context restricts the key exchange groups, so OpenSSL 3.5 and later negotiate the hybrid post-quantum X25519MLKEM768.
+"""
+
+import ssl
+from pathlib import Path
+from typing import Final
+
+from agent.core.routing.config import UpstreamTls
+from agent.runtime.transport.cert_reload import ReloadingFiles
+from agent.runtime.transport.tls import MutualTls, TlsFiles
+
+MESH_ALPN: Final = "pilotfish-mtls"
+"""Distinguishes a sidecar's handshake from an application's own TLS on the same port."""
+HTTP_ALPN: Final = ("h2", "http/1.1")
+POST_QUANTUM: Final = ssl.OPENSSL_VERSION.startswith("OpenSSL") and ssl.OPENSSL_VERSION_INFO >= (3, 5)
+
+
+def _configure(context: ssl.SSLContext, certificate: str, key: str, alpn: tuple[str, ...]) -> ssl.SSLContext:
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    if certificate:
+        context.load_cert_chain(certificate, key or None, password="")  # never prompt for a passphrase
+    if alpn:
+        context.set_alpn_protocols(alpn)
+    return context
+
+
+class ClientTls(ReloadingFiles):
+    """Originates TLS to an upstream. `alpn` is a comma-separated list."""
+
+    def __init__(self, config: UpstreamTls, alpn: str) -> None:
+        self._config = config
+        self._alpn = tuple(alpn.split(",")) if alpn else ()
+        super().__init__(config.certificate, config.key, config.authorities)
+
+    def read(self) -> None:
+        config = self._config
+        context = ssl.create_default_context(cafile=config.authorities or None)
+        self.context = _configure(context, config.certificate, config.key, self._alpn)
+
+
+class ServerTls(ReloadingFiles):
+    """Terminates TLS. With `authorities`, clients must present a certificate."""
+
+    watch_interval_s = 1.0
+
+    def __init__(self, files: TlsFiles, alpn: tuple[str, ...]) -> None:
+        self._files = files
+        self._alpn = alpn
+        super().__init__(files.certificate, files.key, files.authorities)
+
+    def read(self) -> None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        if self._files.authorities:
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_verify_locations(self._files.authorities)
+        self.context = _configure(context, self._files.certificate, self._files.key, self._alpn)
+
+
+class WorkloadTls(MutualTls):
+    """The workload's X509-SVID, for both ends of sidecar mTLS."""
+
+    watch_interval_s = 1.0
+
+    def read(self) -> None:
+        from cryptography import x509
+
+        try:
+            leaf = x509.load_pem_x509_certificate(Path(self.files.certificate).read_bytes())
+            names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            identity = self.check({"subjectAltName": [("URI", uri) for uri in names.get_values_for_type(x509.UniformResourceIdentifier)]})
+        except (ValueError, x509.ExtensionNotFound, ssl.SSLError) as error:
+            raise OSError(f"{self.files.certificate}: expected a PEM certificate with one SPIFFE ID in {self.trust_domain}") from error
+        super().read()
+        self.server_context().set_alpn_protocols([MESH_ALPN, *HTTP_ALPN])
+        self.client_context().set_alpn_protocols([MESH_ALPN])
+        self.identity = identity
+        self.expires = leaf.not_valid_after_utc.timestamp()

@@ -1,0 +1,31 @@
+"""Agents with file-based SPIFFE identities."""
+
+import contextlib
+import tempfile
+from pathlib import Path
+
+from msgspec.structs import asdict
+
+from tests.harness.agent import AgentProcess
+from tests.harness.net.certificate_authority import Authority
+
+CLIENT, SERVER = "/ns/shop/sa/web", "/ns/shop/sa/orders"
+DOMAIN = "spiffe://cluster.local"
+
+
+def identity(authority, folder, path, **settings):
+    """An `identity` section, with its files in `folder`."""
+    return {**asdict(authority.write(Path(folder), DOMAIN + path)), **settings}
+
+
+@contextlib.contextmanager
+def sidecars(address, **service):
+    """Yields a client's agent and that of the server at `address`, with strict mTLS between them. The service is called `app`."""
+    authority = Authority()
+    with tempfile.TemporaryDirectory() as folder:
+        inbound = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [address], **service}}
+        with AgentProcess({**inbound, "identity": identity(authority, f"{folder}/server", SERVER)}) as server:
+            app = {"hosts": ["*"], "endpoints": server.addresses["ingress"], "identity": SERVER, **service}
+            outbound = {"listen": {"tcp": {"app": "127.0.0.1:0"}}, "services": {"app": app}}
+            with AgentProcess({**outbound, "identity": identity(authority, f"{folder}/client", CLIENT)}) as client:
+                yield client, server
