@@ -1,0 +1,1 @@
+"""The Yjs update format, sync protocol and awareness protocol, without I/O."""

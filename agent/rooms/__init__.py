@@ -1,0 +1,1 @@
+"""Collaboration rooms: Yjs documents that clients edit over WebSocket."""

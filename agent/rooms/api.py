@@ -1,0 +1,82 @@
+"""Room routes on the application API, whose callers are trusted."""
+
+import math
+import time
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from agent.core.schema import COUNT, TEXT, fields, one_of, operation
+from agent.rooms.connection import RoomConnection
+from agent.rooms.hub import RoomHub
+from agent.rooms.tokens import Access, Grant, issue
+from agent.runtime.api.bodies import Body
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.plan import duration
+from agent.runtime.api.router import ALL, ONE
+from agent.runtime.api.server import ApiServer
+from agent.runtime.api.websocket import wants_websocket
+
+NAME_BYTES_MAX: Final = 200
+TOKEN_TTL_MAX_S: Final = 7 * 86_400.0
+
+
+class TokenRequest(Body):
+    room: str
+    access: Access
+    ttl: str | float = "1h"
+
+
+_TOKEN_REQUEST: Final = msgspec.json.Decoder(TokenRequest)
+
+
+def register(server: ApiServer, hub: RoomHub) -> None:
+    server.router.add("GET", "rooms", ONE, _connect, hub, whole_path=True, endless=True)
+    server.router.add("POST", "room-tokens", ALL, _issue_token, hub)
+    server.documents.append(_openapi)
+
+
+def requested_room(call: Call) -> str:
+    """The room that a WebSocket handshake names. Raises ApiError."""
+    if not wants_websocket(call.plan.sender.head):
+        raise ApiError(400, "bad_request", "a room is a WebSocket: connect with y-websocket or the SDK's rooms.join", "no")
+    return _checked_name(call.plan.name.decode(errors="surrogateescape"))
+
+
+def _checked_name(name: str) -> str:
+    if not name.isprintable() or not 0 < len(name.encode()) <= NAME_BYTES_MAX:
+        raise bad("room", name, f"1 to {NAME_BYTES_MAX} bytes of printable UTF-8")
+    return name
+
+
+def _connect(hub: RoomHub, call: Call) -> None:
+    call.become(RoomConnection(call, hub, partial(Grant, requested_room(call))))
+
+
+def _issue_token(hub: RoomHub, call: Call) -> None:
+    if hub.config.browser is None:
+        raise ApiError(400, "bad_request", "room tokens need `rooms.browser` in the agent's configuration", "no")
+    request = call.read_body(_TOKEN_REQUEST)
+    expires_at = math.ceil(time.time() + duration("ttl", request.ttl, TOKEN_TTL_MAX_S))
+    token = issue(Grant(_checked_name(request.room), request.access, expires_at), hub.config.browser.secrets[0])
+    call.answer({"token": token, "expires_at": expires_at})
+
+
+def _openapi() -> dict[str, Any]:
+    connect = operation("Join a room with the y-websocket protocol", {400: "Refusal"}, path={"name": "The room"})
+    connect["responses"]["101"] = {"description": "WebSocket"}
+    token = operation("Issue a token for the browser listener", {200: "RoomToken", 400: "Refusal"}, body="RoomTokenRequest")
+    return {
+        "paths": {
+            "/v1/rooms/{name}": {"get": {**connect, "operationId": "join_room"}},
+            "/v1/room-tokens": {"post": {**token, "operationId": "issue_room_token"}},
+        },
+        "components": {
+            "schemas": {
+                "RoomTokenRequest": fields(room=TEXT, access=one_of("read", "write"), ttl_={"type": ["string", "number"]}),
+                "RoomToken": fields(token=TEXT, expires_at=COUNT),
+            }
+        },
+    }

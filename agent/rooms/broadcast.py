@@ -1,0 +1,49 @@
+"""Sends a room's edits and presence to its clients, in batches while the room is busy."""
+
+import asyncio
+from typing import Final
+
+from agent.core.yjs.awareness import State, encode_states
+from agent.core.yjs.messages import Kind
+from agent.rooms.frames import frame
+from agent.rooms.interfaces import Client
+from agent.rooms.saver import merge
+
+PAUSE_PER_CLIENT_S: Final = 0.001
+"""Socket writes dominate the cost, so larger rooms pause longer between broadcasts. An edit in a quiet room is sent at once."""
+PAUSE_MAX_S: Final = 1 / 30
+
+
+class Broadcaster:
+    def __init__(self) -> None:
+        self.clients: set[Client] = set()
+        self._loop = asyncio.get_running_loop()
+        self._updates: list[bytes] = []
+        self._states: dict[int, State] = {}
+        self._scheduled = False
+        self._next_at = 0.0
+
+    def send_update(self, update: bytes) -> None:
+        self._updates.append(update)
+        self._schedule()
+
+    def send_presence(self, states: list[State]) -> None:
+        if states:
+            self._states.update((state.client, state) for state in states)
+            self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_at(self._next_at, self._flush)
+
+    def _flush(self) -> None:
+        updates, self._updates = self._updates, []
+        states, self._states = self._states, {}
+        self._scheduled = False
+        self._next_at = self._loop.time() + min(PAUSE_PER_CLIENT_S * len(self.clients), PAUSE_MAX_S)
+        frames = frame(Kind.UPDATE, merge(updates)) if updates else b""
+        if states:
+            frames += frame(Kind.AWARENESS, encode_states(states.values()))
+        for client in tuple(self.clients):
+            client.write(frames)

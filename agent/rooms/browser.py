@@ -1,0 +1,42 @@
+"""The listener for browsers. It serves only rooms, and checks each connection's Origin and token."""
+
+from functools import partial
+from typing import Final
+
+from agent.core.http.head import RequestHead
+from agent.rooms.api import requested_room
+from agent.rooms.config import RoomsBrowserConfig
+from agent.rooms.connection import RoomConnection
+from agent.rooms.hub import RoomHub
+from agent.rooms.interfaces import CloseCode, RoomError
+from agent.rooms.tokens import Grant, verify
+from agent.runtime.api.call import Call
+from agent.runtime.api.config import ApiConfig
+from agent.runtime.api.router import ONE, Router
+from agent.runtime.api.server import ApiServer
+
+HANDSHAKE_S: Final = 10.0
+
+
+class BrowserListener(ApiServer):
+    def __init__(self, config: RoomsBrowserConfig, hub: RoomHub) -> None:
+        super().__init__(ApiConfig(listen=config.listen, connections_max=config.connections_max, body_bytes_max=1, keep_alive=HANDSHAKE_S))
+        self._hub = hub
+        self._secrets = config.secrets
+        self._origins = {origin.lower().encode() for origin in config.origins}
+        self.router = Router()
+        self.router.add("GET", "rooms", ONE, BrowserListener._connect, self, whole_path=True, endless=True)
+
+    def _check_sender(self, head: RequestHead) -> None:
+        """Any Host may name a public listener. `_authorize` checks the Origin."""
+
+    def _connect(self, call: Call) -> None:
+        origin, token = call.plan.sender.head.get(b"origin"), call.plan.parameters.get("token", b"")
+        connection = RoomConnection(call, self._hub, partial(self._authorize, requested_room(call), origin, token))
+        call.plan = self.no_plan  # a browser's headers would otherwise stay in memory as long as the connection
+        call.become(connection)
+
+    def _authorize(self, room: str, origin: bytes | None, token: bytes) -> Grant:
+        if origin is not None and origin.lower() not in self._origins:
+            raise RoomError(CloseCode.FORBIDDEN, "the page's origin is not in rooms.browser.origins")
+        return verify(token, room, self._secrets)

@@ -1,0 +1,29 @@
+"""Settings of collaboration rooms."""
+
+from msgspec import Struct
+
+from agent.core.units import Address, Duration, Positive, Size
+
+
+class RoomsBrowserConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A listener that serves only rooms, to clients with a room token. It speaks plain HTTP: terminate TLS in front of it."""
+
+    listen: Address = "0.0.0.0:15031"
+    """The listener's address."""
+    origins: tuple[str, ...] = ()
+    """The sites whose pages may connect, such as ``https://app.example.com``. Clients that send no Origin need only a token."""
+    secrets: tuple[str, ...] = ()
+    """Token secrets of at least 32 characters, the same on every agent. The first signs and all verify."""
+    connections_max: Positive = 16_384
+    """Further connections get 503."""
+
+
+class RoomsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Yjs rooms, which every agent with `documents` serves at ``/v1/rooms/NAME``. Changes need a restart."""
+
+    size_max: Size = 1024 * 1024
+    """The largest encoded document, and the largest update. A loaded room can take 20 times its encoded size in memory."""
+    idle: Duration = 30.0
+    """How long a room stays in memory after its last client leaves."""
+    browser: RoomsBrowserConfig | None = None
+    """The listener for browsers; off by default."""

@@ -1,0 +1,237 @@
+"""One client's WebSocket to a room: the y-websocket protocol, access checks and backpressure."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from agent.core.yjs.awareness import State, decode_states, encode_states
+from agent.core.yjs.encoding import MalformedError
+from agent.core.yjs.messages import Kind, decode
+from agent.core.yjs.update import Update
+from agent.rooms.frames import KEEP_ALIVE, frame
+from agent.rooms.hub import RoomHub
+from agent.rooms.interfaces import CloseCode, RoomError
+from agent.rooms.room import INLINE_BYTES_MAX, Room
+from agent.rooms.tokens import Grant
+from agent.runtime.api.call import Call
+from agent.runtime.api.websocket import WebSocket
+from agent.runtime.wheel import Alarm
+
+HEARTBEAT_S: Final = 15.0
+MISSED_HEARTBEATS_MAX: Final = 3
+BACKLOG_BYTES_MAX: Final = 1024 * 1024
+"""Sent to a client after its socket filled up."""
+SYNCS_PER_HEARTBEAT_MAX: Final = 100
+"""A small sync request makes the agent encode the whole document."""
+TIME_SLICE_S: Final = 0.005
+CLOSE_S: Final = 30.0
+"""Time for the client to read the close frame."""
+
+
+class RoomConnection(WebSocket):
+    """`authorize` runs after the handshake, because browsers can read a close code but not an HTTP status."""
+
+    _grant: Grant
+    _room: Room
+
+    def __init__(self, call: Call, hub: RoomHub, authorize: Callable[[], Grant]) -> None:
+        super().__init__(call, INLINE_BYTES_MAX)
+        self._hub = hub
+        self._authorize = authorize
+        self._alarm = Alarm(self._on_alarm)
+        self._joined = False
+        self._fragments = bytearray()
+        self._yield_at = 0.0
+        self._backlog: int | None = None
+        self._missed_heartbeats = 0
+        self._syncs = 0
+        self._awaiting_sync = False
+        self._next_flush: bytes | None = None
+        self._flushing = False
+
+    # -- lifecycle
+
+    def begin(self, transport: asyncio.Transport) -> None:
+        super().begin(transport)
+        try:
+            self._grant = self._authorize()
+        except RoomError as error:
+            self.close(error.code, error.reason)
+            return
+        self._schedule_heartbeat()
+        self._pause()
+        self._room = self._hub.open(self._grant.room)
+        self._joined = True
+        self._room.join(self)
+
+    def on_loaded(self) -> None:
+        self._request_sync()
+        self._resume()
+
+    def end(self) -> None:
+        self.close(CloseCode.GOING_AWAY, "the agent is stopping")
+
+    def close(self, code: int, reason: str) -> None:
+        if not self.over:
+            self._hub.stats.closes[int(code)] += 1
+            super().close(int(code), reason)
+
+    def on_closing(self) -> None:
+        self._leave()
+        self._hub.wheel.arm(self._alarm, self._hub.loop.time() + CLOSE_S)
+
+    def close_transport(self) -> None:
+        """Keep reading until the client closes: unread data would reset the connection, and the close code could be lost."""
+        self.transport.resume_reading()
+        self.transport.write_eof()
+
+    def on_gone(self) -> None:
+        self.over = True
+        self._leave()
+        self._hub.wheel.release(self._alarm)
+
+    def _leave(self) -> None:
+        if self._joined:
+            self._joined = False
+            self._room.leave(self)
+
+    def _schedule_heartbeat(self) -> None:
+        self._hub.wheel.arm(self._alarm, self._hub.loop.time() + min(HEARTBEAT_S, max(0.0, self._grant.expires_at - time.time())))
+
+    def _on_alarm(self, now: float) -> None:
+        if self.over:
+            self.transport.abort()
+        elif time.time() >= self._grant.expires_at:
+            self.close(CloseCode.UNAUTHORIZED, "the token has expired")
+        elif self._missed_heartbeats >= MISSED_HEARTBEATS_MAX:
+            self.close(CloseCode.TOO_SLOW, "the client does not answer pings")
+        else:
+            self._missed_heartbeats += 1
+            self._syncs = 0
+            self._schedule_heartbeat()
+            self.write(KEEP_ALIVE)
+
+    # -- output
+
+    def on_writable(self, writable: bool) -> None:
+        self._backlog = None if writable else 0
+
+    def write(self, frames: bytes) -> None:
+        if self._backlog is not None:
+            self._add_backlog(len(frames))
+        if not (self.over or self.transport.is_closing()):
+            self.transport.write(frames)
+
+    def _add_backlog(self, size: int) -> None:
+        self._backlog = (self._backlog or 0) + size
+        if self._backlog > BACKLOG_BYTES_MAX:
+            self.close(CloseCode.TOO_SLOW, "the client reads too slowly")
+
+    def _request_sync(self) -> None:
+        self._awaiting_sync = True
+        self.write(frame(Kind.SYNC_REQUEST, self._room.replica.state_vector()))
+
+    def _send_presence(self, states: list[State]) -> None:
+        if states:
+            self.write(frame(Kind.AWARENESS, encode_states(states)))
+
+    # -- input
+
+    def on_data(self, data: bytes) -> None:
+        self._missed_heartbeats = 0
+        self._yield_at = time.monotonic() + TIME_SLICE_S
+        if self._backlog is not None:
+            self._add_backlog(len(data))  # it may be pings, whose replies queue up too
+        super().on_data(data)
+
+    def on_text(self, text: str) -> None:
+        self.close(CloseCode.MALFORMED, "expected binary y-websocket messages")
+
+    def on_binary(self, fragment: bytes, last: bool) -> None:
+        self._fragments += fragment
+        if len(self._fragments) > self._hub.config.size_max:
+            self._fragments.clear()
+            self.close(CloseCode.TOO_LARGE, f"the message exceeds rooms.size_max ({self._hub.config.size_max} bytes)")
+        elif last:
+            message = bytes(self._fragments)
+            self._fragments.clear()
+            self._guarded(partial(self._handle, message))
+            if not (self.paused or self.over) and time.monotonic() > self._yield_at:
+                self._pause()  # a burst must not hold up other connections
+                self._hub.loop.call_soon(self._resume)
+
+    def _pause(self) -> None:
+        self.paused = True
+        self.transport.pause_reading()
+
+    def _resume(self) -> None:
+        self.paused = False
+        if not self.over:
+            self.transport.resume_reading()
+            self.on_data(b"")
+
+    def _guarded(self, step: Callable[[], None]) -> None:
+        try:
+            if not self.over:
+                step()
+        except MalformedError as error:
+            self.close(CloseCode.MALFORMED, f"malformed message: {error}")
+        except RoomError as error:
+            self.close(error.code, error.reason)
+
+    def _handle(self, message: bytes) -> None:
+        kind, payload = decode(message)
+        room = self._room
+        if kind is Kind.AWARENESS:
+            states = decode_states(payload)
+            room.set_presence(self, states)
+            self._send_presence(room.awareness.departures(states))
+        elif kind is Kind.QUERY_AWARENESS:
+            self._send_presence(room.awareness.present())
+        elif kind is Kind.SYNC_REQUEST:
+            self._sync(payload)
+        elif kind is Kind.FLUSH:
+            self._next_flush = payload
+            self._flush()
+        elif len(payload) <= INLINE_BYTES_MAX:
+            self._edit(kind, Update(payload))
+        else:
+            self._pause()
+            self._hub.loop.run_in_executor(None, Update, payload).add_done_callback(partial(self._on_parsed, kind))
+
+    def _on_parsed(self, kind: Kind, parsed: "asyncio.Future[Update]") -> None:
+        parsed.exception()  # marks it as retrieved, in case the client has left
+        self._guarded(lambda: self._edit(kind, parsed.result()))
+        self._resume()
+
+    def _sync(self, state_vector: bytes) -> None:
+        self._syncs += 1
+        if self._syncs > SYNCS_PER_HEARTBEAT_MAX:
+            raise RoomError(CloseCode.UNAVAILABLE, "too many sync requests")
+        self._room.broadcaster.clients.add(self)  # only now, so that no update arrives before the edits it depends on
+        self._send_presence(self._room.awareness.present())
+        self.write(frame(Kind.SYNC_RESPONSE, self._room.replica.diff(state_vector)))
+
+    def _edit(self, kind: Kind, update: Update) -> None:
+        if self._grant.access == "read":
+            # Readers also send what they already have, when they sync or load an offline copy.
+            if kind is Kind.UPDATE and (not update.blocks or update.inserts_after(self._room.replica.clocks)):
+                raise RoomError(CloseCode.FORBIDDEN, "the token is read-only")
+        elif not self._room.edit(update) and kind is Kind.UPDATE and not self._awaiting_sync:
+            self._request_sync()  # the client has the missing edits
+        if kind is Kind.SYNC_RESPONSE:
+            self._awaiting_sync = False
+            self._flush()
+
+    def _flush(self) -> None:
+        """Confirm the latest flush request once the client's edits are durable. That also confirms its earlier requests."""
+        if self._next_flush is not None and not (self._awaiting_sync or self._flushing):
+            payload, self._next_flush, self._flushing = self._next_flush, None, True
+            self._room.saver.when_saved(partial(self._on_saved, payload))
+
+    def _on_saved(self, payload: bytes) -> None:
+        self._flushing = False
+        self.write(frame(Kind.FLUSH, payload))
+        self._flush()

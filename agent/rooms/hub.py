@@ -1,0 +1,52 @@
+"""An agent's loaded rooms."""
+
+import asyncio
+from typing import Final
+
+from agent.rooms.config import RoomsConfig
+from agent.rooms.interfaces import CloseCode, RoomStore
+from agent.rooms.room import Room
+from agent.rooms.stats import RoomStats
+from agent.runtime.log import Logger
+from agent.runtime.wheel import TimerWheel
+
+FINAL_SAVE_S: Final = 5.0
+SWEEP_S: Final = 5.0
+
+
+class RoomHub:
+    def __init__(self, config: RoomsConfig, store: RoomStore, wheel: TimerWheel, log: Logger) -> None:
+        self.config = config
+        self.loop = asyncio.get_running_loop()
+        self.wheel = wheel
+        self.stats = RoomStats()
+        self.rooms: dict[str, Room] = {}
+        self._store = store
+        self._log = log
+        self._sweep_at = 0.0
+
+    def open(self, name: str) -> Room:
+        """Return the room, which may still be loading."""
+        room = self.rooms.get(name)
+        if room is None or room.closed:
+            room = self.rooms[name] = Room(name, self._store, self.config.size_max, self.stats, self._log)
+        return room
+
+    def tick(self, now: float) -> None:
+        """Expire presence, and unload idle rooms whose edits are saved."""
+        if now < self._sweep_at:
+            return
+        self._sweep_at = now + min(SWEEP_S, self.config.idle)
+        for room in tuple(self.rooms.values()):
+            room.expire_presence(now)
+            if not room.clients and not room.saver.unsaved_bytes and now - room.last_left_at >= self.config.idle:
+                room.close(CloseCode.GOING_AWAY, "the room is idle")
+            if room.closed:
+                del self.rooms[room.name]
+
+    async def stop(self) -> None:
+        """Save the remaining edits. Call it after the listeners have stopped."""
+        if saving := [room.saver.task for room in self.rooms.values() if room.saver.task is not None]:
+            await asyncio.wait(saving, timeout=FINAL_SAVE_S)
+        for room in self.rooms.values():
+            room.close(CloseCode.GOING_AWAY, "the agent is stopping")

@@ -1,0 +1,55 @@
+"""What a room needs from storage and from its clients, and the reasons for closing a connection."""
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Protocol
+
+
+class CloseCode(IntEnum):
+    """y-websocket 3.1 stops reconnecting after codes 4400 to 4499."""
+
+    GOING_AWAY = 1001
+    UNAVAILABLE = 1013
+    MALFORMED = 4400
+    UNAUTHORIZED = 4401
+    FORBIDDEN = 4403
+    DELETED = 4410
+    TOO_LARGE = 4413
+    TOO_SLOW = 4508
+
+
+class RoomError(Exception):
+    """Closes the connections that it concerns."""
+
+    def __init__(self, code: CloseCode, reason: str) -> None:
+        super().__init__(reason)
+        self.code = code
+        self.reason = reason
+
+
+class Client(Protocol):
+    def write(self, frames: bytes) -> None: ...
+    def close(self, code: int, reason: str) -> None: ...
+    def on_loaded(self) -> None: ...
+
+
+class Subscriber(Protocol):
+    def on_stored(self, update: bytes) -> None:
+        """An update reached storage. Duplicates and any order are allowed."""
+
+    def on_presence(self, payload: bytes) -> None:
+        """Another agent called `publish_presence`."""
+
+    def on_deleted(self) -> None: ...
+
+
+class RoomStore(Protocol):
+    """Durable, replicated storage. The coroutines raise RoomError."""
+
+    def subscribe(self, name: str, subscriber: Subscriber) -> Callable[[], None]:
+        """Returns the function that ends the subscription."""
+
+    async def load(self, name: str) -> list[bytes]: ...
+    async def append(self, name: str, update: bytes) -> None: ...
+    def publish_presence(self, name: str, payload: bytes) -> None:
+        """Send to the room's subscribers on other agents, without storing or retrying."""
