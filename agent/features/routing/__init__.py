@@ -1,0 +1,1 @@
+"""Load-balancing decisions for applications that connect to endpoints themselves."""
