@@ -25,6 +25,7 @@ from pilotfish.errors import (
     WaitOver,
 )
 from pilotfish.objects import Object, Put
+from pilotfish.scenes import SceneEvent, SceneState
 from pilotfish.sync import Sidecar
 from pilotfish.types import Consistency, Event, Holder, Item, LeaseInfo, Page, Written
 
@@ -56,6 +57,8 @@ __all__ = [
     "OutcomeUnknown",
     "Page",
     "Put",
+    "SceneEvent",
+    "SceneState",
     "Sidecar",
     "SidecarError",
     "TooLarge",

@@ -18,6 +18,8 @@ from pilotfish.kv import Kv
 from pilotfish.leases import Leases
 from pilotfish.locks import Election, Leadership, Lock
 from pilotfish.objects import Objects
+from pilotfish.rooms import Rooms
+from pilotfish.scenes import Scene
 from pilotfish.transport import Api
 from pilotfish.types import Scope
 
@@ -55,6 +57,7 @@ class AsyncSidecar:
         self.kv = Kv(self._api)
         self.leases = Leases(self._api)
         self.objects = Objects(self._api)
+        self.rooms = Rooms(self._api)
         self.cache = Cache(self._admin)
         self.cluster = Cluster(self._admin)
 
@@ -78,6 +81,10 @@ class AsyncSidecar:
     def barrier(self, name: str, parties: int, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Barrier:
         """Return one participant's handle on a barrier of `parties` participants. Each task needs its own handle."""
         return Barrier(self._api, name, parties, ttl_s, wait_s, self._owner)
+
+    def scene(self, name: str) -> Scene:
+        """Return a totally ordered event log with turn-taking."""
+        return Scene(self._api, name)
 
     # -- status
 

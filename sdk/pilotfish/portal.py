@@ -56,6 +56,10 @@ class Portal:
             future.cancel()
             raise
 
+    async def run_async(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, without blocking the caller's event loop."""
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._running()))
+
     def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
         """Iterate lazily over an async iterator."""
 

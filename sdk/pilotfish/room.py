@@ -15,7 +15,7 @@ from pilotfish.transport import Api
 class Room:
     """A live copy of a room. Reads and edits are local and immediate, and edits made while disconnected merge on reconnection.
 
-    A `field` is the name that JavaScript passes to `getText`, `getArray` or `getMap`. Numbers are JavaScript's, and may come back as floats.
+    A `field` is the name that JavaScript passes to `getText`, `getArray` or `getMap`. Integers may come back as floats.
     """
 
     def __init__(self, api: Api, name: str) -> None:

@@ -74,7 +74,9 @@ class Scene:
         if isinstance(players, str):
             raise TypeError(f"players: found {players!r}, expected a list of names")
         order = tuple(players)
-        return await self._append("turns", None, list(order), lambda state: replace(state, players=order, turn=state.turn + 1, turn_s=turn_s))
+        return await self._append(
+            "turns", None, list(order), lambda state: replace(state, players=order, turn=state.turn + 1, turn_s=turn_s)
+        )
 
     async def post(self, author: str, data: object) -> SceneEvent:
         """Append a JSON value, such as narration, regardless of the turn."""

@@ -14,6 +14,7 @@ from pilotfish import leases as async_leases
 from pilotfish.portal import Portal
 from pilotfish.sync_kv import Kv
 from pilotfish.sync_objects import Objects
+from pilotfish.sync_rooms import Rooms, Scene
 from pilotfish.types import Consistency, Holder, LeaseInfo, Octets, Scope
 
 
@@ -300,6 +301,7 @@ class Sidecar:
         self.kv = Kv(self._portal, self._async.kv)
         self.leases = Leases(self._portal, self._async.leases)
         self.objects = Objects(self._portal, self._async.objects)
+        self.rooms = Rooms(self._portal, self._async.rooms)
         self.cache = Cache(self._portal, self._async.cache)
         self.cluster = Cluster(self._portal, self._async.cluster)
 
@@ -316,6 +318,10 @@ class Sidecar:
     def barrier(self, name: str, parties: int, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Barrier:
         """Return one participant's handle on a barrier of `parties` participants. Each thread needs its own handle."""
         return Barrier(self._portal, self._async.barrier(name, parties, ttl_s=ttl_s, wait_s=wait_s))
+
+    def scene(self, name: str) -> Scene:
+        """Return a totally ordered event log with turn-taking."""
+        return Scene(self._portal, self._async.scene(name))
 
     def status(self) -> dict[str, Any]:
         """Return the agent's local view of the consensus group."""

@@ -117,6 +117,12 @@ class Transport:
             raise error_of(response.status, _parsed(body), Item.of)
         return response
 
+    async def websocket(self, path: str, heartbeat_s: float) -> aiohttp.ClientWebSocketResponse:
+        """Open a WebSocket. Raises aiohttp's exceptions or TimeoutError."""
+        async with asyncio.timeout(self.timeout_s):
+            timeout = aiohttp.ClientWSTimeout(ws_close=CLOSE_S)
+            return await self._session(True).ws_connect(self.url(path, {}), timeout=timeout, heartbeat=heartbeat_s, max_msg_size=0)
+
     async def ask(
         self, call: Call, timeout_s: float | None, *, again: bool = True, waits_s: float = 0.0, tells_server: bool = True
     ) -> Answer:

@@ -32,6 +32,8 @@ class WebSocket(ABC):
         self._accept = base64.b64encode(hashlib.sha1(key + _GUID, usedforsecurity=False).digest())
         self.transport: Any = None
         self.over = False
+        self.paused = False
+        """While set, received frames stay buffered. Clear it and call `on_data(b"")` to continue."""
         self._connection = Connection(ConnectionType.SERVER)
         self._message: list[str] = []
         self._message_size = 0
@@ -64,9 +66,11 @@ class WebSocket(ABC):
             return
         try:
             self._connection.receive_data(data)
+            if self.paused:
+                return
             for event in self._connection.events():
                 self._on_event(event)
-                if self.over:
+                if self.over or self.paused:
                     return
         except RemoteProtocolError as error:
             self.close(1002, str(error)[:100])
@@ -108,4 +112,7 @@ class WebSocket(ABC):
         if not self.over:
             self.on_closing()
             self.over = True
-            self.transport.close()
+            self.close_transport()
+
+    def close_transport(self) -> None:
+        self.transport.close()
