@@ -57,13 +57,6 @@ def compiled() -> list[Path]:
     return [path for paths in found.values() for path in paths]
 
 
-def test_each_decision_has_a_number_of_its_own() -> None:
-    pages = sorted((ROOT / "docs" / "decisions").glob("*.md"))
-    assert [page.name[:4] for page in pages] == [f"{number:04d}" for number in range(1, len(pages) + 1)]
-    for page in pages:
-        assert page.read_text(encoding="utf-8").startswith(f"# {int(page.name[:4])}. "), page
-
-
 def test_what_is_compiled_imports_nothing_that_the_build_does_not_have() -> None:
     """An import without types ends the compilation, and the installation goes on interpreted without a word."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))

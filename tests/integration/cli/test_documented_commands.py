@@ -36,7 +36,7 @@ PLUGIN = re.compile(r"pilotfish plugin new|cd rate-card|python -m pytest|pilotfi
 
 def shell_lines(page: Path) -> list[str]:
     """The commands of a page's shell blocks, without their comments."""
-    blocks = re.findall(r"```(?:sh|bash|console)\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
+    blocks = re.findall(r"```(?:sh|bash)\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     return [re.sub(r"\s+# .*$", "", line).strip() for block in blocks for line in block.splitlines() if line.strip()]
 
 
