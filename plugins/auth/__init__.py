@@ -19,7 +19,9 @@ from plugins.auth.tokens import TokenChecker, TokenError
 _TOKEN = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _VISIBLE = "".join(chr(code) for code in range(33, 127) if chr(code) != "%")
 _PARAMETERS = re.compile(r";[^/]*+")
-_PASSING = ("exp", "iat", "nbf", "jti")
+_REGISTERED_PER_TOKEN = frozenset({"exp", "iat", "nbf", "jti"})
+_PROVIDER_PER_TOKEN = frozenset({"nonce", "at_hash", "c_hash", "s_hash", "uti", "aio", "rh", "xms_ftd", "origin_jti", "event_id"})
+"""Opaque values that OpenID Connect, Microsoft Entra ID and Amazon Cognito change from token to token."""
 
 
 class Caller:
@@ -43,6 +45,8 @@ class Auth(Plugin):
         if self.ring is None and self.checker is None:
             raise ValueError("found neither api_keys nor jwt, expected at least one of them")
         self.own_headers = _own_headers(config)
+        forwarded = config.jwt.claims_to_headers if config.jwt is not None else {}
+        self._unkeyed_claims = _REGISTERED_PER_TOKEN | _PROVIDER_PER_TOKEN.difference(forwarded)
         self._plain_names = frozenset(name.replace("_", "-") for name in self.own_headers)
         self._files = [file for file in _files(config) if file]
         self._mark = self._look()
@@ -88,7 +92,7 @@ class Auth(Plugin):
             headers[config.api_keys.identity_header] = _as_text(caller.identity)
         if config.strip_credentials:
             removed += _stripped(config, request, headers)
-        key = _cache_key(caller) if config.cache == "per-identity" else ""
+        key = _cache_key(caller, self._unkeyed_claims) if config.cache == "per-identity" else ""
         return RequestChanges(set_headers=headers, remove_headers=tuple(removed), cache_key=key)
 
     def _caller(self, request: RequestView) -> Caller | None:
@@ -235,14 +239,20 @@ def _concerns(rule: Access, request: RequestView) -> bool:
 
 
 def _allows(rule: Access, caller: Caller) -> bool:
-    if rule.identities and caller.identity not in rule.identities:
+    if rule.identities and not (caller.identity in rule.identities if caller.claims is None else _listed(caller.identity, rule.identities)):
         return False
     for claim, wanted in rule.claims.items():
         value = _claim(caller.claims or {}, claim)
-        held = value.split() if claim == "scope" and isinstance(value, str) else value if isinstance(value, list) else [value]
-        if not any(_as_text(item) in wanted for item in held if item is not None):
+        held = value.split() if claim in ("scope", "scp") and isinstance(value, str) else value if isinstance(value, list) else [value]
+        if not any(_listed(_as_text(item), wanted) for item in held if item is not None):
             return False
     return True
+
+
+def _listed(encoded: str, allowed: tuple[str, ...]) -> bool:
+    """Whether a claim value from `_as_text` is listed, either percent-encoded or as plain text without escapes."""
+    plain = unquote(encoded)
+    return encoded in allowed or (plain in allowed and unquote(plain) == plain)
 
 
 def _claim(claims: dict[str, Any], name: str) -> Any:
@@ -263,12 +273,12 @@ def _as_text(value: Any) -> str:
     return text if clean else quote(text, safe=_VISIBLE)
 
 
-def _cache_key(caller: Caller) -> str:
+def _cache_key(caller: Caller, unkeyed: frozenset[str]) -> str:
     """Same for one caller's requests, also under a renewed token; different where any claim is that an upstream could act on."""
     if caller.claims is None:
         return "key:" + caller.identity
-    lasting = {name: value for name, value in caller.claims.items() if name not in _PASSING}
-    return "jwt:" + hashlib.sha256(json.dumps(lasting, sort_keys=True).encode("utf-8")).hexdigest()
+    lasting = {name: value for name, value in caller.claims.items() if name not in unkeyed}
+    return "jwt:" + hashlib.sha256(json.dumps([caller.identity, lasting], sort_keys=True).encode("utf-8")).hexdigest()
 
 
 def _quotable(text: str) -> str:

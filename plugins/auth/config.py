@@ -65,7 +65,7 @@ class Access(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     identities: tuple[str, ...] = ()
     """Callers that are let in; empty: any that meets `claims`."""
     claims: dict[str, tuple[str, ...]] = {}
-    """Claim to values of which it must be or hold one; ``scope`` is split at spaces. A caller with an API key has no claims."""
+    """Each claim must equal or contain one of its values. ``scope`` and ``scp`` are split at spaces. API keys have no claims."""
 
 
 class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

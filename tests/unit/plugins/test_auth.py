@@ -333,3 +333,25 @@ def test_the_last_api_key_can_be_revoked(tmp_path):
     keys.write_text("# revoked")
     plugin.on_tick(1.0)
     assert refused(plugin.on_request(request))[0] == 401
+
+
+@pytest.mark.parametrize(
+    ("rule", "claims", "allowed"),
+    [
+        ({"claims": {"scp": ["write"]}}, {"scp": "read write"}, True),
+        ({"claims": {"scp": ["write"]}}, {"scp": "read overwrite"}, False),
+        ({"claims": {"groups": ["Büro"]}}, {"groups": ["Büro"]}, True),
+        ({"claims": {"groups": ["B%C3%BCro"]}}, {"groups": ["Büro"]}, True),
+        ({"claims": {"groups": ["Büro", "B%C3%BCro"]}}, {"groups": ["B%C3%BCro"]}, False),
+        ({"identities": ["größe"]}, {"sub": "größe"}, True),
+    ],
+)
+def test_rules_match_provider_claims(rule, claims, allowed):
+    result = auth({"jwt": HS, "rules": [rule]}).on_request(view("/", bearer(token(claims))))
+    assert isinstance(result, RequestChanges) == allowed
+
+
+@pytest.mark.parametrize(("extra", "keys"), [({}, 1), ({"claims_to_headers": {"uti": "X-Token"}}, 2), ({"identity_claim": "uti"}, 2)])
+def test_per_token_claims_split_the_cache_only_if_used(extra, keys):
+    plugin = auth({"jwt": {**HS, **extra}})
+    assert len({admitted(plugin.on_request(view("/", bearer(token({"uti": uti}))))).cache_key for uti in "ab"}) == keys
