@@ -27,6 +27,7 @@ from agent.core.layered import mark_explicit
 from agent.core.routing.effective import with_effective_routes
 from agent.core.routing.overrides import parse_overrides
 from agent.framework.config import Settings
+from agent.framework.spec import resolve
 from agent.runtime.log import Logger
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
@@ -196,6 +197,9 @@ def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
     if document is None:
         raise ConfigError(source, _explained(walker, text))
     origins = _override(walker, document, environ)
+    for spec in FEATURES:
+        if spec.env_defaults and isinstance(section := document.get(spec.name), dict):
+            walker.warnings += [Problem(spec.name, message) for message in resolve(spec.env_defaults)(section, environ)]
     walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in normalize(document)]
     problems = walker.problems
     try:

@@ -8,6 +8,7 @@ import contextlib
 import gzip
 import random
 import ssl
+import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
@@ -15,6 +16,7 @@ from typing import Any, Final
 import aiohttp
 from yarl import URL
 
+from agent.core.http.dates import parse_http_date
 from agent.runtime.log import Logger
 from agent.runtime.otlp import wire
 from agent.runtime.otlp.config import TracingConfig
@@ -25,6 +27,7 @@ AGAIN: Final = frozenset({429, 502, 503, 504})
 """OTLP/HTTP, "Retryable Response Codes": after any other the same is not sent again."""
 PAUSE_S: Final = 0.5
 PAUSE_MAX_S: Final = 30.0
+RETRY_AFTER_MAX_S: Final = 600.0
 LAST_S: Final = 2.0
 """What waits when the agent stops has so long to leave."""
 ANSWER_BYTES_MAX: Final = 65_536
@@ -39,6 +42,12 @@ def headers_of(path: str) -> dict[str, str]:
         lines = file.read(FILE_CHARACTERS_MAX).splitlines()
     pairs = (line.partition(":") for line in lines if ":" in line)
     return {name.strip(): value.strip() for name, _, value in pairs}
+
+
+def retry_after_s(value: str) -> float:
+    """A Retry-After value, in seconds or as an HTTP date, as a bounded delay."""
+    delay = float(value) if value.isdecimal() else (parse_http_date(value.encode("ascii", "replace")) or 0) - time.time()
+    return min(max(delay, 0.0), RETRY_AFTER_MAX_S)
 
 
 class Exporter:
@@ -107,19 +116,19 @@ class Exporter:
     async def _export(self, patience_s: float) -> bool:
         """One batch, until it is taken, refused or given up."""
         batch = [self.waiting.popleft() for _ in range(min(len(self.waiting), self.config.batch_max))]
-        taken = False
+        rejected = None
         try:
-            taken = await self._deliver(await self._body(batch), patience_s)
+            rejected = await self._deliver(await self._body(batch), patience_s)
         except asyncio.CancelledError:
             self.waiting.extendleft(reversed(batch))  # whoever stops this tries once more
             raise
         except Exception as error:  # a fault of the agent's own must not end the exporting
             self.log.error("spans could not be made", error=f"{type(error).__name__}: {error}")
-        if taken:
-            self.sent += len(batch)
-        else:
-            self.failed += len(batch)
-        return taken
+        # The collector does not identify rejected spans, so each counts as one failed request.
+        failed = len(batch) if rejected is None else min(rejected, len(batch))
+        self.sent += len(batch) - failed
+        self.failed += failed
+        return rejected is not None
 
     async def _body(self, batch: list[Any]) -> bytes:
         spans: list[bytes] = []
@@ -130,32 +139,33 @@ class Exporter:
         body = wire.request(self.resource, *self.scope, spans)
         return await asyncio.to_thread(gzip.compress, body, 3) if self.config.compression else body
 
-    async def _deliver(self, body: bytes, patience_s: float) -> bool:
+    async def _deliver(self, body: bytes, patience_s: float) -> int | None:
+        """Send with retries. Returns the number of rejected spans, or None if the export failed."""
         loop = asyncio.get_running_loop()
         give_up = loop.time() + patience_s
         pause_s = PAUSE_S
         while True:
             asked_s = 0.0
             try:
-                status, asked_s = await self._post(body)
-                if status == 200:
-                    return True
+                status, asked_s, response = await self._post(body)
+                if 200 <= status < 300:
+                    return self._taken(response)
                 if status not in AGAIN:
                     self.exports["refused"] += 1
                     self._say(f"answered {status}")
-                    return False
+                    return None
                 self._say(f"answered {status}")
             except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
                 self._say(str(error) or type(error).__name__)
             self.exports["again"] += 1
-            wait_s = max(pause_s * random.uniform(0.5, 1.0), asked_s)
-            if loop.time() + wait_s >= give_up:
-                return False
-            await asyncio.sleep(wait_s)
+            backoff_s = pause_s * random.uniform(0.5, 1.0)
+            if loop.time() + backoff_s >= give_up:
+                return None
+            await asyncio.sleep(max(backoff_s, asked_s))  # Retry-After may extend the retry period by one attempt
             pause_s = min(pause_s * 2, PAUSE_MAX_S)
 
-    async def _post(self, body: bytes) -> tuple[int, float]:
-        """Status, and the seconds that Retry-After asks for."""
+    async def _post(self, body: bytes) -> tuple[int, float, bytes]:
+        """The response's status, Retry-After in seconds, and body."""
         config = self.config
         if self._session is None:
             context = ssl.create_default_context(cafile=config.authorities or None) if self.url.scheme == "https" else False
@@ -166,13 +176,9 @@ class Exporter:
         if config.compression:
             headers["Content-Encoding"] = "gzip"
         async with self._session.post(self.url, data=body, headers=headers, allow_redirects=False) as answer:
-            said = await answer.content.read(ANSWER_BYTES_MAX)
-            if answer.status == 200:
-                self._taken(said)
-            asked = answer.headers.get("Retry-After", "")
-            return answer.status, float(asked[:6]) if asked.isdecimal() else 0.0
+            return answer.status, retry_after_s(answer.headers.get("Retry-After", "")), await answer.content.read(ANSWER_BYTES_MAX)
 
-    def _taken(self, said: bytes) -> None:
+    def _taken(self, said: bytes) -> int:
         self.exports["ok"] += 1
         if self.trouble:
             self.trouble = ""
@@ -180,6 +186,7 @@ class Exporter:
         count, why = wire.rejected(said)
         if count or why:
             self.log.warning("the collector did not take all of it", endpoint=str(self.url), spans=count, said=why[:200])
+        return count
 
     def _say(self, trouble: str) -> None:
         if not self.trouble:
