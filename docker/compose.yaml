@@ -225,7 +225,8 @@ services:
     ports: ["127.0.0.1:15901:15001"]
 
 networks:
-  default: { ipam: { config: [{ subnet: "${SUBNET:-10.89.64}.0/24" }] } }
+  # Dynamic addresses come from the upper half, so they never collide with the static Redis addresses.
+  default: { ipam: { config: [{ subnet: "${SUBNET:-10.89.64}.0/24", ip_range: "${SUBNET:-10.89.64}.128/25" }] } }
 
 volumes:
   coordinator:

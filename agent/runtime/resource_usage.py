@@ -46,15 +46,20 @@ class Vitals:
             return 0.0
 
     def _cpu_used_s(self) -> float:
-        for line in self._text("cpu.stat").splitlines():
+        return self._stat("cpu.stat", "usage_usec") / 1e6
+
+    def _stat(self, file: str, key: str) -> int:
+        for line in self._text(file).splitlines():
             name, _, value = line.partition(" ")
-            if name == "usage_usec" and value.isdigit():
-                return int(value) / 1e6
-        return 0.0
+            if name == key and value.isdigit():
+                return int(value)
+        return 0
 
     def _read_memory(self) -> float:
         try:
-            return int(self._text("memory.current")) / int(self._text("memory.max"))
+            # The working set, as the kubelet defines it: the kernel reclaims inactive page cache before it kills anything.
+            working_set = int(self._text("memory.current")) - self._stat("memory.stat", "inactive_file")
+            return max(working_set, 0) / int(self._text("memory.max"))
         except (ValueError, ZeroDivisionError):
             return float(psutil.virtual_memory().percent) / 100.0
 

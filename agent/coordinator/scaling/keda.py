@@ -91,7 +91,8 @@ class Scaler:
             self._streams -= 1
 
     async def get_metric_spec(self, asked: Any, context: Any) -> Any:
-        await self._standing(asked, context)
+        """Independent of any decision: KEDA needs the spec to create the HPA."""
+        await self._authorize(context)
         spec = _MADE["MetricSpec"](metricName=METRIC, targetSize=1, targetSizeFloat=1.0)
         return _MADE["GetMetricSpecResponse"](metricSpecs=[spec])
 
@@ -100,12 +101,15 @@ class Scaler:
         value = _MADE["MetricValue"](metricName=METRIC, metricValue=replicas, metricValueFloat=float(replicas))
         return _MADE["GetMetricsResponse"](metricValues=[value])
 
-    async def _standing(self, asked: Any, context: Any) -> ScalingStatus:
-        """An error makes KEDA keep what there is, or go to the trigger's fallback."""
+    async def _authorize(self, context: Any) -> None:
         if self._names:
             shown = {name.decode() for name in context.auth_context().get("x509_common_name", ())}
             if not shown.intersection(self._names):
                 await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the certificate's common name is not one that is served")
+
+    async def _standing(self, asked: Any, context: Any) -> ScalingStatus:
+        """An error makes KEDA keep what there is, or go to the trigger's fallback."""
+        await self._authorize(context)
         service = asked.scalerMetadata.get("service") or asked.name
         try:
             found = (await self._board.standings()).get(service)

@@ -305,6 +305,7 @@ def test_keda_reads_it_too(stage: Stage, tmp_path: Path, monkeypatch: pytest.Mon
         with pytest.raises(grpc.RpcError) as unknown:
             client.IsActive(messages.ScaledObjectRef(name="nobody"), timeout=30)
         assert unknown.value.code() == grpc.StatusCode.NOT_FOUND
+        assert client.GetMetricSpec(messages.ScaledObjectRef(name="nobody"), timeout=30).metricSpecs[0] == spec
 
 
 class Told(ThreadingHTTPServer):

@@ -2,6 +2,7 @@
 
 import argparse
 import importlib
+import ipaddress
 import json
 import os
 import shlex
@@ -142,3 +143,12 @@ def test_services_find_each_other_when_their_commands_run_in_such_networks(servi
         healthy = [sys.executable, "-m", "agent", "pod", "await", "--timeout", "0s"]
         for name in ("coordinator", "eu-1-agent"):
             assert subprocess.run(composed.inside(name, *healthy), cwd=ROOT, check=False).returncode == 0, name
+
+
+def test_static_addresses_lie_outside_the_dynamic_pool(services):
+    words = ("--file", "docker/compose.yaml", "config", "--format", "json")
+    (ipam,) = json.loads(said(require_program("docker-compose"), *words))["networks"]["default"]["ipam"]["config"]
+    for name in ("redis-1", "redis-2", "redis-3"):
+        address = ipaddress.ip_address(services[name]["networks"]["default"]["ipv4_address"])
+        assert address in ipaddress.ip_network(ipam["subnet"])
+        assert address not in ipaddress.ip_network(ipam["ip_range"])
