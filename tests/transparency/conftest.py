@@ -20,13 +20,19 @@ def no_ambient_proxy(monkeypatch):
 
 
 @pytest.fixture(scope="package")
-def deployments():
+def client_agent():
+    """The client's sidecar, which passes all traffic through."""
+    with AgentProcess({"agent": {"id": "client"}, "egress": {"unmatched": "pass"}}) as agent:
+        yield agent
+
+
+@pytest.fixture(scope="package")
+def deployments(client_agent):
     """A function from a server's name to its `Deployment`."""
     from tests.transparency.topology import deploy
 
     with contextlib.ExitStack() as stack:
-        agent = stack.enter_context(AgentProcess({"agent": {"id": "client"}, "egress": {"unmatched": "pass"}}))
-        yield functools.cache(lambda server: stack.enter_context(deploy(server, agent.url)))
+        yield functools.cache(lambda server: stack.enter_context(deploy(server, client_agent.url)))
 
 
 @pytest.fixture(params=HTTP_SERVERS)

@@ -16,6 +16,7 @@ COMMANDS = {
     "gunicorn": [sys.executable, "-m", "gunicorn", "--bind=fd://{fd}", "--threads=64", "--no-control-socket", "app:wsgi"],
     "uvicorn": [sys.executable, "-m", "uvicorn", "--fd={fd}", "--lifespan=off", "--log-level=critical", "app:asgi"],
     "node": ["node", "server.mjs", "{fd}"],
+    "node-http2": ["node", "http2.mjs", "serve", "{fd}"],
 }
 HTTP_SERVERS = ("gunicorn", "uvicorn", "node")
 

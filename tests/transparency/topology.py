@@ -42,17 +42,23 @@ def concurrently(function, items):
 @contextlib.contextmanager
 def deploy(server, proxy, **service_settings):
     """Start a server and its agent. `proxy` is the URL of an agent that passes unmatched traffic."""
-    with serve(server) as address:
-        service = {"endpoints": [address], **service_settings}
-        config = {"listen": {"ingress": "127.0.0.1:0"}, "application": service, "services": {"app": {"hosts": ["*"], **service}}}
-        with AgentProcess(config) as agent:
-            ingress = agent.addresses["ingress"][0]
-            yield Deployment(
-                [
-                    Path("direct", address),
-                    Path("passthrough", address, proxy),
-                    Path("service", agent.addresses["egress"][0]),
-                    Path("ingress", ingress),
-                    Path("passthrough+ingress", ingress, proxy),
-                ]
-            )
+    with serve(server) as address, deploy_at(address, proxy, **service_settings) as deployment:
+        yield deployment
+
+
+@contextlib.contextmanager
+def deploy_at(address, proxy, **service_settings):
+    """Start the agent of a running server."""
+    service = {"endpoints": [address], **service_settings}
+    config = {"listen": {"ingress": "127.0.0.1:0"}, "application": service, "services": {"app": {"hosts": ["*"], **service}}}
+    with AgentProcess(config) as agent:
+        ingress = agent.addresses["ingress"][0]
+        yield Deployment(
+            [
+                Path("direct", address),
+                Path("passthrough", address, proxy),
+                Path("service", agent.addresses["egress"][0]),
+                Path("ingress", ingress),
+                Path("passthrough+ingress", ingress, proxy),
+            ]
+        )

@@ -6,7 +6,8 @@ from typing import Final
 from agent.core.http.head import RequestHead
 
 _GRPC: Final = re.compile(rb"(\d{1,8})([HMSmun])")
-_LINES: Final = re.compile(rb"(\r\n(?:X-Request-Timeout-Ms|grpc-timeout): )(\d+)")
+_LINES: Final = re.compile(rb"(\r\n(?:X-Request-Timeout-Ms|grpc-timeout): )(\d+)(?=[m\r])")
+_GRPC_VALUE_MAX: Final = 99_999_999
 _UNIT_S: Final[dict[bytes, float]] = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
@@ -29,9 +30,10 @@ def deadline_of(head: RequestHead) -> float | None:
 def deadline_lines(head: RequestHead, left_s: float) -> bytes:
     """What is left, for the upstream, in the form or forms that the client used; at least 1 ms."""
     left_ms = max(1, int(left_s * 1000.0))
-    lines = b"X-Request-Timeout-Ms: %d\r\n" % left_ms
+    lines = b"" if head.grpc and head.get(b"x-request-timeout-ms") is None else b"X-Request-Timeout-Ms: %d\r\n" % left_ms
     if head.get(b"grpc-timeout") is not None:
-        lines += b"grpc-timeout: %dm\r\n" % min(left_ms, 99_999_999)
+        value = b"%dm" % left_ms if left_ms <= _GRPC_VALUE_MAX else b"%dS" % min(left_ms // 1000, _GRPC_VALUE_MAX)
+        lines += b"grpc-timeout: %b\r\n" % value
     return lines
 
 
