@@ -11,7 +11,7 @@ from loadtest.consensus import raft_micro
 from loadtest.fleet import command as fleet
 from loadtest.fleet_stream import measure as fleet_stream
 from loadtest.harness import page
-from loadtest.proxy import micro, overload, plot, profile, proxies, scenarios, soak, tables, traced
+from loadtest.proxy import http2, micro, overload, plot, profile, proxies, scenarios, soak, tables, traced
 from loadtest.proxy.compare import Results, compare
 
 
@@ -44,6 +44,7 @@ def parser() -> argparse.ArgumentParser:
     for one in (consensus, fleet_stream, fleet, micro, overload, traced):
         one.add(commands)
     hitratio.add(commands)
+    http2.add(commands)
     raft = commands.add_parser("raft", help="µs a command in the Raft core, in a leader and in a follower, for batches of 1 to 256")
     raft.set_defaults(run=lambda given: raft_micro.main())
     api = commands.add_parser("api", help="µs of Python for a put and a get of a key, without sockets and consensus, in both builds")
