@@ -73,6 +73,10 @@ docs: $(VENV)/.dev ## regenerate the reference pages, schema, alert rules and da
 	$(BIN)/python -m agent monitoring dashboards --out charts/pilotfish/files/dashboards
 	$(BIN)/python charts/document.py
 	$(BIN)/python -m agent config endpoints > docs/reference/coordinator-api.md
+	$(BIN)/python docs/site/hooks.py
+
+site: $(VENV)/.dev ## build the manual into build/site; fails on a broken link
+	$(BIN)/python -m mkdocs build
 
 picture: $(VENV)/.run ## redraw docs/images/demo.svg from a running demo
 	$(BIN)/python docs/images/draw_demo.py docs/images/demo.svg

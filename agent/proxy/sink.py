@@ -23,7 +23,7 @@ class Failure:
         self.status = status
         """What the client is answered with, unless the cache has something better."""
         self.flag = flag
-        """A short upper-case code for the access log and metrics; the list is in docs/operations/agent.md."""
+        """A short upper-case code for the access log and metrics; the list is in docs/operations/troubleshooting.md."""
         self.detail = detail
         self.retry_after_s = retry_after_s
 

@@ -154,7 +154,7 @@ def _parts(found: Found) -> Iterator[Finding]:
                 )
     lost = (status.get("objects") or {}).get("writes_lost", 0)
     if lost:
-        yield Finding(True, f"{lost} writes of objects never reached their tier", "docs/guides/tiers.md: what is lost when")
+        yield Finding(True, f"{lost} writes of objects never reached their tier", "docs/guides/objects.md#data-types")
     for name, row in status.get("plugins", {}).items():
         if row["faults"]:
             off = "is switched off" if not row["enabled"] else "fails"
@@ -197,7 +197,7 @@ def _others(found: Found) -> Iterator[Finding]:
 
 def _group(group: dict[str, Any]) -> Iterator[Finding]:
     if group["state"] == "off":
-        yield Finding(True, f"this agent takes no part in its group: {group['reason']}", "docs/operations/consensus.md: what goes wrong")
+        yield Finding(True, f"this agent takes no part in its group: {group['reason']}", "docs/operations/consensus.md#failures")
     elif not group["leader_name"]:
         yield Finding(
             True, "the group has no leader: nothing is decided", "`pilotfish consensus members`: a majority of its voters has to be there"

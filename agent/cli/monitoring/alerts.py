@@ -153,7 +153,7 @@ _FAILURES: Final = (
         "No majority of its voters is there: writes, locks and leases wait or fail. Stale reads and the proxy go on.",
         (
             "`pilotfish consensus members`: who is missing?",
-            "Bring a majority back; where its disks are lost: docs/operations/consensus.md, the way out.",
+            "Restart a majority. If their disks are lost, see docs/operations/consensus.md#recovering-from-quorum-loss.",
         ),
     ),
     Alert(

@@ -31,7 +31,7 @@ WAY_OUT: Final = (
 class WalCorrupt(Exception):
     """The log in `file` is damaged at `offset`: `found` stands where `expected` should. `reason` is one of `REASONS`.
 
-    Nothing has been changed on the disk. The way out is in the message (`docs/operations/agent.md`).
+    Nothing has been changed on the disk. The way out is in the message (`docs/operations/consensus.md`).
     """
 
     def __init__(self, reason: str, file: str, offset: int, found: str, expected: str) -> None:
