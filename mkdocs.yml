@@ -8,6 +8,7 @@ exclude_docs: |
 theme:
   name: readthedocs
   highlightjs: false
+extra_css: [site/style.css]
 plugins: [search]
 markdown_extensions:
   - toc: { permalink: true }
