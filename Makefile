@@ -32,6 +32,14 @@ test-all: test-tools install-compiled ## run every test on both builds, with lon
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
 	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS)
 
+test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin .cache/helm3/bin ## test the chart on a real control plane (needs root)
+	$(BIN)/python -m pytest tests/kubernetes --strict-skips --timeout 900 -rP $(ARGS)
+
+.cache/kubernetes/bin: PACKAGES = kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 etcd
+.cache/helm3/bin: PACKAGES = kubernetes-helm=3
+.cache/kubernetes/bin .cache/helm3/bin:
+	micromamba create --yes --quiet --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge $(PACKAGES)
+
 # The last release. tests/compat/released_interface.txt records its public interface.
 RELEASE := f26d23a
 RELEASE_DIR := .cache/release-$(RELEASE)

@@ -104,7 +104,6 @@ class Agent(AgentContext):
     def install(self, settings: Settings) -> None:
         """Apply validated settings, at start-up and at each reload."""
         path = self.path
-        now = self.loop.time()
         self._configure_logs(settings)
         added = self.features.load(settings)
         path.http = settings.http
@@ -117,9 +116,24 @@ class Agent(AgentContext):
         path.unmatched_pass = settings.egress.unmatched == "pass"
         path.passthrough.configure(settings.egress.passthrough, settings.egress.pin_connections)
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
+        self._install_services(settings)
+        self.settings = settings
+        for feature in self.features:
+            feature.reconfigure(settings)
+        path.tells = settings.why.recent > 0 or path.tracer is not None
+        if added:
+            self.tasks.append(self.loop.create_task(self._start_added(added)))
+
+    def install_discovered(self, services: dict[str, Service]) -> None:
+        self.discovered_services = services
+        self._install_services(self.settings)
+
+    def _install_services(self, settings: Settings) -> None:
+        path = self.path
+        now = self.loop.time()
         services = dict(settings.services)
         clusters: dict[str, Cluster] = {}
-        for name, service in services.items():
+        for name, service in (self.discovered_services | services).items():
             clusters[name] = self._cluster(name, service, path.clusters.get(name), now)
         if settings.application is not None:
             name = "application"
@@ -143,12 +157,6 @@ class Agent(AgentContext):
         for gate in self.gates:
             gate.table = ingress if gate.kind == INGRESS else table
         self.sources = {name: source for name, source in self.sources.items() if name in clusters}
-        self.settings = settings
-        for feature in self.features:
-            feature.reconfigure(settings)
-        path.tells = settings.why.recent > 0 or path.tracer is not None
-        if added:
-            self.tasks.append(self.loop.create_task(self._start_added(added)))
 
     async def _start_added(self, features: list[Feature]) -> None:
         """Start features that a reload enabled."""
@@ -185,7 +193,8 @@ class Agent(AgentContext):
         specs = endpoint_specs(service)
         ready = [spec for spec in specs if spec.port == 0 or not is_name(spec.host)]
         before = self.sources.get(name)
-        known = ready if len(ready) == len(specs) else before.fixed if before is not None else []
+        static = len(ready) == len(specs) and service is not self.discovered_services.get(name)
+        known = ready if static else before.fixed if before is not None else []
         sources = self.sources[name] = Sources(cluster, known)
         if service.discovered:
             sources.announced = self.discovered_endpoints(name)

@@ -10,6 +10,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "tracing",
         "tcp",
         "identity",
+        "discovery",
         "cluster",
         "consensus",
         "prefetch",

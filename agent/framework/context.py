@@ -70,6 +70,8 @@ class AgentContext(ABC):
         """The local application behind the ingress listener."""
         self.sources: dict[str, Sources] = {}
         """Endpoint sources by service."""
+        self.discovered_services: dict[str, Service] = {}
+        """Kubernetes Services that the application calls."""
         self.addresses: dict[str, list[str]] = {}
         """Bound addresses by listener name, logged in the `ready` event."""
         self.admin_address = ""
@@ -88,7 +90,7 @@ class AgentContext(ABC):
 
         # Extension points, which features fill in `setup`.
         self.discovered_endpoints: Callable[[str], list[EndpointSpec]] = lambda service: []
-        self.build_routes: Callable[[Mapping[str, Service]], RouteTable] = lambda services: RouteTable(dict(services), self.path.table)
+        self.build_routes: Callable[[Mapping[str, Service]], RouteTable] = self.route_table
         self.shard_uses: Callable[[Settings, Mapping[str, Cluster]], dict[str, ShardUse]] = lambda settings, clusters: {}
         self.purge_broadcaster: PurgeBroadcaster | None = None
         self.load_listeners: list[Callable[[LoadReport], None]] = []
@@ -113,6 +115,14 @@ class AgentContext(ABC):
     def random(self) -> float:
         """A random number in [0, 1)."""
         return self.path.random_u32() / 4_294_967_296.0
+
+    def route_table(self, services: Mapping[str, Service]) -> RouteTable:
+        """The routes of these services and of the discovered ones."""
+        return RouteTable({**self.discovered_services, **services}, self.path.table)
+
+    @abstractmethod
+    def install_discovered(self, services: dict[str, Service]) -> None:
+        """Replace `discovered_services`. The caller supplies their endpoints through `sources`."""
 
     @abstractmethod
     def ready(self) -> tuple[bool, str]:

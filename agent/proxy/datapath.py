@@ -5,6 +5,7 @@ A reload swaps the cells at once (`DataPath.install`); requests under way keep t
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
 from time import perf_counter, time
@@ -28,7 +29,7 @@ from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
-from agent.proxy.upstream.dialer import Connector
+from agent.proxy.upstream.dialer import Connector, Destination
 from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.wheel import TimerWheel
 
@@ -125,6 +126,8 @@ class DataPath:
         self.store = store
         self.plugins = plugins
         self.connector = Connector()
+        self.discover: Callable[[str, int, Callable[[], None]], Destination | None] | None = None
+        """Looks up a host and port. If it returns None, it calls its last argument once the lookup can be repeated."""
         self.agent_id = "pilotfish"
         self.zone = ""
         self.http = HttpLimits()

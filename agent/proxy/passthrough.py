@@ -61,6 +61,15 @@ class Passthrough:
                 return ""
         return "remote clients must reach the application through the ingress listener"
 
+    def make_pool(self, cluster: Cluster) -> Pool:
+        """The pool for a cluster whose only endpoint may be a layer-4 balancer."""
+        path, endpoint = self._path, cluster.endpoints[0]
+        if not self._pinned:
+            return path.make_pool(cluster, endpoint)
+        pool = endpoint.pool = PinnedPool(path.loop, path.wheel, endpoint.host, endpoint.port, path.pool_limits(cluster))
+        pool.dialer = path.connector.dialer(cluster.service, endpoint)
+        return pool
+
     def policy(self, host: str, port: int, client: bytes = b"", inbound: bool = False) -> RoutePolicy:
         """Remote clients get separate connections to the application's port, so that each can be checked when it opens."""
         guarded = not is_local(client) and bool(self._application_hosts(port))
@@ -72,10 +81,7 @@ class Passthrough:
             return known
         cluster = Cluster("passthrough", self._service, self._zone, self._path.random_u32())
         cluster.update([EndpointSpec(host, port)], self._path.loop.time())
-        if self._pinned:
-            cluster.endpoints[0].pool = PinnedPool(self._path.loop, self._path.wheel, host, port, self._path.pool_limits(cluster))
-        pool = cluster.endpoints[0].pool or self._path.make_pool(cluster, cluster.endpoints[0])
-        assert isinstance(pool, Pool)
+        pool = self.make_pool(cluster)
         if not inbound:
             pool.dialer = Dialer(self._path.connector, identity=None)
         if guarded:

@@ -4,6 +4,7 @@ The commonest case, a plain request for a fresh stored response, is answered by 
 from the plan that `plan_for` left on the head.
 """
 
+from functools import partial
 from typing import Any, Final
 
 from agent.core.cache.rules import may_lookup, primary_key, site_told
@@ -88,8 +89,11 @@ def _tunnel_plan(gate: ListenerContext, head: RequestHead) -> Plan:
 
 
 def _plan(gate: ListenerContext, head: RequestHead) -> Plan:
+    return _plan_toward(gate, head, gate.table.match(head))
+
+
+def _plan_toward(gate: ListenerContext, head: RequestHead, target: RouteTarget | None) -> Plan:
     path = gate.path
-    target = gate.table.match(head)
     policy: RoutePolicy | None = None
     if target is not None and target.split is None:
         policy = path.policy_for(target, target.service)
@@ -156,6 +160,8 @@ def run(exchange: Exchange) -> None:
         if peer is None or not authorizer.admits_request(peer, exchange.head):
             exchange.fail(Failure(403, flags.DENIED, "the caller is not authorized"))
             return
+    if exchange.plan.target is None and _awaits_discovery(exchange):
+        return
     if _plugins_answered(exchange):
         return
     if _no_route(exchange) or _looped(exchange):
@@ -218,6 +224,39 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             note_look(exchange.story, exchange.started, "the cache answers GET and HEAD without a body", "RFC 9111 4")
         exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
     start_forward(exchange, policy, [], False)
+
+
+def _awaits_discovery(exchange: Exchange) -> bool:
+    """Route a request that would be passed through to the Kubernetes Service at its destination. The Host of an intercepted request is
+    ignored, because a client that dials one pod must reach that pod."""
+    path, gate, head = exchange.path, exchange.gate, exchange.head
+    discover = path.discover
+    if discover is None or gate.kind == INGRESS or head.method == b"CONNECT":
+        return False
+    address = exchange.connection.original_destination
+    if address is None:
+        if not path.unmatched_pass or not head.authority or not is_local(exchange.connection.client):
+            return False
+        try:
+            address = read_port(head.authority, 80)
+        except BadMessage:
+            return False
+    destination = discover(address[0], address[1], partial(_after_discovery, exchange))
+    if destination is None:
+        return True
+    routes = path.table.services.get(destination.service)
+    if routes is not None:
+        exchange.plan = _plan_toward(gate, head, routes.match(head))
+        if exchange.story is not None:
+            exchange.story.table = path.table
+            exchange.story.discovered = routes.name
+    return False
+
+
+def _after_discovery(exchange: Exchange) -> None:
+    if not exchange.over:
+        exchange.path.clock()
+        run(exchange)
 
 
 def _plugins_answered(exchange: Exchange) -> bool:

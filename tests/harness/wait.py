@@ -11,7 +11,7 @@ BOUND_S = 60.0
 """Generous: it costs nothing where the condition comes, and a busy machine takes its time."""
 
 
-def wait_until(condition: Callable[[], T], what: str, bound_s: float = BOUND_S) -> T:
+def wait_until(condition: Callable[[], T], what: str, bound_s: float = BOUND_S, interval_s: float = 0.01) -> T:
     """The first true value of `condition`. Raises AssertionError naming `what` where it stays false for `bound_s`."""
     end = time.monotonic() + bound_s
     last: Exception | None = None
@@ -26,7 +26,7 @@ def wait_until(condition: Callable[[], T], what: str, bound_s: float = BOUND_S) 
             return value
         if time.monotonic() >= end:
             raise AssertionError(f"waited {bound_s} s for {what}; last value {value!r}, last error {last!r}")
-        time.sleep(0.01)
+        time.sleep(interval_s)
 
 
 async def until(condition: Callable[[], Any], what: str = "what other tasks do", bound_s: float = BOUND_S) -> None:

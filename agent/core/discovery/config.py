@@ -19,4 +19,4 @@ class ServiceDiscovery(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     fallback_after: Duration = 2.0
     """How long endpoints stay in use without a connection to the server. After that, requests go to the ClusterIP."""
     idle_timeout: Duration = 600.0
-    """An unused destination is dropped after one to two times this long."""
+    """A destination is dropped after being unused for this long."""

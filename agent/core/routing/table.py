@@ -233,10 +233,10 @@ class RouteTable:
                     return found
         return self._any
 
-    def explain(self, head: RequestHead) -> list[dict[str, Any]]:
-        """What was compared, in order, and why each route did or did not match."""
+    def explain(self, head: RequestHead, service: str = "") -> list[dict[str, Any]]:
+        """What was compared, in order, and why each route did or did not match. `service` overrides the choice by host."""
         authority = head.authority.decode("latin-1")
-        routes = self.service_of(authority)
+        routes = self.services.get(service) if service else self.service_of(authority)
         if routes is None:
             claims = sorted([*self._exact, *(f"*.{suffix}" for suffix in self._suffix)])
             return [{"step": "host", "host": authority, "matched": False, "claims": claims[:50]}]

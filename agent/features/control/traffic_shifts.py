@@ -29,7 +29,7 @@ class TrafficShifts:
         for name in sorted(services.keys() - self._followed):
             self._followed.add(name)
             self._follow(f"shifts/{name}", self._taker(name))
-        return RouteTable(shifted(services, self.shifts), self._agent.path.table)
+        return self._agent.route_table(shifted(services, self.shifts))
 
     def _taker(self, name: str) -> Callable[[bytes], None]:
         return lambda document: self._take(name, msgspec.json.decode(document, type=Shift))

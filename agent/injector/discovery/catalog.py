@@ -12,8 +12,8 @@ from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Port
 from agent.runtime.reflector import Key, R
 
 MTLS_LABEL: Final = PREFIX + "mtls"
-_PROTOCOLS: Final = {"kubernetes.io/h2c": "http2", "tcp": "tcp", "mysql": "tcp", "postgresql": "tcp", "smtp": "tcp"}
-"""By `appProtocol`. Anything else is detected."""
+_OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
+"""Values of `appProtocol` that skip protocol detection."""
 
 Term = Key | str
 """What objects are indexed by: a Service's key, or an IP address."""
@@ -106,8 +106,8 @@ class Catalog:
 
     def _describe(self, service: Service, port: Port) -> ServiceInfo:
         config, _ = traffic_policy(service.metadata.annotations)
-        if port.app_protocol in _PROTOCOLS:
-            config["protocol"] = _PROTOCOLS[port.app_protocol]
+        if port.app_protocol in _OPAQUE_PROTOCOLS:
+            config["protocol"] = "tcp"
         endpoints = self._endpoints(service, port)
         cluster_ip = Backend(service.addresses[0], port.port, identity=_common_identity({endpoint.identity for endpoint in endpoints}))
         kube_proxy_decides = service.spec.session_affinity != "None" or service.spec.internal_traffic_policy != "Cluster"

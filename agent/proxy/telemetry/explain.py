@@ -60,7 +60,7 @@ def told(agent_id: str, story: RequestRecord) -> bytes:
 def explain(agent_id: str, story: RequestRecord) -> dict[str, Any]:
     """The explanation: the request, what became of it, and the steps in the order that they were taken."""
     head = story.head
-    steps = list(story.table.explain(head))
+    steps = list(story.table.explain(head, story.discovered))
     steps.extend(_step(entry, story.started) for entry in sorted([*_usual(story), *story.more], key=lambda entry: float(entry[0])))
     return {
         "agent": agent_id,

@@ -28,6 +28,8 @@ class RequestRecord:
         """The explanation was asked for with the request: note all that was looked at."""
         self.request_id = b""
         self.service = ""
+        self.discovered = ""
+        """The service that discovery found at the request's destination."""
         self.settings: EffectiveSettings | None = None
         self.status = 0
         self.grpc_status = -1

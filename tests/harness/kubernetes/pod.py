@@ -42,6 +42,17 @@ def missing() -> str:
     )
 
 
+def privileges(pod: dict[str, Any], container: dict[str, Any]) -> list[str]:
+    context = {**(pod.get("securityContext") or {}), **(container.get("securityContext") or {})}
+    user, group = str(context.get("runAsUser", 0)), str(context.get("runAsGroup", 0))
+    added = [f"+{name.lower()}" for name in (context.get("capabilities") or {}).get("add") or ()]
+    bounds = ",".join(["-all", *added, READS])
+    return [
+        *("setpriv", "--reuid", user, "--regid", group, "--clear-groups", "--no-new-privs"),
+        *("--bounding-set", bounds, "--inh-caps", f"-all,{READS}", "--ambient-caps", f"-all,{READS}"),
+    ]
+
+
 class Container:
     """One container: `lines` is what it wrote."""
 
@@ -58,22 +69,12 @@ class Container:
         words = [self.pod.fitted(word) for word in command]
         program = [sys.executable, "-m", "agent", *words[1:]] if words[0] == "pilotfish" else words
         return subprocess.Popen(
-            [*self.pod.entering, *self._privileges(), *program],
+            [*self.pod.entering, *privileges(self.pod.spec, self.spec), *program],
             env=self._environment(),
             stdout=out,
             stderr=subprocess.STDOUT,
             text=True,
         )
-
-    def _privileges(self) -> list[str]:
-        context = {**(self.pod.spec.get("securityContext") or {}), **(self.spec.get("securityContext") or {})}
-        user, group = str(context.get("runAsUser", 0)), str(context.get("runAsGroup", 0))
-        added = [f"+{name.lower()}" for name in (context.get("capabilities") or {}).get("add") or ()]
-        bounds = ",".join(["-all", *added, READS])
-        return [
-            *("setpriv", "--reuid", user, "--regid", group, "--clear-groups", "--no-new-privs"),
-            *("--bounding-set", bounds, "--inh-caps", f"-all,{READS}", "--ambient-caps", f"-all,{READS}"),
-        ]
 
     def _environment(self) -> dict[str, str]:
         found = {"PATH": os.environ["PATH"], "PYTHONDONTWRITEBYTECODE": "1", "PYTHONUNBUFFERED": "1"}

@@ -1,0 +1,1 @@
+"""Balances passthrough traffic over the pods of Kubernetes Services."""

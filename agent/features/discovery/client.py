@@ -1,0 +1,172 @@
+"""Keeps a discovery stream open, and subscribed to the destinations that the application uses."""
+
+import asyncio
+import random
+import ssl
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+import aiohttp
+import msgspec
+
+from agent.core.discovery.config import ServiceDiscovery
+from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Resolution, Subscription
+from agent.runtime.log import Logger
+
+HEARTBEAT_S: Final = 5.0
+BACKOFF_MIN_S: Final = 0.1
+BACKOFF_MAX_S: Final = 10.0
+MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
+_DECODER: Final = msgspec.json.Decoder(Hello | Resolution)
+
+
+class Lookup:
+    """One destination."""
+
+    __slots__ = ("resolution", "used_at", "waiters")
+
+    def __init__(self) -> None:
+        self.resolution: Resolution | None = None
+        self.used_at = 0.0
+        self.waiters: list[Callable[[], None]] | None = None
+        """A list while traffic should wait for the first resolution."""
+
+
+class DiscoveryClient:
+    """Calls `on_change` when the services in `lookups`, or `stale`, have changed."""
+
+    def __init__(self, config: ServiceDiscovery, log: Logger, on_change: Callable[[], None]) -> None:
+        self._config = config
+        self._log = log
+        self._on_change = on_change
+        self._loop = asyncio.get_running_loop()
+        self._subscriptions_changed = asyncio.Event()
+        self._stale_timer: asyncio.TimerHandle | None = None
+        self.lookups: OrderedDict[tuple[str, int], Lookup] = OrderedDict()
+        """Least recently used first."""
+        self.zone = ""
+        self.connected = False
+        self.stale = False
+        """Disconnected for so long that endpoints cannot be trusted, and lookups are not worth waiting for."""
+        self.timeouts = 0
+
+    def lookup(self, destination: tuple[str, int]) -> Lookup:
+        """Subscribes on first use."""
+        lookup = self.lookups.get(destination)
+        if lookup is None:
+            if len(self.lookups) >= SUBSCRIPTIONS_MAX:
+                self._drop_oldest()
+            lookup = self.lookups[destination] = Lookup()
+            self._subscriptions_changed.set()
+            if not self.stale:
+                lookup.waiters = []
+                self._loop.call_later(self._config.timeout, self._timed_out, lookup)
+        self.lookups.move_to_end(destination)
+        lookup.used_at = monotonic()
+        return lookup
+
+    def expire(self) -> None:
+        """Drop idle destinations, unless they could not be looked up again."""
+        cutoff = monotonic() - self._config.idle_timeout
+        while self.connected and self.lookups:
+            oldest = next(iter(self.lookups.values()))
+            if oldest.used_at > cutoff or oldest.waiters:
+                break
+            self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        _, lookup = self.lookups.popitem(last=False)
+        self._subscriptions_changed.set()
+        if lookup.resolution is not None and lookup.resolution.services:
+            self._on_change()
+
+    def _timed_out(self, lookup: Lookup) -> None:
+        self.timeouts += lookup.waiters is not None
+        self._release(lookup)
+
+    def _release(self, lookup: Lookup) -> None:
+        for resume in lookup.waiters or ():
+            self._loop.call_soon(resume)
+        lookup.waiters = None
+
+    def _set_stale(self, stale: bool) -> None:
+        if self.stale != stale:
+            self.stale = stale
+            self._on_change()
+
+    async def run(self, tls: Callable[[], ssl.SSLContext | bool]) -> None:
+        """Run until cancelled."""
+        config, backoff_s = self._config, BACKOFF_MIN_S
+        # A new connection per attempt lets kube-proxy pick another replica.
+        connector = aiohttp.TCPConnector(force_close=True)
+        async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=HEARTBEAT_S)) as session:
+            while True:
+                started, problem = monotonic(), "the stream ended"
+                try:
+                    async with session.ws_connect(
+                        config.server + PATH,
+                        params={"namespace": config.namespace, "node": config.node},
+                        ssl=tls(),
+                        heartbeat=HEARTBEAT_S,
+                        max_msg_size=MESSAGE_BYTES_MAX,
+                    ) as socket:
+                        await self._receive(socket)
+                except (OSError, ValueError, aiohttp.ClientError) as error:
+                    problem = str(error) or type(error).__name__
+                if self._stale_timer is None:
+                    self._log.warning("discovery disconnected", server=config.server, error=problem)
+                    self._stale_timer = self._loop.call_later(config.fallback_after, self._set_stale, True)
+                backoff_s = BACKOFF_MIN_S if monotonic() - started > BACKOFF_MAX_S else min(backoff_s * 2, BACKOFF_MAX_S)
+                await asyncio.sleep(backoff_s * random.uniform(0.5, 1))
+
+    async def _receive(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        outdated = set(self.lookups)
+        sender = self._loop.create_task(self._send(socket))
+        try:
+            async for frame in socket:
+                if frame.type is aiohttp.WSMsgType.ERROR:
+                    raise ConnectionError(str(frame.data))
+                message = _DECODER.decode(frame.data)
+                if isinstance(message, Hello):
+                    self.zone = message.zone
+                else:
+                    outdated.discard((message.host, message.port))
+                    self._store(message)
+                if not self.connected and not any(destination in self.lookups for destination in outdated):
+                    self._synchronized()
+        finally:
+            self.connected = False
+            sender.cancel()
+
+    def _synchronized(self) -> None:
+        self.connected = True
+        self._log.info("discovery connected", server=self._config.server)
+        if self._stale_timer is not None:
+            self._stale_timer.cancel()
+            self._stale_timer = None
+        self._set_stale(False)
+
+    def _store(self, resolution: Resolution) -> None:
+        lookup = self.lookups.get((resolution.host, resolution.port))
+        if lookup is not None:
+            before = lookup.resolution.services if lookup.resolution is not None else {}
+            lookup.resolution = resolution
+            if resolution.services != before:
+                self._on_change()
+            self._release(lookup)
+
+    async def _send(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        sent: dict[tuple[str, int], Lookup] = {}
+        with suppress(ConnectionError):
+            while True:
+                self._subscriptions_changed.clear()
+                current = dict(self.lookups)
+                messages = [Subscription(*destination, cancel=True) for destination in sent.keys() - current.keys()]
+                messages += [Subscription(*destination) for destination, lookup in current.items() if sent.get(destination) is not lookup]
+                sent = current
+                for message in messages:
+                    await socket.send_bytes(msgspec.json.encode(message))
+                await self._subscriptions_changed.wait()

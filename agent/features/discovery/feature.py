@@ -1,0 +1,122 @@
+"""Installs discovered Services in the proxy, and maps destinations to them."""
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from agent.core.discovery.messages import HOST_LENGTH_MAX, ServiceInfo
+from agent.core.layered import Layered, mark_explicit, merge
+from agent.core.routing.config import Service, TrafficPolicy
+from agent.core.routing.endpoint import EndpointSpec
+from agent.features.discovery.client import DiscoveryClient
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.proxy.upstream.dialer import Destination
+
+
+class DiscoveryFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        self._client = DiscoveryClient(settings.discovery, self.agent.log, self._install)
+        self._local_names = _local_names()
+        self._installed: dict[str, ServiceInfo] = {}
+        self._installed_stale = False
+        self.agent.path.discover = self._discover
+        self.agent.path.connector.resolve = self._resolve
+
+    def reconfigure(self, settings: Settings) -> None:
+        self._installed = {}
+        self._install()
+
+    async def start(self) -> None:
+        self.agent.tasks.append(self.agent.loop.create_task(self._client.run(self._tls)))
+
+    def tick(self, now: float) -> None:
+        self._client.expire()
+
+    def collect(self, families: Families) -> None:
+        families.add("pilotfish_discovery_connected", (), int(self._client.connected))
+        families.add("pilotfish_discovery_destinations", (), len(self._client.lookups))
+        families.add("pilotfish_discovery_timeouts", (), self._client.timeouts)
+
+    def _tls(self) -> ssl.SSLContext | bool:
+        return True
+
+    def _discover(self, host: str, port: int, resume: Callable[[], None]) -> Destination | None:
+        if host in self._local_names or len(host) > HOST_LENGTH_MAX:
+            return Destination()
+        lookup = self._client.lookup((host, port))
+        if lookup.waiters is not None:
+            lookup.waiters.append(resume)
+            return None
+        resolution = lookup.resolution
+        return Destination(resolution.service, resolution.identity) if resolution is not None else Destination()
+
+    async def _resolve(self, host: str, port: int) -> Destination:
+        resolved = asyncio.Event()
+        while (destination := self._discover(host, port, resolved.set)) is None:
+            await resolved.wait()
+            resolved.clear()
+        return destination
+
+    def _install(self) -> None:
+        agent, client = self.agent, self._client
+        resolutions = [lookup.resolution for lookup in client.lookups.values() if lookup.resolution and lookup.resolution.service]
+        infos = {name: info for resolution in resolutions for name, info in resolution.services.items()}
+        infos |= {resolution.service: resolution.services[resolution.service] for resolution in resolutions}  # these have the routes
+        infos = {name: info for name, info in infos.items() if name not in agent.settings.services}
+        changed = {name for name, info in infos.items() if info != self._installed.get(name) or client.stale != self._installed_stale}
+        services = {name: self._service(name, info) if name in changed else agent.discovered_services[name] for name, info in infos.items()}
+        if services != agent.discovered_services:
+            agent.install_discovered(services)
+        for name in changed:
+            self._install_endpoints(name, infos[name])
+        self._installed, self._installed_stale = infos, client.stale
+
+    def _service(self, name: str, info: ServiceInfo) -> Service:
+        base = self.agent.settings.egress.passthrough
+        try:
+            return _over_policy(info.config, base)
+        except msgspec.ValidationError as error:  # from a newer injector
+            self.agent.log.warning("discovered policy ignored", service=name, error=str(error))
+            return _over_policy({}, base)
+
+    def _install_endpoints(self, name: str, info: ServiceInfo) -> None:
+        agent = self.agent
+        backends, origin = info.endpoints, "kubernetes"
+        if info.cluster_ip is not None and (self._client.stale or not backends):
+            backends, origin = [info.cluster_ip], "cluster-ip"
+        mtls = agent.settings.identity is not None
+        sources = agent.sources[name]
+        sources.cluster.zone = agent.settings.agent.zone or self._client.zone
+        sources.take_fixed(
+            [EndpointSpec(one.host, one.port, zone=one.zone, origin=origin, identity=one.identity if mtls else "") for one in backends]
+        )
+        if origin == "cluster-ip" and sources.cluster.endpoints[0].pool is None:
+            agent.path.passthrough.make_pool(sources.cluster)
+
+
+def _over_policy(config: dict[str, Any], base: TrafficPolicy) -> Service:
+    """The service, inheriting each field that it leaves out from `egress.passthrough`."""
+    service = msgspec.convert(config, Service)
+    mark_explicit(service, config)
+    blocks = {}
+    for name in base.__struct_fields__:
+        below, above = getattr(base, name), getattr(service, name)
+        blocks[name] = merge(below, above) if isinstance(below, Layered) else replace(below, **config.get(name, {}))
+    return replace(service, **blocks)
+
+
+def _local_names() -> set[str]:
+    """The hosts file, which includes a pod's `hostAliases`, takes precedence over Services."""
+    names = {"localhost"}
+    with suppress(OSError):
+        for line in Path("/etc/hosts").read_text(encoding="latin-1").lower().splitlines():
+            names.update(line.partition("#")[0].split()[1:])
+    return names

@@ -1,0 +1,332 @@
+"""A real injector and agent, with a mock API server. The stand-in ClusterIP is a server on loopback."""
+
+import asyncio
+import json
+import uuid
+from collections import Counter
+
+import httpx
+import pytest
+from aiohttp import web
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
+
+from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX
+from tests.harness.agent import AgentProcess
+from tests.harness.kubernetes.injector import InjectorProcess, applied
+from tests.harness.kubernetes.watch_api import WatchApi
+from tests.harness.wait import wait_until
+from tests.unit.injector.test_pod import agent_of, pod
+
+
+class Cluster(WatchApi):
+    """Also runs the pods `a`, `b` and `c`, and the server `cluster-ip`."""
+
+    async def _start(self):
+        await super()._start()
+        self.calls = Counter()
+        self._servers = web.ServerRunner(web.Server(self._respond, handler_cancellation=True))
+        await self._servers.setup()
+        self.ports = {}
+        for name in ("a", "b", "c", "cluster-ip"):
+            await web.TCPSite(self._servers, "127.0.0.1", 0).start()
+            self.ports[name] = self._servers.addresses[-1][1]
+        self.port = self.ports["cluster-ip"]
+
+    def __exit__(self, *error):
+        self.run(self._servers.cleanup())
+        super().__exit__()
+
+    async def _respond(self, request):
+        name = {port: name for name, port in self.ports.items()}[request.transport.get_extra_info("sockname")[1]]
+        self.calls[request.path] += 1
+        if request.path == "/hang":
+            await asyncio.Event().wait()
+        body = {"pod": name, "target": request.path_qs, "headers": dict(request.headers), "size": len(await request.content.read())}
+        return web.json_response(body, status=503 if request.path == "/fail" else 200, headers={"Cache-Control": "max-age=600"})
+
+    def service(self, name, pods="", annotations=None, **spec):
+        for one in pods:
+            self.endpoint(name, one)
+        metadata = {"annotations": {f"pilotfish.io/{key}": value for key, value in (annotations or {}).items()}}
+        self.put("services", name, metadata, spec={"clusterIPs": ["127.0.0.1"], "ports": [{"name": "http", "port": self.port}], **spec})
+
+    def endpoint(self, service, pod, zone="", **conditions):
+        self.put(
+            "endpointslices",
+            f"{service}-{pod}",
+            {"labels": {"kubernetes.io/service-name": service}},
+            addressType="IPv4",
+            ports=[{"name": "metrics", "port": 1}, {"name": "http", "port": self.ports[pod]}],
+            endpoints=[{"addresses": ["127.0.0.1"], "zone": zone, "conditions": conditions}],
+        )
+
+    def route(self, name, *rules, parent="", **fields):
+        spec = {"parentRefs": [{"group": "", "kind": "Service", "name": parent or name}], "rules": rules}
+        self.put("httproutes", name, {"generation": 1}, spec=spec, **fields)
+
+    def to(self, **weights):
+        return {"backendRefs": [{"name": name, "port": self.port, "weight": weight} for name, weight in weights.items()]}
+
+    def conditions(self, route):
+        def written():
+            parents = self.objects["httproutes"]["shop", route].get("status", {}).get("parents", ())
+            return [one for one in parents if one["controllerName"] == "pilotfish.io/mesh"]
+
+        return {one["type"]: one for one in wait_until(written, "the status")[0]["conditions"]}
+
+
+def run_injector(folder, cluster):
+    api = {"server": cluster.url, "token_file": "/dev/null", "config_map": "pilotfish/injector"}
+    return InjectorProcess(folder, api=api, discovery={"listen": "127.0.0.1:0", "url": "http://127.0.0.1:15445"})
+
+
+def stream(injector):
+    return connect(f"ws://{injector.event('ready')['discovery']}{PATH}?namespace=shop", proxy=None, max_queue=None, open_timeout=60)
+
+
+class Caller(AgentProcess):
+    def __init__(self, cluster, injector, **options):
+        server = f"http://{injector.event('ready')['discovery']}"
+        discovery = {"server": server, "namespace": "shop", "node": "node", "timeout": "60s", "fallback_after": "60s", **options}
+        egress = {"unmatched": "pass", "passthrough": {"timeouts": {"connect": "33s"}}}
+        super().__init__({"egress": egress, "why": {"header": True}, "discovery": discovery})
+        self._port, self._injector, self._known = cluster.port, injector, set()
+
+    def start(self):
+        super().start()
+        wait_until(lambda: self.event("discovery connected"), "the discovery stream")
+        self._client = httpx.Client(proxy=self.url, timeout=60, verify=False)
+        return self
+
+    def __exit__(self, *error):
+        self._client.close()
+        super().__exit__(*error)
+
+    def request(self, service, path="/", method="GET", **options):
+        if service not in self._known:  # a name that the injector does not know yet would go to DNS
+            with stream(self._injector) as socket:
+                socket.send(json.dumps({"host": service, "port": self._port}))
+                while not json.loads(socket.recv(60)).get("service"):
+                    pass
+            self._known.add(service)
+        return self._client.request(method, f"http://{service}:{self._port}{path}", **options)
+
+    def reaches(self, service, *pods, **options):
+        def seen():
+            return {self.request(service, **options).json()["pod"] for _ in range(12)}
+
+        wait_until(lambda: seen() == set(pods), f"{service} to reach {pods}")
+
+    def setting(self, service, name):
+        return self.request(service, headers={"X-Pilotfish-Why": "1"}).json()["settings"][name]["value"]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster() as cluster:
+        cluster.put("nodes", "node", {"namespace": "", "labels": {"topology.kubernetes.io/zone": "near"}})
+        for name in "abc":
+            cluster.service(name, name)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def injector(cluster, tmp_path_factory):
+    with run_injector(tmp_path_factory.mktemp("injector"), cluster) as injector:
+        yield injector
+
+
+@pytest.fixture(scope="module")
+def agent(cluster, injector):
+    with Caller(cluster, injector) as agent:
+        yield agent
+
+
+def test_first_request_waits_for_the_lookup_with_its_body(agent):
+    response = agent.request("a.shop.svc", method="POST", content=bytes(4_000_000)).json()
+    assert (response["pod"], response["size"]) == ("a", 4_000_000)
+
+
+def test_endpoints_follow_readiness_and_termination(cluster, agent):
+    cluster.service("rolling", "ab", {"policy": "balance.policy=round_robin"})
+    cluster.endpoint("rolling", "c", ready=False, serving=False)
+    agent.reaches("rolling", "a", "b")
+    cluster.endpoint("rolling", "a", ready=False, serving=True, terminating=True)
+    agent.reaches("rolling", "b")
+    cluster.delete("endpointslices", "rolling-b")
+    agent.reaches("rolling", "a")
+    cluster.endpoint("rolling", "a", ready=False, serving=False, terminating=True)
+    agent.reaches("rolling", "cluster-ip")
+
+
+def test_the_nodes_zone_is_preferred(cluster, agent):
+    cluster.service("zoned", annotations={"policy": "balance.policy=round_robin, balance.ewma_initial=60s"})
+    cluster.endpoint("zoned", "a", "far")
+    agent.reaches("zoned", "a")
+    cluster.endpoint("zoned", "b", "near")
+    agent.reaches("zoned", "b")
+
+
+@pytest.mark.parametrize("spec", [{"sessionAffinity": "ClientIP"}, {"internalTrafficPolicy": "Local"}])
+def test_affinity_and_local_traffic_stay_with_kube_proxy(cluster, agent, spec):
+    cluster.service("sticky", "a")
+    agent.reaches("sticky", "a")
+    cluster.service("sticky", **spec)
+    agent.reaches("sticky", "cluster-ip")
+
+
+def test_other_destinations_pass_through(cluster, agent):
+    assert httpx.get(f"http://127.0.0.1:{cluster.ports['c']}/", proxy=agent.url, timeout=60).json()["pod"] == "c"
+
+
+def test_annotations_set_cache_retries_and_timeout(cluster, agent):
+    cluster.service("tuned", "a", {"cache": "true", "retries": "3"})
+    agent.reaches("tuned", "a", method="POST")
+    for _ in range(3):
+        agent.request("tuned", "/cached")
+    assert agent.request("tuned", "/fail").status_code == 503
+    assert (cluster.calls["/cached"], cluster.calls["/fail"]) == (1, 4)
+    cluster.service("tuned", annotations={"timeout": "50ms"})
+    wait_until(lambda: agent.setting("tuned", "timeouts.request") == 0.05, "the timeout")
+    assert agent.request("tuned", "/hang").status_code == 504
+    assert agent.setting("tuned", "timeouts.connect") == 33
+
+
+def test_invalid_annotation_becomes_an_event(cluster, agent):
+    cluster.service("mistyped", "a", {"cache": "true", "policy": "cache.key_header=X-Tenant"})
+    (event,) = wait_until(lambda: list(cluster.objects["events"].values()), "the Event")
+    assert event["involvedObject"]["name"] == "mistyped" and "cache.key_header=" in event["message"]
+    assert agent.setting("mistyped", "cache.enabled") is False
+
+
+def test_route_matches_by_precedence_and_splits_by_weight(cluster, agent):
+    cluster.service("routed", "a")
+    prefix = {"path": {"type": "PathPrefix", "value": "/api/"}}
+    cluster.route(
+        "routed",
+        {"matches": [prefix], **cluster.to(routed=3, b=1, c=0)},
+        {"matches": [{**prefix, "headers": [{"name": "X-Beta", "value": "*"}]}, {**prefix, "method": "PUT"}], **cluster.to(b=1)},
+        {"matches": [{"path": {"type": "Exact", "value": "/api/c"}}], **cluster.to(c=1)},
+    )
+    agent.reaches("routed", "c", path="/api/c", method="PUT")
+    agent.reaches("routed", "b", path="/api", headers={"X-Beta": "*"})
+    agent.reaches("routed", "b", path="/api", method="PUT")
+    agent.reaches("routed", "a", "b", path="/api")
+    counts = Counter(agent.request("routed", "/api/x", headers={"X-Beta": "no"}).json()["pod"] for _ in range(400))
+    assert set(counts) == {"a", "b"} and 40 < counts["b"] < 160
+    assert agent.request("routed", "/apis").status_code == 404
+    cluster.delete("httproutes", "routed")
+    wait_until(lambda: agent.request("routed", "/apis").is_success, "the route to go")
+
+
+def test_route_filters(cluster, agent):
+    def rule(prefix, **one):
+        return {"matches": [{"path": {"value": prefix}}], "filters": [one], **cluster.to(b=1)}
+
+    def rewrite(prefix, **path):
+        return rule(prefix, type="URLRewrite", urlRewrite={"path": path})
+
+    cluster.service("filtered", "a")
+    cluster.route(
+        "filtered",
+        rewrite("/", type="ReplacePrefixMatch", replacePrefixMatch="/v2"),
+        rewrite("/strip", type="ReplacePrefixMatch", replacePrefixMatch=""),
+        rewrite("/full", type="ReplaceFullPath", replaceFullPath="/index"),
+        rule("/header", type="RequestHeaderModifier", requestHeaderModifier={"set": [{"name": "X-Tier", "value": "gold"}]}),
+        rule("/old", type="RequestRedirect", requestRedirect={"hostname": "new.example", "scheme": "https"}),
+        rule("/private", type="ExtensionRef", extensionRef={"kind": "Auth"}),
+    )
+    agent.reaches("filtered", "b")
+    targets = {"/x?q": "/v2/x?q", "/strip/x": "/x", "/strip": "/", "/full/x": "/index"}
+    assert {path: agent.request("filtered", path).json()["target"] for path in targets} == targets
+    assert agent.request("filtered", "/header").json()["headers"]["X-Tier"] == "gold"
+    assert agent.request("filtered", "/old").headers["Location"] == "https://new.example/old"
+    assert agent.request("filtered", "/private").status_code == 500
+
+
+def test_status_reports_problems_and_keeps_other_controllers(cluster, agent):
+    query = {"matches": [{"queryParams": [{"name": "a", "value": "b"}]}], **cluster.to(b=1)}
+    other = {"controllerName": "example.com/gateway", "parentRef": {"name": "edge"}, "conditions": []}
+    cluster.service("partial", "a")
+    agent.reaches("partial", "a")
+    cluster.route("partial", query, cluster.to(late=1), status={"parents": [other]})
+    cluster.route("unsupported", query, parent="c")
+    cluster.route("orphan", cluster.to(a=1))
+    conditions = cluster.conditions("partial")
+    assert [one["reason"] for one in conditions.values()] == ["Accepted", "BackendNotFound", "UnsupportedValue"]
+    assert "unsupported field `queryParams`" in conditions["PartiallyInvalid"]["message"]
+    assert other in cluster.objects["httproutes"]["shop", "partial"]["status"]["parents"]
+    assert cluster.conditions("unsupported")["Accepted"]["reason"] == "UnsupportedValue"
+    assert cluster.conditions("orphan")["Accepted"]["reason"] == "NoMatchingParent"
+    agent.reaches("c", "c")
+    wait_until(lambda: agent.request("partial").status_code == 500, "the route")
+    cluster.service("late", "b")
+    wait_until(lambda: cluster.conditions("partial")["ResolvedRefs"]["status"] == "True", "the backend to resolve")
+    wait_until(lambda: agent.request("partial").is_success, "the backend")
+
+
+def test_agent_holds_only_what_it_calls(cluster, injector):
+    with Caller(cluster, injector, idle_timeout="500ms") as agent:
+        assert agent.get("/clusters") == []
+        wait_until(lambda: agent.request("b") and [one["name"] for one in agent.get("/clusters")] == [f"b.shop:{cluster.port}"], "b alone")
+        wait_until(lambda: agent.get("/clusters") == [], "the idle service to be dropped")
+        agent.reaches("b", "b")
+
+
+def test_reload_keeps_discovered_services(agent):
+    agent.reaches("b", "b")
+    agent.config["egress"]["passthrough"]["timeouts"]["idle"] = "44s"
+    agent.write()
+    wait_until(lambda: agent.setting("b", "timeouts.idle") == 44, "the reload")
+    assert agent.request("b").json()["pod"] == "b"
+
+
+@pytest.mark.parametrize("kind", ["malformed", "oversized", "too many"])
+def test_bad_subscriptions_end_only_their_stream(injector, agent, kind):
+    many = [json.dumps({"host": "x", "port": port}) for port in range(SUBSCRIPTIONS_MAX + 1)]
+    with stream(injector) as socket:
+        for message in {"malformed": ["{"], "oversized": ["x" * 5000], "too many": many}[kind]:
+            socket.send(message)
+        with pytest.raises(ConnectionClosed):
+            list(socket)
+    agent.reaches("a", "a")
+
+
+def test_injector_follows_its_config_map_and_limit_ranges(cluster, injector):
+    def admitted():
+        return applied(pod(), injector.review(pod()))
+
+    text = f"# {uuid.uuid4()}\n"
+    cluster.put("configmaps", "injector", data={"injector.yaml": "injector: {agent_config: agent.yaml}", "agent.yaml": text})
+    cluster.put("configmaps", "injector", data={"injector.yaml": "injector: {unknown: 1}"})
+    cluster.put("limitranges", "small", spec={"limits": [{"type": "Container", "max": {"cpu": "500m"}}]})
+    wait_until(lambda: agent_of(admitted()["spec"])["resources"]["limits"]["cpu"] == "500m", "the LimitRange")
+    wait_until(lambda: injector.event("ConfigMap not applied"), "the warning")
+    assert admitted()["metadata"]["annotations"]["pilotfish.io/agent-config"] == text
+
+
+def test_injector_outage_falls_back_to_the_cluster_ip(cluster, tmp_path):
+    with run_injector(tmp_path, cluster) as injector, Caller(cluster, injector, fallback_after="0s") as agent:
+        agent.reaches("a", "a")
+        injector.process.terminate()
+        agent.reaches("a", "cluster-ip")
+        assert httpx.get(f"http://127.0.0.1:{cluster.ports['b']}/", proxy=agent.url, timeout=30).json()["pod"] == "b"
+        assert agent.metric("pilotfish_discovery_connected") == 0
+        injector.process.wait(60)
+
+
+@pytest.mark.slow
+def test_api_server_outage_falls_back_and_recovers(tmp_path):
+    with Cluster() as cluster, run_injector(tmp_path, cluster) as injector, Caller(cluster, injector, fallback_after="0s") as agent:
+        cluster.service("api", "a")
+        agent.reaches("api", "a")
+        cluster.down = True
+        cluster.drop_watches()
+        wait_until(lambda: agent.metric("pilotfish_discovery_connected") == 0, "the stale injector to close", interval_s=0.5)
+        agent.reaches("api", "cluster-ip")
+        cluster.delete("endpointslices", "api-a", compact=True)
+        cluster.endpoint("api", "b")
+        cluster.down = False
+        wait_until(lambda: agent.metric("pilotfish_discovery_connected"), "discovery to resume", interval_s=0.5)
+        agent.reaches("api", "b")

@@ -1,0 +1,55 @@
+"""One control plane for the whole run, in a network namespace without a route out. Run with `make test-kubernetes`."""
+
+import pytest
+
+from tests.harness.net.namespace import own_network
+from tests.kubernetes.control_plane import NODE_IP, ControlPlane
+from tests.kubernetes.node import Node
+
+# Schemaless, so tests spell out the fields that the Gateway API's own CRD would default.
+HTTP_ROUTE_CRD = {
+    "apiVersion": "apiextensions.k8s.io/v1",
+    "kind": "CustomResourceDefinition",
+    "metadata": {"name": "httproutes.gateway.networking.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved, for tests"}},
+    "spec": {
+        "group": "gateway.networking.k8s.io",
+        "scope": "Namespaced",
+        "names": {"plural": "httproutes", "kind": "HTTPRoute"},
+        "versions": [
+            {
+                "name": "v1",
+                "served": True,
+                "storage": True,
+                "subresources": {"status": {}},
+                "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
+            }
+        ],
+    },
+}
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory):
+    with own_network(f"{NODE_IP}/32"), ControlPlane(tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.start()
+        yield cluster
+
+
+@pytest.fixture(scope="session", autouse=True)
+def node(cluster):
+    with Node(cluster) as node:
+        yield node
+
+
+@pytest.fixture(scope="module")
+def install(cluster, node):
+    """Installs the chart with the given options. After the module, removes it and every workload."""
+
+    def install(options="", program="helm"):
+        cluster.helm(f"install pilotfish CHART --create-namespace --wait {options}", program)
+        cluster.apply(HTTP_ROUTE_CRD)  # after the injector has started without it
+
+    yield install
+    cluster.kubectl("delete deployments --all --all-namespaces")
+    cluster.helm("uninstall pilotfish")
+    cluster.wait(lambda: not node.pods("pilotfish", ""), "the release's pods to end")

@@ -1,0 +1,77 @@
+"""Test workloads, and calls from inside their pods."""
+
+import contextlib
+import json
+import subprocess
+import threading
+
+from tests.harness.wait import wait_until
+
+WORKLOAD = ["python", "-m", "tests.kubernetes.workload"]
+IDLE = {"command": ["sleep", "infinity"]}
+SERVER = {
+    "command": [*WORKLOAD, "serve"],
+    "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
+    "readinessProbe": {"httpGet": {"path": "/ready", "port": 8080}, "timeoutSeconds": 10},
+}
+
+
+def deployment(name, container, replicas=1, annotations=None):
+    """A Deployment and its ServiceAccount."""
+    metadata = {"labels": {"app": name}, "annotations": {f"pilotfish.io/{key}": value for key, value in (annotations or {}).items()}}
+    volumes = [{"name": mount["name"], "emptyDir": {}} for mount in container.get("volumeMounts", ())]
+    pod = {"serviceAccountName": name, "containers": [{"name": "app", "image": "app", **container}], "volumes": volumes}
+    spec = {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": {"metadata": metadata, "spec": pod}}
+    return [
+        {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}},
+        {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec},
+    ]
+
+
+def service(name, app, ports=((80, 8080), (9000, 9000)), annotations=None, **spec):
+    spec |= {"selector": {"app": app}, "ports": [{"name": f"p{port}", "port": port, "targetPort": target} for port, target in ports]}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "annotations": annotations or {}}, "spec": spec}
+
+
+def output(pod, container, *command):
+    process = pod.execute(container, command, stdout=subprocess.PIPE)
+    text = process.communicate()[0]
+    assert process.returncode == 0, pod.log(container)
+    return text
+
+
+def admin(pod, path):
+    return json.loads(output(pod, "app", "curl", "-sf", f"http://127.0.0.1:15020{path}"))
+
+
+def call(pod, kind, target, count=1):
+    return [json.loads(line) for line in output(pod, "app", *WORKLOAD, kind, target, str(count)).splitlines()]
+
+
+def served_by(results):
+    assert [result for result in results if "error" in result] == []
+    return {result["pod"] for result in results}
+
+
+def names(pods):
+    return {pod.metadata["name"] for pod in pods}
+
+
+@contextlib.contextmanager
+def load(pod, kind, target):
+    """Calls continuously, and yields the growing list of results."""
+    process = pod.execute("app", [*WORKLOAD, kind, target, "0"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    results = []
+
+    def read():
+        for line in process.stdout:
+            results.append(json.loads(line))
+
+    reader = threading.Thread(target=read)
+    reader.start()
+    try:
+        yield wait_until(lambda: results, "the first call")
+    finally:
+        process.stdin.close()
+        reader.join()
+    assert process.wait() == 0, pod.log("app")
