@@ -10,6 +10,8 @@ GRPC_PATH: Final = "/.pilotfish/grpc/"
 """Followed by the percent-encoded service name."""
 HTTPS_PATH: Final = "/.pilotfish/https"
 """Followed by the original path."""
+PORT_PATH: Final = "/.pilotfish/port/"
+"""Followed by the application's port and any of the other paths."""
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 
 

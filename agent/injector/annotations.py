@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agent.core.identity.policy import ANONYMOUS, pattern_problem
 from agent.core.routing.overrides import parse_overrides
 from agent.core.units import with_numbers
 from agent.injector.config import SidecarConfig
@@ -68,7 +69,7 @@ def parse_annotations(annotations: Mapping[str, str], defaults: SidecarConfig) -
 def contradictions(wanted: SidecarConfig) -> list[tuple[str, str]]:
     """What the types allow and is wrong all the same: (field, what was found and expected)."""
     found = []
-    for field in ("outbound_ports", "exclude_outbound_ports"):
+    for field in ("outbound_ports", "exclude_outbound_ports", "exclude_inbound_ports"):
         for text in getattr(wanted, field):
             first, last = port_range(text)
             if not 0 < first <= last < 65536:
@@ -83,6 +84,9 @@ def contradictions(wanted: SidecarConfig) -> list[tuple[str, str]]:
             parse_overrides(getattr(wanted, field))
         except ValueError as error:
             found.append((field, str(error)))
+    found += [("allow_callers", problem) for one in wanted.allow_callers if one != ANONYMOUS and (problem := pattern_problem(one))]
+    if wanted.allow_callers and wanted.mtls == "disabled":
+        found.append(("allow_callers", "is set, but mTLS is disabled, so it would not be enforced"))
     if wanted.inbound_port in OWN_PORTS:
         found.append(("inbound_port", f"found {wanted.inbound_port}, which the agent has itself"))
     if wanted.cache_size < CACHE_SIZE_MIN:

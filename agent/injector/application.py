@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 from urllib.parse import quote
 
-from agent.core.probes import GRPC_PATH, HTTPS_PATH, TCP_PATH, Probe
+from agent.core.probes import GRPC_PATH, HTTPS_PATH, PORT_PATH, TCP_PATH, Probe
 from agent.injector import constants
 from agent.injector.config import SidecarConfig
 
@@ -15,6 +15,9 @@ _DIRECT: Final = "localhost,127.0.0.1,::1,169.254.169.254,169.254.170.23,metadat
 PROXY: Final = {"HTTP_PROXY": _EGRESS, "http_proxy": _EGRESS, "NO_PROXY": _DIRECT, "no_proxy": _DIRECT}
 """In both ways of writing: curl reads one, Go both, others the other."""
 PROBES: Final = ("startupProbe", "livenessProbe", "readinessProbe")
+HOOKS: Final = ("postStart", "preStop")
+HOOK_TIMEOUT_S: Final = 3600
+"""Hooks declare no timeout."""
 GRACE_S: Final = 30
 """`terminationGracePeriodSeconds` where a pod says nothing."""
 
@@ -70,6 +73,26 @@ def rewrite_probes(container: dict[str, Any], port: int) -> None:
                 container[kind] = {**rest, "httpGet": {**_as_http(handler, target), "port": constants.PROBE_PORT}}
 
 
+def rewrite_all_probes(container: dict[str, Any]) -> None:
+    """The same for every port, and for HTTP lifecycle hooks: the kubelet has no mTLS identity."""
+    numbers = {one.get("name"): one.get("containerPort") for one in container.get("ports") or ()}
+    for owner, kinds in ((container, PROBES), (container.get("lifecycle") or {}, HOOKS)):
+        for kind in kinds:
+            action = owner.get(kind) or {}
+            for handler in ("httpGet", "tcpSocket", "grpc"):
+                target = action.get(handler)
+                port = str(numbers.get(target["port"], target["port"])) if target and not target.get("host") else ""
+                if target and port.isdecimal() and port not in map(str, constants.OWN_PORTS):
+                    request = _as_http(handler, target)
+                    request = {**request, "port": constants.PROBE_PORT, "path": PORT_PATH + port + _path(request)}
+                    owner[kind] = {**{name: value for name, value in action.items() if name != handler}, "httpGet": request}
+
+
+def _kubelet_actions(container: dict[str, Any]) -> list[dict[str, Any]]:
+    hooks = [(container.get("lifecycle") or {}).get(kind) or {} for kind in HOOKS]
+    return [*(container.get(kind) or {} for kind in PROBES), *({**hook, "timeoutSeconds": HOOK_TIMEOUT_S} for hook in hooks)]
+
+
 def _as_http(handler: str, target: dict[str, Any]) -> dict[str, Any]:
     if handler == "tcpSocket":
         return {"path": TCP_PATH}
@@ -87,7 +110,7 @@ def _path(target: dict[str, Any]) -> str:
 def declared_probes(containers: Iterable[dict[str, Any]]) -> tuple[Probe, ...]:
     """The rewritten probes. Identical requests share the longest timeout; the kubelet still enforces each probe's own."""
     timeouts: dict[tuple[str, tuple[tuple[str, str], ...]], int] = {}
-    for probe in (container.get(kind) or {} for container in containers for kind in PROBES):
+    for probe in (action for container in containers for action in _kubelet_actions(container)):
         target = probe.get("httpGet")
         if target and not target.get("host") and target["port"] == constants.PROBE_PORT:
             request = _path(target), tuple((one["name"], one["value"].strip()) for one in target.get("httpHeaders") or ())

@@ -4,6 +4,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
+from agent.core.identity.config import TrustDomain
 from agent.core.units import Address, Count, Duration, Size
 
 Quantity = Annotated[str, Meta(pattern=r"^$|^[0-9]{1,12}(\.[0-9]{1,9})?([mkMGTPE]|[KMGTPE]i)?$")]
@@ -31,7 +32,7 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """A Secret of the pod's namespace whose files the agent finds in ``/etc/pilotfish-secret``: keys and certificates that its
     configuration names."""
     outbound_ports: tuple[Ports, ...] = ("80",)
-    """Transparent: connections to these ports are redirected. They have to be HTTP/1."""
+    """Transparent: connections to these ports are redirected. Protocols other than HTTP are relayed."""
     exclude_outbound_ports: tuple[Ports, ...] = ()
     """Transparent: of them, those that are left alone."""
     exclude_outbound_networks: tuple[str, ...] = ("169.254.0.0/16",)
@@ -64,6 +65,31 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """``native`` is an init container that goes on, from Kubernetes 1.29 on; ``classic`` is a container beside the others."""
     service: Annotated[str, Meta(pattern=r"^[0-9A-Za-z_.-]{0,64}$")] = ""
     """Sets `control.service`: the name under which the coordinator counts and scales the pod."""
+    mtls: Literal["disabled", "permissive", "strict"] = "disabled"
+    """mTLS between sidecars; ``permissive`` also accepts plaintext. Implies transparent mode for every port, in both directions."""
+    exclude_inbound_ports: tuple[Ports, ...] = ()
+    """With `mtls`: ports that bypass the agent, and so have neither mTLS nor authorization."""
+    allow_callers: tuple[str, ...] = ()
+    """With `mtls`: the only identities that may connect, such as ``/ns/shop/sa/web`` or ``/ns/shop/*``."""
+
+
+class IssuerConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The issuer of workload certificates."""
+
+    listen: Address = "0.0.0.0:15444"
+    url: Annotated[str, Meta(pattern="^https://")]
+    """How agents reach `listen`."""
+    secret: Annotated[str, Meta(pattern=r"^[a-z0-9-]+/[a-z0-9.-]+$")]
+    """``NAMESPACE/NAME`` of the Secret that holds the CA. The issuer creates it."""
+    trust_domain: TrustDomain = "cluster.local"
+    certificate_lifetime: Duration = 86_400.0
+    """Agents renew after a third of it, so traffic survives an issuer outage of two thirds."""
+    ca_lifetime: Duration = 365 * 86_400.0
+    """The CA is rotated after half of it."""
+    ca_generation: Count = 0
+    """Raise it to start a CA rotation."""
+    trust_bundle: str = ""
+    """Only for ``--patch``: the Secret's `ca.crt`."""
 
 
 class InjectorApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -124,3 +150,5 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Absent: the injector reads nothing from the cluster, and so cannot fit sidecars to LimitRanges."""
     discovery: InjectorDiscovery | None = None
     """Needs `api`. Absent: agents pass traffic to ClusterIPs."""
+    issuer: IssuerConfig | None = None
+    """Needs `api`. Absent: pods cannot use mTLS."""

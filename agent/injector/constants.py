@@ -7,6 +7,8 @@ INJECT: Final = PREFIX + "inject"
 """``false`` on a pod: no agent. As a label of a namespace, ``enabled``: its pods get one."""
 INJECTED: Final = PREFIX + "injected"
 """Written by the injector: as an annotation the agent's version; as a label ``true``, by which monitors and policies find such pods."""
+MTLS: Final = PREFIX + "mtls"
+"""As a label, written by the injector: ``true`` if the pod accepts mTLS."""
 AGENT_CONFIG: Final = PREFIX + "agent-config"
 """Written by the injector: the agent's configuration, which the pod sees as a file."""
 SAVED_ANNOTATIONS: Final = "POD_PILOTFISH_ANNOTATIONS"
@@ -20,10 +22,13 @@ REDIRECT: Final = "pilotfish-redirect"
 CONFIG_VOLUME: Final = "pilotfish-config"
 SECRET_VOLUME: Final = "pilotfish-secret"
 DATA_VOLUME: Final = "pilotfish-data"
-VOLUMES: Final = (CONFIG_VOLUME, SECRET_VOLUME, DATA_VOLUME)
+TOKEN_VOLUME: Final = "pilotfish-token"
+VOLUMES: Final = (CONFIG_VOLUME, SECRET_VOLUME, DATA_VOLUME, TOKEN_VOLUME)
 CONFIG_FOLDER: Final = "/etc/pilotfish"
 CONFIG_FILE: Final = "pilotfish.yaml"
 SECRET_FOLDER: Final = "/etc/pilotfish-secret"
+TOKEN_FOLDER: Final = "/var/run/secrets/pilotfish"
+TOKEN_AUDIENCE: Final = "pilotfish"
 DATA_FOLDER: Final = "/var/lib/pilotfish"
 
 EGRESS_PORT: Final = 15001

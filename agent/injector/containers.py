@@ -84,8 +84,9 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
     if wanted.mode == "transparent":
         hosts = {"ipv4": "127.0.0.1", "ipv6": "[::1]"}
         found["PILOTFISH_LISTEN_TRANSPARENT"] = ",".join(f"{hosts[family]}:{constants.TRANSPARENT_PORT}" for family in config.ip_families)
-    if wanted.inbound_port:
+    if wanted.inbound_port or wanted.mtls != "disabled":
         found["PILOTFISH_LISTEN_INGRESS"] = _everywhere(config, constants.INGRESS_PORT)
+    if wanted.inbound_port:
         found["PILOTFISH_APPLICATION_ENDPOINTS"] = f"127.0.0.1:{wanted.inbound_port}"
     if wanted.inbound_port and wanted.ingress_policy:
         found["PILOTFISH_INGRESS_POLICY"] = ",".join(wanted.ingress_policy)
@@ -146,7 +147,9 @@ def redirect_command(config: InjectorConfig, wanted: SidecarConfig) -> list[str]
         words += ["--exclude-outbound-ports", ",".join(wanted.exclude_outbound_ports)]
     if wanted.exclude_outbound_networks:
         words += ["--exclude-outbound-networks", ",".join(wanted.exclude_outbound_networks)]
-    if wanted.inbound_port:
+    if wanted.mtls != "disabled":
+        words += ["--all-inbound", "--exclude-inbound-ports=" + ",".join(wanted.exclude_inbound_ports)]
+    elif wanted.inbound_port:
         words += ["--inbound-port", str(wanted.inbound_port)]
     return [*words, "--families", ",".join(config.ip_families)]
 

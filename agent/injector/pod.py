@@ -14,9 +14,9 @@ import yaml
 
 from agent import __version__
 from agent.core.probes import ProbeConfig
-from agent.injector import constants, containers
+from agent.injector import constants, containers, mtls
 from agent.injector.annotations import FIELDS, BadPod, is_wanted, parse_annotations
-from agent.injector.application import GRACE_S, declared_probes, rewrite_probes, stop_later, tell_of_proxy
+from agent.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, stop_later, tell_of_proxy
 from agent.injector.config import InjectorConfig, SidecarConfig
 from agent.injector.pod_schema import shape_problem
 from agent.injector.quantities import amount, written
@@ -60,6 +60,10 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
     if constants.INJECTED not in annotations and _is_copy(pod["spec"]):
         annotations = {**_saved_annotations(pod["spec"]), **annotations, constants.INJECTED: __version__}
     wanted = parse_annotations(annotations, config.defaults)
+    if wanted.mtls != "disabled":
+        wanted = mtls.intercept_everything(wanted, annotations, agent_config, bound_ports(agent_config))
+        if wanted.exclude_inbound_ports:  # service discovery reads it
+            annotations = {**annotations, constants.PREFIX + "exclude-inbound-ports": ",".join(wanted.exclude_inbound_ports)}
     new = copy.deepcopy(pod)
     spec = new["spec"]
     if constants.INJECTED in annotations:
@@ -76,6 +80,9 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
     if not wanted.config:
         marks[constants.AGENT_CONFIG] = agent_config
     labels = {**(metadata.get("labels") or {}), constants.INJECTED: "true"}
+    labels.pop(constants.MTLS, None)
+    if wanted.mtls != "disabled":
+        labels[constants.MTLS] = "true"
     new["metadata"] = {**metadata, "labels": labels, "annotations": {**annotations, **marks}}
     return Injected(new, "", tuple(warnings))
 
@@ -182,7 +189,9 @@ def _application(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarCo
             taken = tell_of_proxy(container)
             if taken:
                 warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests do not pass the agent")
-        if wanted.mode == "transparent" and wanted.inbound_port:
+        if wanted.mtls != "disabled":
+            rewrite_all_probes(container)
+        elif wanted.mode == "transparent" and wanted.inbound_port:
             rewrite_probes(container, wanted.inbound_port)
         context = {**(spec.get("securityContext") or {}), **(container.get("securityContext") or {})}
         if wanted.mode == "transparent" and context.get("runAsUser") == config.user:
@@ -203,7 +212,7 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
     warnings = []
     agent = containers.agent_container(config, wanted, native, pod_name)
     redirect = [containers.redirect_container(config, wanted)] if wanted.mode == "transparent" else []
-    if redirect and wanted.inbound_port and (probes := declared_probes(_all(spec))):
+    if redirect and (wanted.inbound_port or wanted.mtls != "disabled") and (probes := declared_probes(_all(spec))):
         hosts = tuple("::" if family == "ipv6" else "0.0.0.0" for family in config.ip_families)
         agent["command"] += ["--probes", ProbeConfig(hosts, constants.PROBE_PORT, wanted.inbound_port, probes).argument()]
     before = list(spec.get("initContainers") or ())
@@ -218,6 +227,8 @@ def _add(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, na
         if spec.get("restartPolicy") in ("Never", "OnFailure"):
             warnings = _end_with_others(spec, agent)
     spec["volumes"] = [*(spec.get("volumes") or ()), *containers.volumes(wanted, config.defaults.secret)]
+    if wanted.mtls != "disabled":
+        mtls.add_identity(spec, agent, config, wanted)
     _weigh_pod(spec, agent, 1)
     return warnings
 

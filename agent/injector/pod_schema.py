@@ -42,7 +42,8 @@ class _Probe(Struct):
 
 
 class _Lifecycle(Struct):
-    preStop: dict[str, Any] | None = None
+    postStart: _Probe | None = None
+    preStop: _Probe | None = None
 
 
 class _Resources(Struct):

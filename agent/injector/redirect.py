@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
-from agent.injector.constants import INGRESS_PORT, TRANSPARENT_PORT
+from agent.injector.constants import INGRESS_PORT, OWN_PORTS, TRANSPARENT_PORT
 
 TABLE = "pilotfish"
 
@@ -20,6 +20,14 @@ class Redirection(Struct, frozen=True, kw_only=True):
     exclude_outbound_networks: tuple[str, ...] = ()
     inbound_port: int = 0
     families: tuple[str, ...] = ("ipv4",)
+    all_inbound: bool = False
+    exclude_inbound_ports: tuple[str, ...] = ()
+
+    def inbound_ports(self) -> str:
+        return "1-65535" if self.all_inbound else str(self.inbound_port or "")
+
+    def inbound_exceptions(self) -> tuple[str, ...]:
+        return (*map(str, sorted(OWN_PORTS)), *self.exclude_inbound_ports) if self.all_inbound else ()
 
 
 def nft_rules(wanted: Redirection) -> str:
@@ -41,12 +49,13 @@ def nft_rules(wanted: Redirection) -> str:
         *(f"    {rule}" for rule in rules),
         "  }",
     ]
-    if wanted.inbound_port:
+    if wanted.inbound_ports():
         lines += [
             "  chain inbound {",
             "    type nat hook prerouting priority -100; policy accept;",
             '    iifname "lo" return',
-            f"    tcp dport {wanted.inbound_port} redirect to :{INGRESS_PORT}",
+            *(f"    tcp dport {ports} return" for ports in wanted.inbound_exceptions()),
+            f"    tcp dport {wanted.inbound_ports()} redirect to :{INGRESS_PORT}",
             "  }",
         ]
     return "\n".join([*lines, "}"]) + "\n"
@@ -73,10 +82,11 @@ def iptables_rules(wanted: Redirection, family: str) -> str:
     rules += [
         f"-A PILOTFISH_OUT -p tcp --dport {_colon(ports)} -j REDIRECT --to-ports {TRANSPARENT_PORT}" for ports in wanted.outbound_ports
     ]
-    if wanted.inbound_port:
+    if wanted.inbound_ports():
         rules += [
             "-A PILOTFISH_IN -i lo -j RETURN",
-            f"-A PILOTFISH_IN -p tcp --dport {wanted.inbound_port} -j REDIRECT --to-ports {INGRESS_PORT}",
+            *(f"-A PILOTFISH_IN -p tcp --dport {_colon(ports)} -j RETURN" for ports in wanted.inbound_exceptions()),
+            f"-A PILOTFISH_IN -p tcp --dport {_colon(wanted.inbound_ports())} -j REDIRECT --to-ports {INGRESS_PORT}",
         ]
     hooks = ["-A OUTPUT -p tcp -j PILOTFISH_OUT", "-A PREROUTING -p tcp -j PILOTFISH_IN"]
     return "\n".join(["*nat", *(f":{chain} - [0:0]" for chain in chains), *rules, *hooks, "COMMIT"]) + "\n"

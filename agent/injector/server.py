@@ -11,6 +11,7 @@ from msgspec import structs
 
 from agent.injector.config import InjectorConfig
 from agent.injector.discovery.server import DiscoveryServer
+from agent.injector.issuer import Issuer
 from agent.injector.pod import Injected, inject
 from agent.injector.resources import Limit
 from agent.injector.review import BadReview, answer
@@ -29,6 +30,7 @@ class WebhookStats:
     def __init__(self) -> None:
         self.reviews = dict.fromkeys(("injected", "left", "refused", "admitted", "bad"), 0)
         self.certificate: Certificate | None = None
+        self.issuer: Issuer | None = None
         self.discovery: DiscoveryServer | None = None
 
 
@@ -108,6 +110,9 @@ class Webhook:
         return web.json_response(reply)
 
     def _inject_into(self, pod: Any, namespace: str) -> Injected:
+        if self.figures.issuer is not None and self._config.issuer is not None:
+            issuer = structs.replace(self._config.issuer, trust_bundle=self.figures.issuer.authority.bundle())
+            self._config = structs.replace(self._config, issuer=issuer)
         known = self._config.secret_namespaces
         if not known or namespace in known:
             return inject(pod, self._config, self._agent_configs[0], self.limits(namespace))

@@ -6,6 +6,7 @@ request from that. The injector rewrites TCP, gRPC and HTTPS probes to HTTP prob
 
 import asyncio
 import hmac
+import re
 from contextlib import closing
 from typing import Final
 from urllib.parse import unquote
@@ -13,7 +14,7 @@ from urllib.parse import unquote
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from yarl import URL
 
-from agent.core.probes import GRPC_PATH, HTTPS_PATH, TCP_PATH, Probe, ProbeConfig
+from agent.core.probes import GRPC_PATH, HTTPS_PATH, PORT_PATH, TCP_PATH, Probe, ProbeConfig
 from agent.core.routing.config import HealthCheck
 from agent.runtime.runner import make_runner
 
@@ -47,6 +48,8 @@ class ProbeServer:
         if probe is None or request.transport is None:
             return web.Response(status=403, text="this port serves only the pod's declared probes\n")
         host, port = request.transport.get_extra_info("sockname")[0], self._config.application_port
+        if explicit := re.fullmatch(re.escape(PORT_PATH) + "([0-9]{1,5})(/.*)", probe.path):
+            port, probe = int(explicit[1]), Probe(explicit[2], probe.headers, probe.timeout_s)
         try:
             async with asyncio.timeout(probe.timeout_s):
                 if probe.path != TCP_PATH and not probe.path.startswith(GRPC_PATH):

@@ -68,6 +68,17 @@ discovery:
   # Balance each request over a Service's pods. Lets the injector read Services, EndpointSlices, Pods, Nodes and
   # HTTPRoutes in all namespaces.
   enabled: true
+# mTLS between sidecars, with SPIFFE identities from ServiceAccounts.
+mtls:
+  # `disabled`, `permissive` (plaintext is accepted too) or `strict`. Applies to new pods. `strict` implies
+  # `injector.failurePolicy: Fail`, so that no pod starts unprotected.
+  mode: "disabled"
+  # The host part of SPIFFE IDs. Do not change it while pods run.
+  trustDomain: "cluster.local"
+  # Lifetime of workload certificates. Traffic survives an issuer outage of two thirds of it.
+  certificateLifetime: "24h"
+  # Raise it to rotate the CA now. It also rotates by itself every six months.
+  caGeneration: 0
 # Where the injector's certificate comes from.
 certificates:
   # `job`: the chart's own, at installation and by schedule. `cert-manager`: a Certificate. `existing`: a Secret that you

@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import json
 import os
 import signal
 import sys
@@ -69,6 +70,8 @@ def read_agent_config(config: InjectorConfig, name: str, folder: Path) -> str:
 def _sample_environment(config: InjectorConfig) -> dict[str, str]:
     """An agent's variables, with stand-ins for the values of its pod."""
     pod = {"POD_NAME": "pod", "POD_NAMESPACE": "default", "POD_IP": "192.0.2.1" if config.ip_families[0] == "ipv4" else "2001:db8::1"}
+    if config.issuer is not None and config.defaults.mtls != "disabled":
+        pod["PILOTFISH_IDENTITY"] = json.dumps({"all_ports": True, "issuer": {"url": config.issuer.url, "trust_bundle": ""}})
     return pod | {one["name"]: one["value"] for one in environment(config, config.defaults) if "value" in one}
 
 
@@ -95,6 +98,7 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
     from agent.features.injector.metrics import render_injector
     from agent.injector.cluster_state import ClusterState
     from agent.injector.discovery.server import DiscoveryServer
+    from agent.injector.issuer import Issuer
     from agent.injector.server import Webhook
     from agent.runtime.kubernetes import Kubernetes, own_cluster
 
@@ -114,6 +118,11 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                     cleanup.push_async_callback(discovery.stop)
                     cleanup.callback(tasks.create_task(discovery.run()).cancel)
                     addresses["discovery"] = await discovery.listen(config.discovery.listen)
+                if config.issuer is not None:
+                    issuer = webhook.figures.issuer = Issuer(config.issuer, api, log)
+                    cleanup.push_async_callback(issuer.stop)
+                    addresses["issuer"] = await issuer.start()
+                    cleanup.callback(tasks.create_task(issuer.run()).cancel)
             cleanup.push_async_callback(webhook.stop)
             await webhook.start()
         except (OSError, ValueError) as error:

@@ -25,6 +25,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     redirect.add_argument("--exclude-outbound-ports", type=_list, default=())
     redirect.add_argument("--exclude-outbound-networks", type=_list, default=())
     redirect.add_argument("--inbound-port", type=int, default=0, help="the application's port that the agent takes")
+    redirect.add_argument("--all-inbound", action="store_true", help="redirect every inbound TCP port except the agent's own")
+    redirect.add_argument("--exclude-inbound-ports", type=_list, default=(), help="further exceptions to --all-inbound")
     redirect.add_argument("--families", type=_list, default=("ipv4",), help="ipv4, ipv6 or both (ipv4)")
     redirect.add_argument("--print", action="store_true", help="only show the rules")
     wait = commands.add_parser("await", help="wait until the agent takes requests")
@@ -60,6 +62,8 @@ def _redirect(args: argparse.Namespace) -> int:
             exclude_outbound_ports=args.exclude_outbound_ports,
             exclude_outbound_networks=args.exclude_outbound_networks,
             inbound_port=args.inbound_port,
+            all_inbound=args.all_inbound,
+            exclude_inbound_ports=args.exclude_inbound_ports,
             families=args.families,
         )
         scripts: list[tuple[tuple[str, ...], str]] = [(("nft", "-f", "-"), nft_rules(wanted))]

@@ -21,6 +21,8 @@ METRICS: Final[MetricDefinitions] = {
     ),
     PREFIX + "certificate_expiry_seconds": ("gauge", (), "When the injector's certificate expires, in seconds since 1970"),
     PREFIX + "certificate_failures": ("counter", (), "Times that a new certificate of the injector could not be read"),
+    PREFIX + "issuer_requests": ("counter", ("result",), "Workload certificate requests: issued, refused or unavailable"),
+    PREFIX + "issuer_roots": ("gauge", (), "Root CAs in the trust bundle; more than one during a rotation"),
     PREFIX + "discovery_streams": ("gauge", (), "Agents connected to this replica's discovery service"),
     PREFIX + "discovery_synced": ("gauge", (), "1 while this replica's watches of the API server are current"),
 }
@@ -40,6 +42,10 @@ def render_injector(figures: "WebhookStats") -> tuple[bytes, str]:
             if figures.discovery is not None:
                 families.add(PREFIX + "discovery_streams", (), len(figures.discovery.streams))
                 families.add(PREFIX + "discovery_synced", (), int(figures.discovery.current))
+            if figures.issuer is not None:
+                families.add(PREFIX + "issuer_roots", (), len(figures.issuer.authority.roots))
+                for result, count in figures.issuer.requests.items():
+                    families.add(PREFIX + "issuer_requests", (result,), count)
             return families.metrics()
 
     registry = CollectorRegistry()

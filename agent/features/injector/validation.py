@@ -16,6 +16,16 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
             found.append(("injector.discovery", "is set, but `injector.api` is not"))
         if parse_address(config.discovery.listen, 0) is None or config.discovery.listen.startswith("unix:"):
             found.append(("injector.discovery.listen", f"found {config.discovery.listen!r}, expected host:port or [v6]:port"))
+    if issuer := config.issuer:
+        if config.api is None:
+            found.append(("injector.issuer", "is set, but `injector.api` is not"))
+        if parse_address(issuer.listen, 0) is None or issuer.listen.startswith("unix:"):
+            found.append(("injector.issuer.listen", f"found {issuer.listen!r}, expected host:port or [v6]:port"))
+        if not 10 <= issuer.certificate_lifetime <= issuer.ca_lifetime / 6:
+            expected = "at least 10s, and at most a sixth of ca_lifetime so that a rotation can finish"
+            found.append(("injector.issuer.certificate_lifetime", f"found {issuer.certificate_lifetime:g}s, expected {expected}"))
+    elif config.defaults.mtls != "disabled":
+        found.append(("injector.defaults.mtls", "is set, but `injector.issuer` is not"))
     if not config.ip_families:
         found.append(("injector.ip_families", "found none, expected ipv4, ipv6 or both"))
     return found

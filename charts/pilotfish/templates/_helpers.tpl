@@ -122,3 +122,9 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- define "pilotfish.fleetNamespaces" -}}
 {{- prepend (include "pilotfish.liveNamespaces" (list . .Values.fleet.namespaces) | fromJsonArray) .Release.Namespace | uniq | toJson -}}
 {{- end }}
+
+{{- /* The mTLS mode, or nothing if it is disabled. `helm upgrade --reuse-values` from an older release has no `mtls`. */}}
+{{- define "pilotfish.mtls" -}}
+{{- $mode := (.Values.mtls | default dict).mode | default "disabled" }}
+{{- if ne $mode "disabled" }}{{ $mode }}{{ end }}
+{{- end }}

@@ -21,3 +21,6 @@
 {{- fail "coordinator.store.endpoints: expected the URLs of an etcd with coordinator.store.kind: etcd" }}
 {{- end }}
 {{- end }}
+{{- if and (include "pilotfish.mtls" .) (not (and .Values.injector.enabled (include "pilotfish.discovery" .))) }}
+{{- fail "mtls.mode: needs injector.enabled and discovery.enabled, because agents learn the identities of their peers from discovery" }}
+{{- end }}

@@ -2,6 +2,9 @@
 {{- $defaults := deepCopy (.Values.injector.defaults | default dict) }}
 {{- /* A key without a value takes the default away. */}}
 {{- $agent := deepCopy (.Values.injector.agentConfig | default (dict "egress" (dict "unmatched" "pass"))) }}
+{{- with include "pilotfish.mtls" . }}
+{{- $defaults = merge $defaults (dict "mtls" .) }}
+{{- end }}
 {{- $alone := "" }}
 {{- if .Values.coordinator.enabled }}
 {{- if not .Values.fleet.existingSecret }}
@@ -42,6 +45,15 @@ data:
       discovery:
         listen: {{ ternary "[::]:15445" "0.0.0.0:15445" (eq (first .Values.ipFamilies) "ipv6") | quote }}
         url: http://{{ include "pilotfish.name" . }}-injector.{{ .Release.Namespace }}.svc:15445
+      {{- end }}
+      {{- if include "pilotfish.mtls" . }}
+      issuer:
+        listen: {{ ternary "[::]:15444" "0.0.0.0:15444" (eq (first .Values.ipFamilies) "ipv6") | quote }}
+        url: https://{{ include "pilotfish.name" . }}-injector.{{ .Release.Namespace }}.svc:15444
+        secret: {{ .Release.Namespace }}/{{ include "pilotfish.name" . }}-identity-ca
+        trust_domain: {{ .Values.mtls.trustDomain | default "cluster.local" | quote }}
+        certificate_lifetime: {{ .Values.mtls.certificateLifetime | default "24h" }}
+        ca_generation: {{ .Values.mtls.caGeneration | default 0 | int }}
       {{- end }}
       on_problem: {{ .Values.injector.onProblem }}
       defaults: {{- toYaml $defaults | nindent 8 }}

@@ -49,6 +49,9 @@ spec:
           command: [pilotfish, injector, --config, /etc/pilotfish/config/injector.yaml]
           ports:
             - { name: https, containerPort: 15443 }
+            {{- if include "pilotfish.mtls" . }}
+            - { name: issuer, containerPort: 15444 }
+            {{- end }}
             {{- if include "pilotfish.discovery" . }}
             - { name: discovery, containerPort: 15445 }
             {{- end }}
@@ -84,6 +87,9 @@ spec:
   selector: {{- include "pilotfish.selector" (list . "injector") | nindent 4 }}
   ports:
     - { name: https, port: 443, targetPort: https }
+    {{- if include "pilotfish.mtls" . }}
+    - { name: issuer, port: 15444, targetPort: issuer }
+    {{- end }}
     {{- if include "pilotfish.discovery" . }}
     - { name: discovery, port: 15445, targetPort: discovery }
     {{- end }}
@@ -137,6 +143,13 @@ spec:
   ingress:
     # The API server comes from outside of the pods' network: no selector is for it.
     - ports: [{ port: 15443, protocol: TCP }]
+    {{- if include "pilotfish.mtls" . }}
+    - from:
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels: { pilotfish.io/injected: "true" }
+      ports: [{ port: 15444, protocol: TCP }]
+    {{- end }}
     {{- if include "pilotfish.discovery" . }}
     - from:
         - namespaceSelector: {}

@@ -7,6 +7,9 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [limitranges], verbs: [list, watch] }
+  {{- if include "pilotfish.mtls" . }}
+  - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+  {{- end }}
   {{- if eq .Values.certificates.from "job" }}
   # To restore the caBundle after the object is replaced.
   - apiGroups: [admissionregistration.k8s.io]
@@ -39,6 +42,11 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [list, watch] }
+  {{- if include "pilotfish.mtls" . }}
+  # The issuer owns the CA's Secret, so that no Helm operation can replace it. RBAC cannot limit `create` to one name.
+  - { apiGroups: [""], resources: [secrets], verbs: [create] }
+  - { apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pilotfish.name" . }}-identity-ca], verbs: [get, update] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

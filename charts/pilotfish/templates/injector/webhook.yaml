@@ -16,7 +16,7 @@ webhooks:
     sideEffects: None
     # Again where another webhook changed the pod after this one: a container that it added is told of the agent too.
     reinvocationPolicy: IfNeeded
-    failurePolicy: {{ $.Values.injector.failurePolicy }}
+    failurePolicy: {{ eq (include "pilotfish.mtls" $) "strict" | ternary "Fail" $.Values.injector.failurePolicy }}
     timeoutSeconds: {{ $.Values.injector.timeoutSeconds }}
     clientConfig:
       service: { name: {{ $name }}, namespace: {{ $.Release.Namespace }}, path: /inject, port: 443 }

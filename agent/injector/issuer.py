@@ -1,0 +1,149 @@
+"""Issues workload certificates to callers that present a ServiceAccount token. Replicas share the CA through one Secret."""
+
+import asyncio
+import base64
+import os
+import re
+import ssl
+from time import time
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Authority, Issued, advance, new_request, sign
+from agent.injector.config import IssuerConfig
+from agent.injector.constants import TOKEN_AUDIENCE
+from agent.runtime.kubernetes import Kubernetes, KubernetesError
+from agent.runtime.log import Logger
+from agent.runtime.runner import make_runner
+
+STATE_KEY: Final = "authority.json"
+REQUEST_BYTES_MAX: Final = 8192
+REVIEWS_MAX: Final = 128
+"""TokenReviews in flight. Further callers get 429 and retry."""
+_ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9][a-z0-9-]*):([a-z0-9][a-z0-9.-]*)")
+
+
+class Issuer:
+    """An HTTPS server whose own certificate comes from the CA. Other services may add routes to `app` before `start`."""
+
+    def __init__(self, config: IssuerConfig, api: Kubernetes, log: Logger) -> None:
+        self._config = config
+        self._api = api
+        self._log = log
+        self._poll_s = min(30.0, config.certificate_lifetime / 20)
+        self._authority: Authority | None = None
+        self._reviews = asyncio.Semaphore(REVIEWS_MAX)
+        self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self._context.minimum_version = ssl.TLSVersion.TLSv1_3
+        self.requests = dict.fromkeys(("issued", "refused", "unavailable"), 0)
+        self.app = web.Application(client_max_size=REQUEST_BYTES_MAX)
+        self.app.router.add_post(CERTIFICATES_PATH, self._handle)
+        self._runner = make_runner(self.app, handle_signals=False)
+
+    @property
+    def authority(self) -> Authority:
+        assert self._authority is not None, "not started"
+        return self._authority
+
+    async def start(self) -> str:
+        """Load or create the CA, listen, and return the address. Raises OSError."""
+        await self._sync()
+        await self._runner.setup()
+        host, _, port = self._config.listen.rpartition(":")
+        await web.TCPSite(self._runner, host.strip("[]"), int(port), ssl_context=self._context).start()
+        return f"{host}:{self._runner.addresses[0][1]}"
+
+    async def stop(self) -> None:
+        await self._runner.cleanup()
+
+    async def run(self) -> None:
+        """Rotate the CA when due, and follow rotations by other replicas."""
+        while True:
+            await asyncio.sleep(self._poll_s)
+            try:
+                await self._sync()
+            except OSError as error:
+                self._log.warning("certificate authority not refreshed", error=str(error))
+
+    async def _sync(self) -> None:
+        try:
+            try:
+                authority = await self._advance_secret()
+            except KubernetesError as error:
+                if error.status != 409:
+                    raise
+                authority = await self._advance_secret()  # another replica wrote first
+            if authority != self._authority:
+                self._certify_server(authority)
+                self._authority = authority
+                self._log.info("certificate authority loaded", roots=len(authority.roots), generation=authority.generation)
+        except (KubernetesError, ValueError, msgspec.DecodeError) as error:
+            raise OSError(f"Secret {self._config.secret}: {error}") from error
+
+    async def _advance_secret(self) -> Authority:
+        config = self._config
+        namespace, _, name = config.secret.partition("/")
+        secrets = f"/api/v1/namespaces/{namespace}/secrets"
+        stored = None
+        try:
+            secret = await self._api.ask("GET", f"{secrets}/{name}")
+            stored = msgspec.json.decode(base64.b64decode((secret.get("data") or {}).get(STATE_KEY, "")), type=Authority)
+        except KubernetesError as error:
+            if error.status != 404:
+                raise
+            secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
+        overlap_s = config.certificate_lifetime + 2 * self._poll_s
+        # A deleted Secret is restored from memory: a new CA would split the mesh.
+        authority = advance(stored or self._authority, time(), config.ca_generation, config.ca_lifetime, overlap_s)
+        if authority != stored:
+            files = {STATE_KEY: msgspec.json.encode(authority), "ca.crt": authority.bundle().encode()}
+            secret["data"] = {key: base64.b64encode(content).decode() for key, content in files.items()}
+            method, path = ("POST", secrets) if stored is None else ("PUT", f"{secrets}/{name}")
+            await self._api.ask(method, path, secret)
+        return authority
+
+    def _certify_server(self, authority: Authority) -> None:
+        """The oldest root signs, because agents that have not renewed yet know no other."""
+        key, request = new_request()
+        root = authority.roots[0]
+        certificate = sign(root, request, ISSUER_NAME, time(), root.expires - root.created)
+        with open(os.memfd_create("issuer"), "wb", buffering=0) as file:  # ssl loads keys only from files, and the image is read-only
+            file.write(certificate.encode() + key)
+            self._context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+
+    async def _handle(self, request: web.Request) -> web.Response:
+        signing_request = await request.read()
+        if self._reviews.locked():
+            return self._failure(request, 429, "too many requests")
+        life_s = self._config.certificate_lifetime
+        try:
+            identity = await self._identify(request.headers.get("Authorization", ""))
+            certificate = sign(self.authority.signer(time()), signing_request, identity, time(), life_s)
+        except KubernetesError as error:
+            return self._failure(request, 503, f"cannot review the token: {error}")
+        except PermissionError as error:
+            return self._failure(request, 401, str(error))
+        except ValueError as error:
+            return self._failure(request, 400, str(error))
+        self.requests["issued"] += 1
+        self._log.info("certificate issued", identity=identity, client=request.remote)
+        return web.json_response(body=msgspec.json.encode(Issued(certificate, self.authority.bundle(), life_s / 3)))
+
+    async def _identify(self, authorization: str) -> str:
+        scheme, _, token = authorization.partition(" ")
+        if scheme.lower() != "bearer" or not token:
+            raise PermissionError("expected a bearer token")
+        review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token, "audiences": [TOKEN_AUDIENCE]}}
+        async with self._reviews:
+            status = (await self._api.ask("POST", "/apis/authentication.k8s.io/v1/tokenreviews", review)).get("status") or {}
+        account = _ACCOUNT.fullmatch((status.get("user") or {}).get("username", ""))
+        if not status.get("authenticated") or TOKEN_AUDIENCE not in (status.get("audiences") or ()) or account is None:
+            raise PermissionError(f"expected a valid ServiceAccount token for the audience {TOKEN_AUDIENCE}")
+        return f"spiffe://{self._config.trust_domain}/ns/{account[1]}/sa/{account[2]}"
+
+    def _failure(self, request: web.Request, status: int, reason: str) -> web.Response:
+        self.requests["refused" if status in (400, 401) else "unavailable"] += 1
+        self._log.warning("certificate not issued", client=request.remote, reason=reason)
+        return web.json_response({"error": reason}, status=status)

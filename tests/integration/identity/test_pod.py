@@ -1,0 +1,95 @@
+"""An injected pod with mTLS, in its own network with real redirect rules."""
+
+import contextlib
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.harness.agent import AgentProcess
+from tests.harness.kubernetes.identity_api import IdentityApi, token
+from tests.harness.kubernetes.injector import applied
+from tests.harness.kubernetes.pod import NODE, POD, Pod, node
+from tests.harness.proxy.sidecars import CLIENT, DOMAIN, SERVER
+from tests.harness.proxy.tcp_server import connect, exchange
+from tests.harness.wait import BOUND_S, wait_until
+
+pytestmark = pytest.mark.slow
+PORTS = {"http": 8080, "greeter": 2525, "excluded": 9090, "private": 6060}
+APPLICATION = """
+import http.server, socketserver, threading
+
+class Http(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        body = f"caller={self.headers['X-Pilotfish-Identity']}".encode()
+        self.wfile.write(b"HTTP/1.0 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(body), body))
+
+def greet(sock, *_):
+    sock.sendall(b"220 ready")
+
+for address in (("", 2525), ("", 9090), ("127.0.0.1", 6060)):
+    threading.Thread(target=socketserver.ThreadingTCPServer(address, greet).serve_forever).start()
+http.server.ThreadingHTTPServer(("", 8080), Http).serve_forever()
+"""
+REQUEST = b"GET / HTTP/1.1\r\nHost: app\r\nX-Pilotfish-Identity: admin\r\n\r\n"
+
+
+@contextlib.contextmanager
+def meshed(folder, **annotations):
+    """Yields the pod, and a function that starts a caller's agent for a ServiceAccount."""
+    container = {"name": "app", "image": "app", "command": [sys.executable, "-c", APPLICATION], "securityContext": {"runAsUser": 1000}}
+    container |= {"ports": [{"name": "web", "containerPort": 8080}], "readinessProbe": {"httpGet": {"path": "/", "port": "web"}}}
+    marks = {f"pilotfish.io/{name.replace('_', '-')}": value for name, value in {"config": "own", **annotations}.items()}
+    manifest = {"metadata": {"name": "orders", "annotations": marks}, "spec": {"containers": [container]}}
+    own = {"services": {"self": {"hosts": ["self"], "endpoints": [f"{POD}:8080"], "identity": SERVER}}}
+    config_map = {"kind": "ConfigMap", "metadata": {"name": "own"}, "data": {"pilotfish.yaml": json.dumps(own)}}
+    url = f"https://{NODE}:15444"
+    with node(), IdentityApi() as api, api.injector(folder, listen="0.0.0.0:15444", url=url) as injector, contextlib.ExitStack() as stack:
+        pod = Pod(applied(manifest, injector.review(manifest)), [config_map])
+        (pod.folder / "pilotfish-token" / "token").write_text(token("orders"))
+        stack.enter_context(pod)
+        wait_until(pod.ready, "the rewritten probe to pass")
+
+        def caller(account):
+            (folder / f"{account}.token").write_text(token(account))
+            files = {"token_file": str(folder / f"{account}.token"), "directory": str(folder / account)}
+            config = {
+                "listen": {"tcp": dict.fromkeys(PORTS, "127.0.0.1:0")},
+                "services": {name: {"endpoints": [f"{POD}:{port}"], "identity": SERVER} for name, port in PORTS.items()},
+                "identity": {"issuer": {"url": url, "trust_bundle": api.bundle(), **files}},
+            }
+            agent = stack.enter_context(AgentProcess(config))
+            wait_until(lambda: agent.event("certificate issued"), "the caller's certificate")
+            return {name: agent.addresses[f"tcp:{name}"][0] for name in PORTS}
+
+        yield pod, caller
+        assert "Traceback" not in "".join(pod.containers["pilotfish"].lines)
+
+
+def greeting(address):
+    with contextlib.suppress(ConnectionResetError), connect(address) as connection:
+        return connection.recv(100)
+    return b""
+
+
+def test_strict_pod_serves_only_allowed_identities(tmp_path):
+    with meshed(tmp_path, allow_callers=f"{CLIENT},{SERVER}", exclude_inbound_ports="9090") as (pod, caller):
+        web, stranger = caller("web"), caller("stranger")
+        assert exchange(web["http"], REQUEST).endswith(f"caller={DOMAIN}{CLIENT}".encode())
+        assert not exchange(web["http"], REQUEST.replace(b"/ HTTP", b"/\tHTTP"))  # the application would accept it
+        assert greeting(web["greeter"]) == b"220 ready"
+        assert greeting(web["private"]) == b""
+        assert exchange(stranger["http"], REQUEST).startswith(b"HTTP/1.1 403")
+        assert greeting(stranger["greeter"]) == b""
+        assert not exchange(f"{POD}:8080", REQUEST)
+        assert greeting(f"{POD}:9090") == b"220 ready"
+        curl = pod.containers["app"].start(["curl", "-sS", "-H", "Host: self", f"http://{POD}:8080"], subprocess.PIPE)
+        assert curl.communicate(timeout=BOUND_S)[0] == f"caller={DOMAIN}{SERVER}"
+
+
+def test_permissive_pod_serves_both(tmp_path):
+    with meshed(tmp_path, mtls="permissive") as (_, caller):
+        assert exchange(caller("web")["http"], REQUEST).endswith(f"caller={DOMAIN}{CLIENT}".encode())
+        assert exchange(f"{POD}:8080", REQUEST).endswith(b"caller=None")
+        assert greeting(f"{POD}:2525") == b"220 ready"
