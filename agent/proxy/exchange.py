@@ -9,6 +9,7 @@ from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import error_responses, flags
+from agent.proxy.authorization import without_identity
 from agent.proxy.cache.cache_writer import CacheWriter, keeper_of
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.listener_context import Plan
@@ -118,6 +119,8 @@ class Exchange(Reply):
         trailers = self.connection.request_trailers
         if not trailers:
             return LAST_CHUNK
+        if self.gate.authorizer is not None:
+            trailers = without_identity(trailers)
         reserved = {field.name for field in self.extra_request_fields}
         reserved.update(self.removed_request_fields, self.head.named_by_connection())
         target = self.plan.target

@@ -28,14 +28,16 @@ class Scenario:
     streams: int
     tls: bool
     requests: int
-    target: float
+    target: float | None
     """The highest acceptable ratio to Envoy's CPU time."""
+    urls: int = 1
 
 
 SCENARIOS = (
     Scenario("Multiplexed", 8, 10, False, 16_000, 0.5),
     Scenario("Multiplexed, inbound TLS", 8, 10, True, 16_000, 0.6),
     Scenario("One stream", 1, 1, False, 3000, 1.0),
+    Scenario("Multiplexed, 2,000 URLs", 8, 10, False, 16_000, None, 2000),
 )
 
 
@@ -59,9 +61,9 @@ def _run(options: argparse.Namespace) -> int:
         agent_us, envoy_us = map(median, zip(*rounds, strict=True))
         print(
             f"| {scenario.name} | {scenario.connections} x {scenario.streams} | {agent_us:.0f} | {envoy_us:.0f} "
-            f"| {median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f}) | {scenario.target} |"
+            f"| {median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f}) | {scenario.target or 'none'} |"
         )
-        missed |= median(ratios) > scenario.target
+        missed |= scenario.target is not None and median(ratios) > scenario.target
     return int(missed)
 
 
@@ -141,7 +143,9 @@ def _load(proxy: Proxy, scenario: Scenario) -> float:
     url = f"{'https' if scenario.tls else 'http'}://127.0.0.1:{proxy.port}/body"
     command = ["taskset", "-c", str(CLIENT_CORE), "h2load", f"-n{scenario.requests}", f"-c{scenario.connections}", f"-m{scenario.streams}"]
     before = cpu_s(proxy.pid)
-    report = subprocess.run([*command, url], capture_output=True, text=True, check=True, timeout=120).stdout
+    report = subprocess.run(
+        [*command, url, *(f"/body?{number}" for number in range(1, scenario.urls))], capture_output=True, text=True, check=True, timeout=120
+    ).stdout
     spent = cpu_s(proxy.pid) - before
     if not all(text in report for text in ("protocol: h2", f" {scenario.requests} 2xx", f"({scenario.requests * BODY_BYTES}) data")):
         raise RuntimeError(f"{proxy.name} failed requests:\n{report}")

@@ -9,7 +9,7 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.routing import endpoint as outcome
 from agent.proxy.datapath import DataPath
-from agent.proxy.http2.headers import parse_response, parse_trailers, request_headers, trailer_headers
+from agent.proxy.http2.headers import RequestEncoder, ResponseDecoder, parse_trailers, trailer_headers
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.connection import CLOSED, IN_BODY, INFORMATIONAL_MAX, UpstreamConnection
@@ -43,7 +43,7 @@ class ClientStream(UpstreamConnection):
     def send_request(self, head: RequestHead, wire: bytes, body: list[bytes], size: int, ended: ResponseSink | None) -> None:
         session = self.session
         self.is_grpc = head.grpc
-        self.stream_id = session.send_request(request_headers(wire, session.scheme), not head.has_body)
+        self.stream_id = session.send_request(session.encoder.encode(wire, head.prefix), not head.has_body)
         if not self.stream_id:
             session.on_goaway()
             session.loop.call_soon(self.on_closed, REFUSED_STREAM)
@@ -91,7 +91,7 @@ class ClientStream(UpstreamConnection):
         if user is None:
             return
         try:
-            head = parse_response(headers, self.method, self.head_bytes_max, self.header_count_max)
+            head = self.session.decoder.decode(headers, self.method)
         except BadMessage as error:
             self._bad(error.reason)
             return
@@ -176,7 +176,8 @@ class ClientSession(Session):
         super().__init__(path.loop, connection.transport, False, path.http)
         self.path = path
         self.connection = connection
-        self.scheme = b"http" if connection.transport.get_extra_info("ssl_object") is None else b"https"
+        self.encoder = RequestEncoder(b"http" if connection.transport.get_extra_info("ssl_object") is None else b"https")
+        self.decoder = ResponseDecoder(connection.head_bytes_max, connection.header_count_max)
         self.streams: dict[int, ClientStream] = {}
 
     def is_writable(self) -> bool:

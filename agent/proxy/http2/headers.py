@@ -6,9 +6,10 @@ Both versions go through one parser, so they are validated alike and cannot disa
 from typing import Final
 
 from agent.core.http import fields as f
+from agent.core.http.body import LAST_CHUNK
 from agent.core.http.config import HttpLimits
 from agent.core.http.errors import BadMessage
-from agent.core.http.fields import Field, make_field, parse_line
+from agent.core.http.fields import Field, LinePredictor, make_field, parse_line
 from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head, response_head
 from agent.proxy.error_responses import phrase
@@ -127,18 +128,98 @@ def _extend(headers: Headers, lines: list[bytes], start: int) -> Headers:
     return headers
 
 
-def request_headers(wire: bytes, scheme: bytes) -> Headers:
-    """From a head that begins as `request_prefix` writes it, with Host first."""
-    lines = wire.split(b"\r\n")
-    words = lines[0].split(b" ")
-    return _extend([(b":method", words[0]), (b":scheme", scheme), (b":authority", lines[1][6:]), (b":path", words[1])], lines, 2)
+class RequestEncoder:
+    """Header lists for one connection's requests. Consecutive heads usually differ only after their prefix."""
+
+    def __init__(self, scheme: bytes) -> None:
+        self._scheme = scheme
+        self._prefix = b""
+        self._headers: Headers = []
+        self._predictor = LinePredictor()
+
+    def encode(self, wire: bytes, prefix: bytes) -> Headers:
+        """`wire` begins as `request_prefix` writes it, with Host first. `prefix` is a hint: whole lines that it may begin with."""
+        if len(prefix) == 0 or not wire.startswith(prefix):
+            return self._convert(wire)
+        if prefix != self._prefix:
+            self._headers = self._convert(prefix)
+            self._prefix = prefix
+        headers = self._headers.copy()
+        for line in wire[len(prefix) : -4].split(b"\r\n"):
+            if len(line) > 0:
+                field = self._predictor.parse(line)
+                if field.flags & _CONNECTION_SPECIFIC:
+                    return self._convert(wire)
+                headers.append((field.name, field.value))
+        return headers
+
+    def _convert(self, wire: bytes) -> Headers:
+        lines = wire.split(b"\r\n")
+        words = lines[0].split(b" ")
+        return _extend([(b":method", words[0]), (b":scheme", self._scheme), (b":authority", lines[1][6:]), (b":path", words[1])], lines, 2)
 
 
-def response_headers(wire: bytes) -> Headers:
-    """From a head that the agent serialized."""
-    return _extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1)
+class ResponseEncoder:
+    """Header lists for one connection's responses. Consecutive heads are often identical."""
+
+    def __init__(self) -> None:
+        self._wire = b""
+        self._headers: Headers = []
+
+    def encode(self, wire: bytes) -> Headers:
+        """`wire` is a head that the agent serialized. The result is shared and must not be changed."""
+        if wire != self._wire:
+            self._headers = _extend([(b":status", wire[9:12])], wire.split(b"\r\n"), 1)
+            self._wire = wire
+        return self._headers
+
+
+class RequestDecoder:
+    """Heads for one connection's requests, skipping the work when a header list repeats."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        """Of the last head, in bytes."""
+        self._headers: Received = ()
+        self._ended = False
+        self._limits: HttpLimits | None = None
+        self._head: RequestHead | None = None
+
+    def decode(self, headers: Received, ended: bool, limits: HttpLimits) -> RequestHead:
+        """Raises `BadMessage`."""
+        head = self._head
+        if head is None or ended != self._ended or limits is not self._limits or headers != self._headers:
+            raw = serialize_request(headers, ended)
+            head = parse_request(raw, limits)
+            self.size = len(raw)
+            self._headers = headers
+            self._ended = ended
+            self._limits = limits
+            self._head = head
+        return head
+
+
+class ResponseDecoder:
+    """The same for responses."""
+
+    def __init__(self, bytes_max: int, count_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._count_max = count_max
+        self._headers: Received = ()
+        self._method = b""
+        self._head: ResponseHead | None = None
+
+    def decode(self, headers: Received, method: bytes) -> ResponseHead:
+        """Raises `BadMessage`."""
+        head = self._head
+        if head is None or method != self._method or headers != self._headers:
+            head = parse_response(headers, method, self._bytes_max, self._count_max)
+            self._headers = headers
+            self._method = method
+            self._head = head
+        return head
 
 
 def trailer_headers(last_chunk: bytes) -> Headers:
     """From the end of a chunked body."""
-    return _extend([], last_chunk.split(b"\r\n"), 1)
+    return [] if last_chunk == LAST_CHUNK else _extend([], last_chunk.split(b"\r\n"), 1)

@@ -124,7 +124,8 @@ class PooledSession(ClientSession):
         super().on_stream_closed(stream_id, error_code)
         if not self.streams:
             self._on_idle()
-        self.home.serve_waiting()
+        if self.home.dialling:
+            self.home.serve_waiting()
 
     def on_goaway(self) -> None:
         self.retire()

@@ -9,7 +9,7 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
-from agent.proxy.http2.headers import response_headers
+from agent.proxy.http2.headers import ResponseEncoder
 from agent.proxy.listener_context import Plan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
@@ -24,8 +24,9 @@ _NO_TRAILERS: Final[Headers] = []
 class StreamTransport:
     """A stream as a transport. It takes whole HTTP/1.1 heads, then the unframed body."""
 
-    def __init__(self, session: Session, stream_id: int) -> None:
+    def __init__(self, session: Session, stream_id: int, encoder: ResponseEncoder) -> None:
         self.session = session
+        self.encoder = encoder
         self.stream_id = stream_id
         self.in_body = False
         self.closed = False
@@ -36,17 +37,18 @@ class StreamTransport:
 
     def write(self, data: bytes) -> None:
         if not self.in_body:
-            end = data.find(b"\r\n\r\n")
-            headers = response_headers(data[:end])
             if data.startswith(b"HTTP/1.1 1"):
-                self.session.send_informational(self.stream_id, headers)
+                self.session.send_informational(self.stream_id, self.encoder.encode(data))
                 return
-            self.held = headers
-            self.in_body = True
-            data = data[end + 4 :]
+            head, _, data = data.partition(b"\r\n\r\n")
+            self.write_head(head)
         if len(data) > 0:
             self.flush()
             self.session.send_data(self.stream_id, data)
+
+    def write_head(self, head: bytes) -> None:
+        self.held = self.encoder.encode(head)
+        self.in_body = True
 
     def writelines(self, pieces: list[bytes]) -> None:
         for piece in pieces:
@@ -93,7 +95,7 @@ class StreamExchange(Exchange):
 
     def _write_pending(self) -> None:
         if len(self.pending) > 0 and not self.why:
-            self.stream.write(self.pending)
+            self.stream.write_head(self.pending)
             self.stream.truncated = True  # until `send_end`
         self.pending = b""
 

@@ -8,7 +8,7 @@ from agent.core.http.errors import BadMessage
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.cache.hit import answer_hit
 from agent.proxy.downstream.phases import LINGER_S, MULTIPLEXED
-from agent.proxy.http2.headers import parse_request, parse_trailers, serialize_request
+from agent.proxy.http2.headers import RequestDecoder, ResponseEncoder, parse_trailers
 from agent.proxy.http2.response import StreamExchange, StreamTransport
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
@@ -28,7 +28,7 @@ class ServerStream(Downstream):
         super().__init__(session.gate)
         self.session = session
         self.stream_id = stream_id
-        self.output = StreamTransport(session, stream_id)
+        self.output = StreamTransport(session, stream_id, session.encoder)
         self.transport = self.output
         self.body_complete = ended
         self.exchange: StreamExchange | None = None
@@ -39,16 +39,14 @@ class ServerStream(Downstream):
 
     def begin(self, headers: Received) -> None:
         path = self.path
-        http = path.http
         started = path.clock()
         try:
-            raw = serialize_request(headers, self.body_complete)
-            head = parse_request(raw, http)
+            head = self.session.decoder.decode(headers, self.body_complete, path.http)
         except BadMessage as error:
             self._refuse(Failure(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason), (b":method", b"HEAD") not in headers)
             return
-        self.head_bytes = len(raw)
-        self.session.head_bytes += len(raw)
+        self.head_bytes = self.session.decoder.size
+        self.session.head_bytes += self.head_bytes
         plan = pipeline.plan_for(self.gate, head)
         if plan.plain and answer_hit(self, head, plan, started):
             self.exchange_done(True)
@@ -162,6 +160,10 @@ class ServerSession(Session):
         self.gate = origin.gate
         self.path = origin.path
         self.state = MULTIPLEXED
+        self.decoder = RequestDecoder()
+        self.encoder = ResponseEncoder()
+        self.predates_drain = not origin.path.draining
+        """A client that reconnects to a draining agent has nowhere else to go, so it may stay until the listeners close."""
         self.streams: dict[int, ServerStream] = {}
         self.idle_since = origin.path.now
         """Infinite while there are streams."""
@@ -232,7 +234,7 @@ class ServerSession(Session):
         stream = ServerStream(self, stream_id, ended)
         self.streams[stream_id] = stream
         stream.begin(headers)
-        if self.path.draining and not self.draining:
+        if self.path.draining and self.predates_drain and not self.draining:
             self.loop.call_soon(self.begin_drain)
 
     def on_data(self, stream_id: int, data: bytes, ended: bool) -> None:

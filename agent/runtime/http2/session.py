@@ -140,8 +140,8 @@ class Session:
                 self.on_headers(event.stream_id, event.headers, event.end_stream)
             elif kind is _STREAM_CLOSED:
                 stream_id: int = event.stream_id
-                self._blocked.discard(stream_id)
-                if self._stopping:
+                if len(self._blocked) + len(self._stopping) > 0:
+                    self._blocked.discard(stream_id)
                     self._stopping.pop(stream_id, None)
                 self.on_stream_closed(stream_id, event.error_code)
             elif kind is _TRAILERS:

@@ -3,11 +3,12 @@
 import os
 import shutil
 import subprocess
+import sys
 from typing import Any
 
 import pytest
 
-from tests.harness.agent import AgentProcess
+from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.net.namespace import own_network, run
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
@@ -144,3 +145,20 @@ class Elsewhere(Upstream):
 
     def __init__(self, address: str = ELSEWHERE) -> None:
         super().__init__(response("elsewhere"), port=80, host=address)
+
+
+def test_grpc_and_http2_are_intercepted() -> None:
+    # In a child process: gRPC's long-lived threads would stay in the test's network namespace.
+    program = (
+        "from tests.harness.proxy.grpc_server import *\n"
+        f"with GrpcServer('elsewhere', address='{ELSEWHERE}:80') as server: print(call(channel(server.address), 'Name').decode())"
+    )
+    with (
+        own_network(*ADDRESSES),
+        Upstream(response("service")) as upstream,
+        AgentProcess(config_of(upstream)) as agent,
+    ):
+        redirect("nft", port_of(agent))
+        assert curl("--http2-prior-knowledge", "--resolve", f"web.local:80:{SERVICE}", "http://web.local/a") == "service"
+        assert subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, group=CLIENT_GROUP) == b"elsewhere\n"
+        assert agent.metric("pilotfish_grpc_calls_total", service="passthrough", grpc_status="OK") == 1

@@ -1,16 +1,19 @@
 """Balancing, resilience and telemetry for gRPC calls."""
 
 import contextlib
+import json
 import queue
 import signal
 import socket
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
 
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.grpc_server import GrpcServer, call, channel, drain
+from tests.harness.telemetry.collector import Collector
 from tests.harness.wait import wait_until
 
 ROUND_ROBIN = {"policy": "round_robin"}
@@ -133,3 +136,37 @@ def test_streams_finish_during_drain(a):
         assert drain(stream) == ([b"LATE"], "OK")
         assert agent.process.wait(60) == 0
         assert wait_until(lambda: agent.event("drained"), "the log")["cut"] == 0
+
+
+def test_plugins_traces_and_access_log(a, b, tmp_path):
+    a.failure = grpc.StatusCode.INTERNAL
+    log = tmp_path / "access.log"
+    with Collector() as collector:
+        config = {
+            "services": {"app": {"hosts": ["*"], "endpoints": [a.address]}, "shadow": {"hosts": ["shadow"], "endpoints": [b.address]}},
+            "plugins": [{"name": "mirror", "config": {"mirrors": [{"to": "shadow"}]}}],
+            "tracing": {"endpoint": collector.url, "sample": 1, "interval": "20ms"},
+            "access_log": {"path": str(log), "sample": 0},
+        }
+        with AgentProcess(config) as agent, channel(agent.addresses["egress"][0]) as stub:
+            assert call(stub, "Name") == "INTERNAL"
+            wait_until(lambda: b.calls == 1, "the mirrored call")
+            (span,) = collector.wait(1)
+    assert (span.failed, span.tags["rpc.grpc.status_code"], span.tags["network.protocol.version"]) == (True, 13, "2")
+    assert json.loads(log.read_text())["grpc_status"] == "INTERNAL"
+
+
+def test_draining_sidecar_fails_no_call(a, b):
+    config = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [a.address]}, "drain": {"delay": 0.1, "idle": 0.1}}
+    with AgentProcess(config) as leaving, proxied(leaving.addresses["ingress"][0], b.address) as (_, stub):
+
+        def load(_):
+            seen = names(stub, 4)
+            while leaving.process.poll() is None:
+                seen += names(stub, 4)
+            return seen
+
+        assert set(names(stub, 4)) == {b"a", b"b"}
+        leaving.signal(signal.SIGTERM)
+        with ThreadPoolExecutor(3) as pool:
+            assert set(sum(pool.map(load, range(3)), Counter())) <= {b"a", b"b"}

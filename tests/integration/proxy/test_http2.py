@@ -246,3 +246,8 @@ def test_corrupted_input_leaks_nothing(origin):
         with Peer.connect(agent.egress) as client:
             assert client.fetch("app", "/ok")[0] == 200
         assert agent.metric("pilotfish_requests_in_flight") == 0
+
+
+def test_health_check_uses_the_service_protocol(origin):
+    with AgentProcess(origin.config(protocol="http2", health={"path": "/healthz", "timeout": 60})):
+        assert origin.accept()[1][b":path"] == b"/healthz"
