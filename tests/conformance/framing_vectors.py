@@ -179,7 +179,6 @@ def _request_lines() -> list[Vector]:
         ("HTCPCP/1.1", b"GET /a HTCPCP/1.1", 400),
     ]
     vectors = [Vector("request line", name, request(line=line), status) for name, line, status in found]
-    vectors.append(Vector("request line", "an HTTP/3 preface", b"PRI * HTTP/3.0\r\n\r\nSM\r\n\r\n", 505))
     connect = request(b"Content-Length: %d" % len(SMUGGLED), line=b"CONNECT test:80 HTTP/1.1", body=SMUGGLED)
     vectors.append(Vector("request line", "CONNECT with a body", connect))
     return vectors

@@ -146,7 +146,7 @@ def test_plugins_traces_and_access_log(a, b, tmp_path):
             "services": {"app": {"hosts": ["*"], "endpoints": [a.address]}, "shadow": {"hosts": ["shadow"], "endpoints": [b.address]}},
             "plugins": [{"name": "mirror", "config": {"mirrors": [{"to": "shadow"}]}}],
             "tracing": {"endpoint": collector.url, "sample": 1, "interval": "20ms"},
-            "access_log": {"path": str(log), "sample": 0},
+            "log": {"access": {"path": str(log), "sample": 0}},
         }
         with AgentProcess(config) as agent, channel(agent.addresses["egress"][0]) as stub:
             assert call(stub, "Name") == "INTERNAL"
