@@ -22,6 +22,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "coordinator",
         "control",
         "shards",
+        "insights",
         "injector",
     )
 )

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from agent.coordinator.scaling.config import CoordinatorScaling
+from agent.core.failure.config import CoordinatorInsights, RecoveryConfig
 from agent.core.security import StreamSecurity
 from agent.core.units import Address, Duration, Positive
 
@@ -114,5 +115,7 @@ class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     agents: CoordinatorAgents = CoordinatorAgents()
     scaling: CoordinatorScaling = CoordinatorScaling()
     models: CoordinatorModels = CoordinatorModels()
+    insights: CoordinatorInsights = CoordinatorInsights()
+    recovery: RecoveryConfig = RecoveryConfig()
     agents_max: Positive = 20_000
     """Agents that this coordinator knows; one more is refused."""

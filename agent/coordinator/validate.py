@@ -30,6 +30,10 @@ def problems(config: CoordinatorConfig, has_state: bool, on_loopback: bool) -> l
         found.append(("anonymous", f"found {config.anonymous}, expected viewer or nothing where `listen` is not on loopback"))
     if config.tls is not None and config.tls.roles and not (config.tls.authorities and config.tls.trust_domain):
         found.append(("tls.roles", "is set, but authorities and trust_domain are not both: no certificate would be believed"))
+    if config.recovery.mode == "webhook" and not config.recovery.webhook.startswith(("http://", "https://")):
+        found.append(("recovery.webhook", "found no HTTP URL, expected one because recovery.mode is webhook"))
+    if config.recovery.mode == "webhook" and not config.scaling.webhook_secret_file:
+        found.append(("scaling.webhook_secret_file", "found nothing, expected the file with the secret that signs recovery.webhook"))
     for index, token in enumerate(config.tokens):
         if not 0 < len(token.name) <= NAME_MAX or not token.name.isprintable():
             found.append((f"tokens[{index}].name", f"found {token.name[:60]!r}, expected 1 to {NAME_MAX} printable characters"))

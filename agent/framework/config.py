@@ -10,6 +10,7 @@ from agent.control.config import ControlConfig
 from agent.coordinator.config import CoordinatorConfig
 from agent.core.cache.config import CacheStore
 from agent.core.discovery.config import ServiceDiscovery
+from agent.core.failure.config import InsightsConfig
 from agent.core.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
 from agent.core.identity.config import IdentityConfig
 from agent.core.objects.config import ObjectsConfig
@@ -95,5 +96,7 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Redis as a second and a third cache behind this agent's memory. Absent: nothing of it is loaded."""
     coordinator: CoordinatorConfig | None = None
     """Absent: this agent is no coordinator. `pilotfish coordinator` needs it."""
+    insights: InsightsConfig | None = None
+    """If absent, the agent does not predict failures or give advice."""
     control: ControlConfig | None = None
     """Absent: this agent reports to no coordinator, and hears none."""

@@ -283,6 +283,42 @@ _SECURITY: Final = (
 )
 _ANOMALIES: Final = (
     Alert(
+        "PilotfishFailurePredicted",
+        "pilotfish_predicted_failure_seconds < 900",
+        "{1m}",
+        "page",
+        "{{ $labels.signal }} of {{ $labels.instance }} will reach its limit in {{ $value | humanizeDuration }}",
+        "A resource of the application is growing steadily toward its limit.",
+        ("`pilotfish insights predictions` shows the evidence.", "Restart the instance, raise the limit or add replicas."),
+    ),
+    Alert(
+        "PilotfishIncidentOpen",
+        "max by (cause) (pilotfish_incidents_open) > 0",
+        "{2m}",
+        "ticket",
+        "An incident is open, probably caused by {{ $labels.cause }}",
+        "The latency, errors or traffic of one or more related services are anomalous.",
+        ("`pilotfish insights incidents` ranks the causes and lists recent changes.",),
+    ),
+    Alert(
+        "PilotfishRetryStorm",
+        "max by (service) (pilotfish_retries_suspended) > 0",
+        "{2m}",
+        "ticket",
+        "Retries to {{ $labels.service }} are suspended",
+        "Most requests failed despite retries. Agents resume retrying once most requests succeed.",
+        ("`pilotfish insights incidents` shows where the errors begin.",),
+    ),
+    Alert(
+        "PilotfishRecoveryFailed",
+        'increase(pilotfish_recoveries_total{phase="failed"}[{30m}]) > 0',
+        "{1m}",
+        "page",
+        "An instance was not replaced in time",
+        "The service may be one replica short, and its recoveries are stopped for an hour.",
+        ("`pilotfish insights recoveries` names the instance and the reason.",),
+    ),
+    Alert(
         "PilotfishTrafficUnusual",
         "abs(pilotfish:requests:rate5m - avg_over_time(pilotfish:requests:rate5m[{1h}] offset {30m})) "
         "> 5 * stddev_over_time(pilotfish:requests:rate5m[{1h}] offset {30m}) "

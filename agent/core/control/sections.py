@@ -49,6 +49,8 @@ class ServiceReport(Struct, frozen=True, kw_only=True):
     errors: int = 0
     latency: tuple[int, ...] = ()
     """Requests by duration: in each bucket between two bounds of `agent.proxy.telemetry.counters.LATENCY_BOUNDS_S`, and over the last."""
+    duration_s: float = 0.0
+    """The sum of all requests' durations."""
 
 
 class CacheReport(Struct, frozen=True, kw_only=True):

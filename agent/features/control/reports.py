@@ -23,16 +23,18 @@ APPLICATION: Final = "application"
 class _Totals:
     """Of one service since the agent's start."""
 
-    __slots__ = ("answered", "asked", "errors", "latency", "own", "requests")
+    __slots__ = ("answered", "asked", "duration_s", "errors", "latency", "own", "requests")
 
     def __init__(self, counters: ServiceCounters | None = None) -> None:
         self.requests = self.errors = self.asked = self.answered = self.own = 0
+        self.duration_s = 0.0
         self.latency = [0] * (len(LATENCY_BOUNDS_S) + 1)
         for index, series in enumerate(counters.table if counters is not None else ()):
             if series is None or not series.count:
                 continue
             outcome = index // CLASSES
             self.requests += series.count
+            self.duration_s += series.sum_s
             self.errors += series.count if index % CLASSES == SERVER_ERROR else 0
             self.asked += series.count if outcome in ANSWERED or outcome == MISS else 0
             self.answered += series.count if outcome in ANSWERED else 0
@@ -124,6 +126,7 @@ def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, c
         own=now.own,
         errors=now.errors,
         latency=tuple(now.latency),
+        duration_s=round(now.duration_s, 4),
     )
 
 

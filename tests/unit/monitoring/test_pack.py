@@ -112,6 +112,10 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     ),
     (["PilotfishNoHealthyEndpoint"], {'pilotfish_local_responses_total{service="web",flag="UH",instance="a"}': "0+60x240"}),
     (["PilotfishConfigurationRefused"], {'pilotfish_config_last_reload_successful{instance="a"}': "0x240"}),
+    (["PilotfishFailurePredicted"], {'pilotfish_predicted_failure_seconds{signal="memory",instance="a"}': "500x240"}),
+    (["PilotfishIncidentOpen"], {'pilotfish_incidents_open{cause="db",instance="a"}': "1x240"}),
+    (["PilotfishRetryStorm"], {'pilotfish_retries_suspended{service="db",instance="a"}': "1x240"}),
+    (["PilotfishRecoveryFailed"], {'pilotfish_recoveries_total{phase="failed",instance="a"}': "0+1x240"}),
     (["PilotfishTierDown"], {'pilotfish_tier_available{tier="l2",instance="a"}': "0x240"}),
     (["PilotfishAgentApart"], {'pilotfish_cluster_trouble{instance="a"}': "1x240"}),
     (

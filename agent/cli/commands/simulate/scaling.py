@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from agent.cli import series_options
 from agent.core.scaling.policy import HPA_BEHAVIOR, Ahead, Policy, Target
 from agent.sim import forecast_accuracy
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
@@ -33,6 +34,7 @@ def add_forecast_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _add_trace(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("trace", help=f"a CSV file of 'time,requests' by the minute, .gz too; or one that is made: {', '.join(MADE)}")
+    series_options.add_arguments(parser)
     parser.add_argument("--from", dest="first", metavar="DATE", help="first day that is judged; days before it are learnt from")
     parser.add_argument("--to", dest="last", metavar="DATE", help="last day that is judged")
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run (default %(default)s)")
@@ -41,7 +43,12 @@ def _add_trace(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        trace = MADE[args.trace](WARM_DAYS + 3, args.seed) if args.trace in MADE else read(Path(args.trace))
+        trace = MADE[args.trace](WARM_DAYS + 3, args.seed) if args.trace in MADE else read(Path(args.trace), series_options.options(args))
+        if trace.interval > 1:
+            effect = (
+                "horizons are rounded up to multiples of that" if args.protocol == "forecast" else "each is held as requests per minute"
+            )
+            print(f"pilotfish simulate {args.protocol}: warning: samples are {trace.interval} minutes apart; {effect}", file=sys.stderr)
         first = trace.day(args.first) if args.first else min(WARM_DAYS * DAY, len(trace.requests) // 2)
         last = min(trace.day(args.last) + DAY, len(trace.requests)) if args.last else len(trace.requests)
         if first >= last:
@@ -101,6 +108,9 @@ def _forecast(args: argparse.Namespace, trace: Trace, judged: range) -> int:
     minutes = [int(word) for word in args.minutes.split(",")]
     if not all(1 <= ahead < DAY // 2 for ahead in minutes):
         raise ValueError(f"found --minutes {args.minutes}, expected 1 to {DAY // 2 - 1}")
+    minutes = list(dict.fromkeys(ahead + -ahead % trace.interval for ahead in minutes))
+    if max(minutes) >= DAY // 2:
+        raise ValueError(f"found samples {trace.interval} minutes apart, too coarse for a horizon under {DAY // 2} minutes")
     rows = [forecast_accuracy.minutes_ahead(trace, ahead, judged) for ahead in minutes]
     day = forecast_accuracy.day_ahead(trace, judged)
     if args.json:

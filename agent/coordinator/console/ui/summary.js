@@ -40,6 +40,8 @@ export function troubles(view) {
   const found = [];
   const note = (tone, word, text) => found.push(h("li", { key: `${word} ${text}` }, badge(word, tone), h("span", {}, text)));
   if (!view.status.store.available) note("bad", "storage", view.status.store.trouble);
+  for (const row of view.insights.incidents) if (row.ended_at === null) note("bad", "incident", `${row.id}: the likely cause is ${(row.causes[0] ?? row.symptoms[0]).service}`);
+  for (const row of view.insights.predictions.slice(0, 3)) note("warn", "prediction", `${row.agent}: ${row.evidence}`);
   for (const row of view.agents) {
     if (row.state === "dead" || row.state === "suspect") note(row.state === "dead" ? "bad" : "warn", row.state, `${row.id} has been silent for ${Math.round(row.silent_s)} s`);
     else if (row.state === "alive" && !row.ready) note("warn", "not ready", `${row.id}: ${row.why}`);

@@ -225,6 +225,38 @@ groups:
       description: "It should have been renewed a month before its end. After it, the API server does not believe the injector: pods get no agent, or are not made. Look at the last job of the CronJob `\u2026-certificate`, or at cert-manager's Certificate."
 - name: pilotfish-anomalies
   rules:
+  - alert: PilotfishFailurePredicted
+    expr: pilotfish_predicted_failure_seconds < 900
+    for: 1m
+    labels:
+      severity: page
+    annotations:
+      summary: '{{ $labels.signal }} of {{ $labels.instance }} will reach its limit in {{ $value | humanizeDuration }}'
+      description: A resource of the application is growing steadily toward its limit. `pilotfish insights predictions` shows the evidence.
+  - alert: PilotfishIncidentOpen
+    expr: max by (cause) (pilotfish_incidents_open) > 0
+    for: 2m
+    labels:
+      severity: ticket
+    annotations:
+      summary: An incident is open, probably caused by {{ $labels.cause }}
+      description: The latency, errors or traffic of one or more related services are anomalous. `pilotfish insights incidents` ranks the causes and lists recent changes.
+  - alert: PilotfishRetryStorm
+    expr: max by (service) (pilotfish_retries_suspended) > 0
+    for: 2m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Retries to {{ $labels.service }} are suspended
+      description: Most requests failed despite retries. Agents resume retrying once most requests succeed. `pilotfish insights incidents` shows where the errors begin.
+  - alert: PilotfishRecoveryFailed
+    expr: increase(pilotfish_recoveries_total{phase="failed"}[30m]) > 0
+    for: 1m
+    labels:
+      severity: page
+    annotations:
+      summary: An instance was not replaced in time
+      description: The service may be one replica short, and its recoveries are stopped for an hour. `pilotfish insights recoveries` names the instance and the reason.
   - alert: PilotfishTrafficUnusual
     expr: abs(pilotfish:requests:rate5m - avg_over_time(pilotfish:requests:rate5m[1h] offset 30m)) > 5 * stddev_over_time(pilotfish:requests:rate5m[1h] offset 30m) + 0.3 * avg_over_time(pilotfish:requests:rate5m[1h] offset 30m) + 5
     for: 10m

@@ -1,0 +1,123 @@
+"""`pilotfish insights`: incidents, predicted failures, recoveries, advice, the service map and learned models."""
+
+import argparse
+import sys
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from textwrap import indent
+from typing import Any, Final
+
+from rich.console import RenderableType
+
+from agent.cli import cluster_text as text
+from agent.cli import coordinator_client
+from agent.cli.admin_client import Admin, AdminError
+from agent.cli.coordinator_client import CoordinatorError
+
+Rows = list[dict[str, Any]]
+COORDINATOR_ONLY: Final = ("recoveries", "models")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("topic", nargs="?", choices=tuple(_TOPICS), help="what to show (default: everything)")
+    parser.add_argument("--admin", metavar="ADDRESS", help="query one agent, such as 127.0.0.1:15020, instead of the coordinator")
+    coordinator_client.add_arguments(parser)
+
+
+def run(args: argparse.Namespace) -> int:
+    if args.topic in (COORDINATOR_ONLY if args.admin else ("signals", "problems")):
+        print(f"pilotfish insights: {args.topic} {'cannot be combined with' if args.admin else 'needs'} --admin", file=sys.stderr)
+        return 2
+    try:
+        if args.admin:
+            found = dict(Admin(args.admin).get("/insights"))
+        else:
+            coordinator = coordinator_client.client(args)
+            found = {**coordinator.get("/v1/insights"), **{topic: coordinator.get(f"/v1/{topic}") for topic in COORDINATOR_ONLY}}
+    except (AdminError, CoordinatorError) as error:
+        print(f"pilotfish insights: {text.plain(str(error))}", file=sys.stderr)
+        return 1
+    chosen = {topic: found[topic] for topic in _TOPICS if topic in found and args.topic in (None, topic)}
+    if args.json:
+        text.tell(True, chosen, str)
+        return 0
+    for topic, rows in chosen.items():
+        print(f"{topic.capitalize()}:{'' if rows else ' none'}")
+        if rows:
+            text.show(_TOPICS[topic](rows))
+            print()
+    return 0
+
+
+def _table(titles: tuple[str, ...], rows: Iterable[Iterable[object]]) -> RenderableType:
+    table = text.columns(*titles)
+    for row in rows:
+        table.add_row(*(text.plain(str(cell)) for cell in row))
+    return table
+
+
+def _clock(at: float) -> str:
+    return datetime.fromtimestamp(at).isoformat(" ", "seconds")
+
+
+def _incidents(rows: Rows) -> str:
+    lines = []
+    for row in rows:
+        lines.append(f"Incident {row['id']}, {'resolved' if row['ended_at'] else 'open'}, began {_clock(row['started_at'])}")
+        lines += [f"  cause {rank}  {one['service']}: {one['evidence']}" for rank, one in enumerate(row["causes"], 1)]
+        lines += [
+            f"  symptom  {one['service']} {one['metric']}: {one['value']:.3g}, usually {one['typical']:.3g}" for one in row["symptoms"]
+        ]
+        lines += [f"  change   {_clock(one['at'])} {one['description']}" for one in row["changes"]]
+    return "\n".join(map(text.plain, lines))
+
+
+def _predictions(rows: Rows) -> RenderableType:
+    cells = ((row["agent"], row["signal"], text.ago(row["seconds_left"]), row["evidence"], row["source"]) for row in rows)
+    return _table(("agent", "signal", "time left", "evidence", "source"), cells)
+
+
+def _recoveries(rows: Rows) -> RenderableType:
+    cells = ((_clock(row["started_at"]), row["agent"], row["phase"], row["reason"] or row["evidence"]) for row in rows)
+    return _table(("began", "agent", "phase", "reason"), cells)
+
+
+def _advice(rows: Rows) -> str:
+    blocks = (f"{row['service']}: {row['summary']}\n  {row['evidence']}\n{indent(row['apply'], '    ')}" for row in rows)
+    return "\n".join(text.plain(line) for block in blocks for line in block.splitlines())
+
+
+def _map(rows: Rows) -> RenderableType:
+    latencies = ("-" if row["latency_s"] is None else f"{row['latency_s'] * 1000:.1f}" for row in rows)
+    cells = ((row["caller"], row["callee"], f"{row['requests_per_s']:.1f}", f"{row['error_ratio']:.1%}", next(latencies)) for row in rows)
+    return _table(("caller", "callee", "requests/s", "errors", "mean ms"), cells)
+
+
+def _trial(trial: dict[str, Any] | None) -> str:
+    if trial is None:
+        return "-"
+    return f"version {trial['version']}" + (
+        f": loss {trial['loss']:.3g}, best rule {min(trial['rules'].values()):.3g}" if trial["rules"] else ""
+    )
+
+
+def _models(rows: Rows) -> RenderableType:
+    cells = ((row["name"], row["state"], row["samples"], _trial(row["active"]), _trial(row["shadow"]), row["error"]) for row in rows)
+    return _table(("model", "state", "samples", "active", "shadow", "error"), cells)
+
+
+def _signals(signals: dict[str, dict[str, float]]) -> RenderableType:
+    cells = ((name, f"{one['value']:.4g}", f"{one['limit']:.4g}", f"{one['value'] / one['limit']:.0%}") for name, one in signals.items())
+    return _table(("signal", "value", "limit", "used"), cells)
+
+
+_TOPICS: Final[dict[str, Callable[[Any], RenderableType]]] = {
+    "incidents": _incidents,
+    "predictions": _predictions,
+    "recoveries": _recoveries,
+    "advice": _advice,
+    "map": _map,
+    "models": _models,
+    "signals": _signals,
+    "problems": lambda problems: _table(("source", "problem"), problems.items()),
+}

@@ -1,0 +1,1 @@
+"""Fleet-wide incidents and advice, and recovery from predicted failures."""

@@ -1,0 +1,97 @@
+"""Analyzes the fleet's reports on the leader, and serves the service map, incidents, predictions and advice."""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from aiohttp import web
+
+from agent.coordinator.insights.reports import observation_of, service_of
+from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.store.interfaces import StoreError, Term
+from agent.core.anomaly.incidents import Analyzer, Change
+from agent.core.anomaly.observations import Observation
+from agent.core.anomaly.view import PROPERTIES, gauges, view
+from agent.core.failure.trend import FAILURE_MODEL
+from agent.core.models.lifecycle import Lifecycle
+from agent.core.schema import Schema, fields, operation
+
+AGENTS_PER_TURN: Final = 200
+AUDIT_PAGE: Final = 200
+
+
+class InsightsPart(Part):
+    name = "insights"
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        context.models[FAILURE_MODEL.name] = Lifecycle(FAILURE_MODEL)
+        self._reset()
+
+    def _reset(self) -> None:
+        self._analyzer = Analyzer()
+        self._observations: list[Observation] = []
+        self._facts: dict[str, dict[str, object]] = {}
+        self._audit_position = 0
+
+    async def lead(self, term: Term) -> None:
+        context = self.context
+        try:
+            while True:
+                await asyncio.sleep(context.config.insights.interval)
+                self._note_agent_changes()
+                if self._analyzer.open:
+                    await self._note_audited_changes()
+                observations = []
+                for count, record in enumerate(list(context.fleet.agents.values()), 1):
+                    if record.state in ("alive", "suspect"):
+                        observations.append(observation_of(record))
+                    if count % AGENTS_PER_TURN == 0:
+                        await asyncio.sleep(0)
+                self._observations = observations
+                for incident in self._analyzer.step(context.wall(), observations):
+                    context.log.warning("incident opened", id=incident.id, causes=[cause.service for cause in incident.causes])
+        finally:
+            self._reset()
+
+    def _note_agent_changes(self) -> None:
+        previous, self._facts = self._facts, {}
+        for name, record in self.context.fleet.agents.items():
+            if "config" not in record.sections:
+                continue
+            state = "alive" if record.state == "suspect" else record.state
+            facts = self._facts[name] = {"process": record.instance, "state": state, "config": record.sections["config"].get("hash")}
+            before = previous.get(name, {})
+            if before.get("process") != record.instance:
+                at, description = record.started_at, f"{name} started (agent {record.version})"
+            elif before != facts:
+                at, description = self.context.wall(), f"{name}: {state if before['state'] != state else 'configuration changed'}"
+            else:
+                continue
+            self._analyzer.changes.append(Change(at, service_of(record) or name, description))
+
+    async def _note_audited_changes(self) -> None:
+        """Rollouts, scaling, drains and recoveries. Detection continues without them while the store is unavailable."""
+        with suppress(StoreError):
+            head, _ = await self.context.audit.head()
+            page = await self.context.audit.page(max(self._audit_position, head.number - AUDIT_PAGE), AUDIT_PAGE)
+            for record in page.records:
+                agent = self.context.fleet.agents.get(record.subject)
+                service = (service_of(agent) if agent is not None else "") or record.subject
+                self._analyzer.changes.append(Change(record.at, service, f"{record.action} of {record.subject} by {record.actor}"))
+                self._audit_position = record.number
+
+    def routes(self) -> Iterable[Route]:
+        described = operation("The service map, incidents, predicted failures and advice", {200: "Insights"})
+        return (Route("GET", "/v1/insights", "viewer", self._show, described),)
+
+    def components(self) -> dict[str, Schema]:
+        return {"Insights": fields(**PROPERTIES)}
+
+    async def _show(self, request: web.Request) -> web.Response:
+        return web.json_response(body=msgspec.json.encode(view(self._analyzer, self._observations)))
+
+    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+        return gauges(self._analyzer, self._observations)

@@ -1,0 +1,176 @@
+"""Replaces instances that are predicted to fail: drain, restart, then wait for the replacement.
+
+Each phase is stored with its audit record before it takes effect, so a new leader resumes it and keeps to the same budget.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final, get_args
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from agent.coordinator.audit import Note
+from agent.coordinator.fleet import AgentCommandError
+from agent.coordinator.insights.reports import insights_of, service_of
+from agent.coordinator.insights.restart import RestartError, preflight, restart
+from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.store.interfaces import Term
+from agent.core.anomaly.observations import Prediction
+from agent.core.failure.budget import HOUR_S, Phase, Recovery, Replica, objection
+from agent.core.schema import Schema, array, operation
+
+PREFIX: Final = "recovery/v1/"
+KEEP: Final = 200
+STEP_S: Final = 2.0
+RECONSIDER_STEPS: Final = 10
+"""A dry run or a blocked recovery is reconsidered this rarely, which bounds audit records and calls to Kubernetes."""
+Group = tuple[str, str]
+"""(service, region)"""
+
+
+def _key(recovery: Recovery) -> str:
+    """An instance has one record for decisions without effect, and one for each attempt."""
+    return f"{PREFIX}{recovery.instance}" + (f"-{recovery.started_at:.0f}" if recovery.acted else "")
+
+
+class RecoveryPart(Part):
+    name = "recovery"
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._config = context.config.recovery
+        self._step_s = min(STEP_S, context.config.insights.interval)
+        self._recoveries: dict[str, Recovery] = {}
+        self._considered_at: dict[int, float] = {}
+        self._counts = dict.fromkeys(get_args(Phase), 0)
+
+    async def lead(self, term: Term) -> None:
+        entries, _ = await self.context.store.list(PREFIX)
+        self._recoveries = {entry.key: msgspec.json.decode(entry.value, type=Recovery) for entry in entries}
+        while True:
+            await asyncio.sleep(self._step_s)
+            if self.context.fleet.sure():
+                for recovery in [recovery for recovery in self._recoveries.values() if recovery.running]:
+                    await self._advance(recovery, term)
+                for candidate in self._candidates():
+                    await self._consider(*candidate, term)
+
+    def _candidates(self) -> list[tuple[str, Group, Prediction]]:
+        """The most urgent agent of each group that is due for a decision."""
+        now = self.context.now()
+        self._considered_at = {key: at for key, at in self._considered_at.items() if now - at < RECONSIDER_STEPS * self._step_s}
+        skipped = self._considered_at.keys() | {recovery.instance for recovery in self._recoveries.values() if recovery.running}
+        found = [
+            (record.id, (service_of(record), record.region), prediction)
+            for record in self.context.fleet.agents.values()
+            if record.state == "alive" and "insights" in record.sections and record.instance not in skipped
+            for prediction in insights_of(record).predictions
+            if prediction.signal in self._config.signals
+        ]
+        return list({row[1]: row for row in sorted(found, key=lambda row: -row[2].seconds_left)}.values())
+
+    def _replicas(self, group: Group) -> list[Replica]:
+        """Agents that left, or died longer ago than a replacement may take, no longer count."""
+        replicas = []
+        for record in self.context.fleet.agents.values():
+            gone = record.state == "left" or (record.state == "dead" and self.context.now() - record.heard_at > self._config.timeout)
+            if not gone and (service_of(record), record.region) == group:
+                available = record.state == "alive" and not record.draining and bool(record.sections.get("state", {}).get("ready"))
+                replicas.append(Replica(record.id, record.instance, available, insights_of(record)))
+        return replicas
+
+    def _applies_to(self, service: str) -> bool:
+        return self._config.mode != "dry_run" and (not self._config.services or service in self._config.services)
+
+    async def _consider(self, agent: str, group: Group, prediction: Prediction, term: Term) -> None:
+        replicas = self._replicas(group)
+        candidate = next((one for one in replicas if one.agent == agent and one.insights.predictions), None)
+        if candidate is None:
+            return
+        self._considered_at[candidate.instance] = self.context.now()
+        recovery = Recovery(
+            agent=agent,
+            instance=candidate.instance,
+            service=group[0],
+            region=group[1],
+            pod=candidate.insights.pod,
+            namespace=candidate.insights.namespace,
+            started_at=self.context.wall(),
+            replicas=sum(one.available for one in replicas),
+            signal=prediction.signal,
+            evidence=prediction.evidence,
+            phase="dry_run",
+        )
+        reason = self._objection(candidate, group)
+        if not reason and self._applies_to(recovery.service):
+            try:
+                recovery = replace(recovery, phase="draining", pod_uid=await preflight(self.context.config, recovery))
+                reason = self._objection(candidate, group)  # the fleet may have changed meanwhile
+            except RestartError as error:
+                reason = str(error)
+        await self._save(recovery, "blocked" if reason else recovery.phase, term, reason)
+
+    def _objection(self, candidate: Replica, group: Group) -> str:
+        if not group[0]:
+            return "the agent belongs to no service; set control.service"
+        history = [recovery for recovery in self._recoveries.values() if (recovery.service, recovery.region) == group]
+        return objection(candidate, self._replicas(group), history, self._config, self.context.wall())
+
+    async def _advance(self, recovery: Recovery, term: Term) -> None:
+        context = self.context
+        if not self._applies_to(recovery.service):
+            await self._save(recovery, "failed", term, "recovery was switched off")
+        elif context.wall() - recovery.started_at > self._config.timeout:
+            await self._save(recovery, "failed", term, f"timed out while {recovery.phase}. {recovery.reason}".strip())
+        elif recovery.phase == "draining":
+            record = context.fleet.agents.get(recovery.agent)
+            if record is None or record.instance != recovery.instance or record.state in ("left", "dead"):
+                await self._save(recovery, "restarting", term)
+            elif not record.draining:
+                with suppress(AgentCommandError):  # repeated at the next step
+                    await context.fleet.order(recovery.agent, "drain", {})
+        elif recovery.phase == "restarting" and term.stands():
+            try:
+                await restart(context.config, recovery, context.wall())
+            except RestartError as error:
+                await self._save(recovery, "restarting", term, str(error))
+            else:
+                await self._save(replace(recovery, restarted_at=context.wall()), "replacing", term)
+        elif recovery.phase == "replacing" and self._replaced(recovery):
+            await self._save(recovery, "done", term)
+
+    def _replaced(self, recovery: Recovery) -> bool:
+        """An agent that the kubelet restarted inside the evicted pod is not a replacement."""
+        ready = [one for one in self._replicas((recovery.service, recovery.region)) if one.available]
+        agents = self.context.fleet.agents
+        stale = sum(one.agent == recovery.agent and agents[one.agent].started_at < recovery.restarted_at for one in ready)
+        return len(ready) - (stale if recovery.pod_uid else 0) >= recovery.replicas
+
+    async def _save(self, recovery: Recovery, phase: Phase, term: Term, reason: str = "") -> None:
+        recovery, now = replace(recovery, phase=phase, reason=reason), self.context.wall()
+        key = _key(recovery)
+        known = self._recoveries.get(key)
+        if known is not None and (known.phase, known.reason) == (phase, reason) and now - known.started_at < HOUR_S:
+            return
+        oldest = sorted(self._recoveries.values(), key=lambda one: one.started_at)[:-KEEP]
+        expired = {_key(one) for one in oldest[:50] if not one.running and now - one.started_at > HOUR_S} - {key}
+        after = {"service": recovery.service, "signal": recovery.signal, "evidence": recovery.evidence}
+        note = Note(self.name, f"recovery.{phase}", recovery.agent, after=after, reason=reason or recovery.evidence)
+        await self.context.audit.commit(note, {key: msgspec.json.encode(recovery)}, expired, term=term)
+        self._recoveries = {name: one for name, one in self._recoveries.items() if name not in expired} | {key: recovery}
+        self._counts[phase] += 1
+
+    def routes(self) -> Iterable[Route]:
+        return (Route("GET", "/v1/recoveries", "viewer", self._list, operation("Recoveries, newest first", {200: "Recoveries"})),)
+
+    def components(self) -> dict[str, Schema]:
+        return {"Recoveries": array(msgspec.json.schema(Recovery)["$defs"]["Recovery"])}
+
+    async def _list(self, request: web.Request) -> web.Response:
+        return web.json_response(body=msgspec.json.encode(sorted(self._recoveries.values(), key=lambda one: -one.started_at)[:KEEP]))
+
+    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+        return [("recoveries", (phase,), count) for phase, count in self._counts.items()]

@@ -1,0 +1,23 @@
+"""Reads the report sections that incidents and recovery rest on."""
+
+import msgspec
+
+from agent.coordinator.record import AgentRecord
+from agent.core.anomaly.observations import InsightsReport, Observation
+from agent.core.control.sections import ServiceReport
+
+
+def service_of(record: AgentRecord) -> str:
+    return str(record.sections.get("replica", {}).get("service", ""))
+
+
+def insights_of(record: AgentRecord) -> InsightsReport:
+    try:
+        return msgspec.convert(record.sections.get("insights", {}), InsightsReport)
+    except msgspec.ValidationError:
+        return InsightsReport()
+
+
+def observation_of(record: AgentRecord) -> Observation:
+    calls = msgspec.convert(record.sections.get("services", {}), dict[str, ServiceReport])
+    return Observation(record.id, record.instance, service_of(record), calls, insights_of(record))

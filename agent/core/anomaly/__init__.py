@@ -1,0 +1,1 @@
+"""Anomaly detection, incidents, root-cause ranking and recommendations."""

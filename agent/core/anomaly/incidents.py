@@ -1,0 +1,137 @@
+"""Builds the service map from observed traffic and groups related symptoms into incidents. Runs for one agent or a whole fleet."""
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from agent.core.anomaly.monitor import Monitor, Symptom
+from agent.core.anomaly.observations import Observation, Traffic, TrafficMeter
+from agent.core.anomaly.root_cause import TRAFFIC, Cause, Graph, rank_causes
+
+SERIES_MAX: Final = 600
+EDGES_MAX: Final = 2_000
+RESOLVED_MAX: Final = 50
+SYMPTOMS_MAX: Final = 100
+IDLE_S: Final = 300.0
+"""A symptom ends if its metric has no data for this long."""
+FORGET_S: Final = 86_400.0
+CHANGES_S: Final = 900.0
+RANKINGS: Final = 30
+"""Causes are ranked for this many intervals after an incident opens, while the history still shows its onset."""
+
+
+class Change(Struct, frozen=True):
+    at: float
+    service: str
+    description: str
+
+
+class Incident(Struct):
+    id: int
+    started_at: float
+    symptoms: list[Symptom] = []
+    causes: list[Cause] = []
+    changes: list[Change] = []
+    ended_at: float | None = None
+
+
+class Edge(Struct, frozen=True):
+    caller: str
+    callee: str
+    requests_per_s: float
+    error_ratio: float
+    latency_s: float | None
+    seen_at: float
+
+
+class Analyzer:
+    def __init__(self) -> None:
+        self.edges: dict[tuple[str, str], Edge] = {}
+        self.incidents: list[Incident] = []
+        self.changes: deque[Change] = deque(maxlen=1_000)
+        self._meter = TrafficMeter()
+        self._monitors: dict[tuple[str, str], Monitor] = {}
+        self._rankings_left: dict[int, int] = {}
+        self._last_id = 0
+
+    @property
+    def open(self) -> list[Incident]:
+        return [incident for incident in self.incidents if incident.ended_at is None]
+
+    def step(self, at: float, observations: Iterable[Observation]) -> list[Incident]:
+        """Analyze one interval and return the incidents that it opened."""
+        services, edges = self._meter.read(observations)
+        self._map(at, edges)
+        graph, known = Graph(self.edges), self._last_id
+        for symptom in self._detect(at, services):
+            self._attach(symptom, graph)
+        for incident in self.open:
+            if all(symptom.ended_at is not None for symptom in incident.symptoms):
+                incident.ended_at = at
+            elif incident.id in self._rankings_left:
+                self._explain(incident, graph)
+        self._rankings_left = {key: left - 1 for key, left in self._rankings_left.items() if left}
+        for resolved in [incident for incident in self.incidents if incident.ended_at is not None][:-RESOLVED_MAX]:
+            self.incidents.remove(resolved)
+        return [incident for incident in self.incidents if incident.id > known]
+
+    def _map(self, at: float, edges: dict[tuple[str, str], Traffic]) -> None:
+        self.edges = {pair: Edge(*pair, 0.0, 0.0, None, edge.seen_at) for pair, edge in self.edges.items() if at - edge.seen_at < FORGET_S}
+        for pair, traffic in edges.items():
+            if (traffic.requests or traffic.requests_per_s) and (pair in self.edges or len(self.edges) < EDGES_MAX):
+                latency_s = traffic.duration_s / traffic.timed if traffic.timed else None
+                self.edges[pair] = Edge(*pair, traffic.requests_per_s, traffic.errors / max(traffic.requests, 1), latency_s, at)
+
+    def _detect(self, at: float, services: dict[str, Traffic]) -> list[Symptom]:
+        symptoms = []
+        for service, traffic in services.items():
+            values = {TRAFFIC: traffic.requests_per_s}
+            if traffic.requests:
+                values["errors"] = traffic.errors / traffic.requests
+            if traffic.timed:
+                values["latency"] = traffic.duration_s / traffic.timed
+            for metric, value in values.items():
+                if (service, metric) not in self._monitors and len(self._monitors) < SERIES_MAX:
+                    self._monitors[service, metric] = Monitor(service, metric)
+                if (monitor := self._monitors.get((service, metric))) and (symptom := monitor.observe(at, value)):
+                    symptoms.append(symptom)
+        for key, monitor in list(self._monitors.items()):
+            if at - monitor.recent[-1][0] > IDLE_S:
+                monitor.close(at)
+            if at - monitor.recent[-1][0] > FORGET_S:
+                del self._monitors[key]
+        return symptoms
+
+    def _attach(self, symptom: Symptom, graph: Graph) -> None:
+        """A symptom joins, and so merges, the open incidents of its service's callers and dependencies."""
+        related = [incident for incident in self.open if any(graph.related(symptom.service, one.service) for one in incident.symptoms)]
+        if not related:
+            self._last_id += 1
+            related = [Incident(self._last_id, symptom.started_at)]
+            self.incidents += related
+        incident = related[0]
+        for other in related[1:]:
+            incident.symptoms += other.symptoms
+            self.incidents.remove(other)
+        if len(incident.symptoms) >= SYMPTOMS_MAX:
+            incident.symptoms = [one for one in incident.symptoms if one.ended_at is None]
+        incident.symptoms.append(symptom)
+        self._rankings_left[incident.id] = RANKINGS
+
+    def _explain(self, incident: Incident, graph: Graph) -> None:
+        """Rank from the most severe kind of symptom, at the service nearest to the users."""
+        active = [symptom for symptom in incident.symptoms if symptom.ended_at is None]
+        lead = max(active, key=lambda one: ((TRAFFIC, "latency", "errors").index(one.metric), len(graph.dependencies(one.service))))
+        involved = graph.dependencies(lead.service) | {symptom.service for symptom in incident.symptoms}
+        series = {key: list(monitor.recent) for key, monitor in self._monitors.items() if key[0] in involved}
+        baseline = {key: [point for point in points if point[0] < lead.started_at] for key, points in series.items()}
+        if lead.metric == TRAFFIC:  # unlike faults, load propagates from caller to callee
+            incident.causes = [Cause(lead.service, 1.0, f"requests per second went from {lead.typical:.4g} to {lead.value:.4g}")]
+        elif baseline[lead.service, lead.metric]:
+            ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at)
+            incident.causes = [cause for cause in ranking[:5] if cause.score >= 0.05]
+        involved |= {caller for caller, callee in self.edges if callee in involved}
+        recent = (change for change in self.changes if change.service in involved and change.at > incident.started_at - CHANGES_S)
+        incident.changes = sorted(sorted(recent, key=lambda change: abs(change.at - incident.started_at))[:10], key=lambda one: one.at)

@@ -1,0 +1,73 @@
+"""Turns detector output for one live metric into symptoms that are worth an operator's attention."""
+
+from collections import deque
+from typing import Final
+
+from msgspec import Struct
+
+from agent.core.anomaly.detector import Anomaly, Detector
+
+CONFIRMATIONS: Final = 3
+CLEARANCES: Final = 6
+NEW_NORMAL: Final = 360
+"""A change in traffic or latency that lasts this many points becomes the new baseline. Errors never do."""
+
+
+class Symptom(Struct):
+    service: str
+    metric: str
+    started_at: float
+    value: float
+    typical: float
+    ended_at: float | None = None
+
+
+def _material(metric: str, value: float, typical: float) -> bool:
+    if metric == "latency":
+        return value > 1.5 * typical + 0.01
+    if metric == "errors":
+        return value > 2 * typical + 0.02
+    return value > 2 * typical + 5 or value < typical / 2 - 5
+
+
+class Monitor:
+    """Suspect points are not learned, so a fault that returns is detected again."""
+
+    def __init__(self, service: str, metric: str) -> None:
+        self._service = service
+        self._metric = metric
+        self._detector = Detector()
+        self.recent: deque[tuple[float, float]] = deque(maxlen=120)
+        self.symptom: Symptom | None = None
+        self._onset: Anomaly | None = None
+        self._usual: deque[float] = deque(maxlen=60)
+        self._bad = self._good = 0
+
+    def observe(self, at: float, value: float) -> Symptom | None:
+        """Returns a symptom once, when it is confirmed."""
+        self.recent.append((at, value))
+        if self._onset is None and (anomaly := self._detector.check(at, value)) is not None:
+            self._onset = anomaly._replace(typical=sorted(self._usual)[len(self._usual) // 2])
+        onset = self._onset
+        if onset is None or not _material(self._metric, value, onset.typical):
+            self._detector.learn(at, value)
+            self._usual.append(value)
+            self._good += 1
+            if self.symptom is None or self._good >= CLEARANCES:
+                self.close(at)
+            return None
+        self._bad, self._good = self._bad + 1, 0
+        if self._bad == CONFIRMATIONS:
+            self.symptom = Symptom(self._service, self._metric, onset.time, value, onset.typical)
+            return self.symptom
+        if self._bad >= NEW_NORMAL and self._metric != "errors":
+            for point in self.recent:
+                self._detector.learn(*point)
+                self._usual.append(point[1])
+            self.close(at)
+        return None
+
+    def close(self, at: float) -> None:
+        if self.symptom is not None:
+            self.symptom.ended_at = at
+        self.symptom, self._onset, self._bad = None, None, 0

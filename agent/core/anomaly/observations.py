@@ -1,0 +1,104 @@
+"""The `insights` report section, and the per-service totals that the analysis derives from agent reports."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from agent.core.control.sections import ServiceReport
+
+INGRESS: Final = "application"
+
+
+class Prediction(Struct, frozen=True):
+    signal: str
+    seconds_left: float
+    value: float
+    limit: float
+    evidence: str
+    source: str = "rule"
+
+
+class Advice(Struct, frozen=True):
+    kind: str
+    service: str
+    summary: str
+    evidence: str
+    apply: str
+    """A configuration fragment or a command."""
+
+
+class Sizing(Struct, frozen=True):
+    """A resource request, and the peak use over the last `window_s`."""
+
+    request: float
+    peak: float
+    window_s: float
+
+
+class InsightsReport(Struct, frozen=True, kw_only=True):
+    predictions: tuple[Prediction, ...] = ()
+    advice: tuple[Advice, ...] = ()
+    sizing: dict[str, Sizing] = {}
+    utilization: float | None = None
+    """The application's smoothed load as a share of its capacity, if known."""
+    pod: str = ""
+    namespace: str = ""
+
+
+class Observation(NamedTuple):
+    """One agent's latest report. `service` is the service that its application belongs to."""
+
+    agent: str
+    instance: int
+    service: str
+    calls: dict[str, ServiceReport]
+    insights: InsightsReport
+
+
+@dataclass(slots=True)
+class Traffic:
+    """Totals for one analysis interval."""
+
+    requests_per_s: float = 0.0
+    requests: int = 0
+    errors: int = 0
+    timed: int = 0
+    duration_s: float = 0.0
+
+    def add(self, now: ServiceReport, before: ServiceReport) -> None:
+        self.requests_per_s += now.requests_per_s
+        if now.requests > before.requests:
+            self.requests += now.requests - before.requests
+            self.errors += max(now.errors - before.errors, 0)
+            if now.duration_s > before.duration_s:  # older agents do not report it
+                self.timed += now.requests - before.requests
+                self.duration_s += now.duration_s - before.duration_s
+
+
+class TrafficMeter:
+    """Turns cumulative counters into traffic per service and per (caller, callee)."""
+
+    def __init__(self) -> None:
+        self._previous: dict[tuple[str, int], dict[str, ServiceReport]] = {}
+
+    def read(self, observations: Iterable[Observation]) -> tuple[dict[str, Traffic], dict[tuple[str, str], Traffic]]:
+        """Callers' measurements win over a service's own ingress, because they include requests that never arrived."""
+        inbound: dict[str, Traffic] = {}
+        outbound: dict[str, Traffic] = {}
+        edges: dict[tuple[str, str], Traffic] = {}
+        previous, self._previous = self._previous, {}
+        for one in observations:
+            self._previous[one.agent, one.instance] = one.calls
+            for callee, report in one.calls.items():
+                before = previous.get((one.agent, one.instance), {}).get(callee, report)
+                if report.requests and callee == INGRESS:
+                    inbound.setdefault(one.service or one.agent, Traffic()).add(report, before)
+                elif report.requests:
+                    outbound.setdefault(callee, Traffic()).add(report, before)
+                    edges.setdefault((one.service or one.agent, callee), Traffic()).add(report, before)
+        for name, own in inbound.items():
+            if name not in outbound or own.requests_per_s > 2 * outbound[name].requests_per_s:  # most callers have no agent
+                outbound[name] = own
+        return outbound, edges

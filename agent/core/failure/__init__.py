@@ -1,0 +1,1 @@
+"""Failure prediction from resource trends, and the rules that make recovery safe."""

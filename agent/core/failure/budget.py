@@ -1,0 +1,70 @@
+"""The disruption budget: decides whether one more replica may be drained."""
+
+from collections.abc import Sequence
+from statistics import fmean
+from typing import Final, Literal, NamedTuple
+
+from msgspec import Struct
+
+from agent.core.anomaly.observations import InsightsReport
+from agent.core.failure.config import RecoveryConfig
+
+HOUR_S: Final = 3_600.0
+SATURATION: Final = frozenset(("queue", "cpu_throttling"))
+Phase = Literal["dry_run", "blocked", "draining", "restarting", "replacing", "done", "failed"]
+
+
+class Replica(NamedTuple):
+    agent: str
+    instance: int
+    available: bool
+    insights: InsightsReport
+
+
+class Recovery(Struct, frozen=True, kw_only=True):
+    agent: str
+    instance: int
+    service: str
+    region: str
+    pod: str = ""
+    namespace: str = ""
+    pod_uid: str = ""
+    started_at: float
+    restarted_at: float = 0.0
+    replicas: int
+    """Available replicas at the start. The recovery is done once there are as many again."""
+    signal: str
+    evidence: str
+    phase: Phase
+    reason: str = ""
+
+    @property
+    def running(self) -> bool:
+        return self.phase in ("draining", "restarting", "replacing")
+
+    @property
+    def acted(self) -> bool:
+        return self.phase not in ("dry_run", "blocked")
+
+
+def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence[Recovery], config: RecoveryConfig, now: float) -> str:
+    """Why the candidate must stay, or an empty string. `replicas` and `history` are those of its service and region."""
+    recent = [recovery for recovery in history if recovery.acted and now - recovery.started_at < HOUR_S]
+    away = {one.agent for one in replicas if not one.available} | {recovery.agent for recovery in history if recovery.running}
+    remaining = [one for one in replicas if one.agent not in away and one.agent != candidate.agent]
+    loads = [one.insights.utilization for one in replicas if one.available and one.insights.utilization is not None]
+    if any(recovery.phase == "failed" for recovery in recent):
+        return "a recovery failed within the last hour"
+    if len(recent) >= config.per_hour_max:
+        return "per_hour_max is reached"
+    if len(away) >= config.unavailable_max:
+        return "unavailable_max is reached"
+    if not remaining:
+        return "it is the last available replica in its region"
+    if not loads:
+        return "the replicas' load is unknown; set insights.process, metrics_url or capacity"
+    if fmean(loads) * sum(one.available for one in replicas) / len(remaining) > config.utilization_max:
+        return "the remaining replicas would exceed utilization_max"
+    if any(prediction.signal in SATURATION for one in remaining for prediction in one.insights.predictions):
+        return "a remaining replica is predicted to saturate"
+    return ""

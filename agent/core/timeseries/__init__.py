@@ -1,0 +1,1 @@
+"""Parses time series from CSV files as dashboards and spreadsheets export them."""

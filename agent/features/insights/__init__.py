@@ -1,0 +1,1 @@
+"""Failure prediction, local incidents and advice."""

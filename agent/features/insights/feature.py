@@ -1,0 +1,121 @@
+"""Samples the application in the background, and serves and reports the results."""
+
+import asyncio
+import os
+import traceback
+from time import time
+from typing import Final
+
+from msgspec.structs import replace
+
+from agent.core.anomaly.incidents import Analyzer, Change
+from agent.core.anomaly.observations import InsightsReport, Observation
+from agent.core.anomaly.view import gauges, view
+from agent.core.failure.retry_storm import StormDetector
+from agent.core.failure.trend import FAILURE_MODEL
+from agent.features.control.spec import CONTROL
+from agent.features.insights.advisor import Advisor
+from agent.features.insights.predictions import Predictions
+from agent.features.insights.sampler import Sampler, totals
+from agent.features.insights.spec import INSIGHTS
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+
+LOCAL_SERVICES_MAX: Final = 32
+SMOOTHING: Final = 0.2
+
+
+class InsightsFeature(Feature):
+    def setup(self, settings: Settings) -> None:
+        assert settings.insights is not None
+        agent = self.agent
+        self._config = settings.insights
+        self._sampler = Sampler(agent, self._config)
+        self._predictions = Predictions(self._config.interval)
+        self._advisor = Advisor(agent.path, self._config)
+        self._analyzer = Analyzer()
+        self._storms: dict[str, StormDetector] = {}
+        self._storms_at = 0.0
+        self._sampled_at = agent.loop.time()
+        report = InsightsReport(pod=os.environ.get("POD_NAME", ""), namespace=os.environ.get("POD_NAMESPACE", ""))
+        self._latest = Observation(agent.agent_id, 0, "", {}, report)
+        agent.load_listeners.append(self._sampler.on_load)
+        agent.provide(INSIGHTS, self._view)
+
+    def reconfigure(self, settings: Settings) -> None:
+        service = (settings.control.service if settings.control else "") or next((one.service for one in settings.announce), "")
+        self._latest = self._latest._replace(service=service)
+        self._advisor.forget_routes()
+        self._analyzer.changes.append(Change(time(), service or self.agent.agent_id, "the agent loaded its configuration"))
+
+    async def start(self) -> None:
+        if (control := self.agent.get(CONTROL)) is not None:
+            from agent.control.models import ModelClient
+
+            self._predictions.client = ModelClient(control, FAILURE_MODEL)
+            control.report("insights", lambda: self._latest.insights)
+        self.agent.tasks.append(self.agent.loop.create_task(self._run()))
+
+    async def _run(self) -> None:
+        loop = self.agent.loop
+        while not self.agent.draining:
+            due = loop.time() + self._config.interval
+            try:
+                await self._sample()
+            except Exception:
+                self.agent.log.error("sampling failed", error=traceback.format_exc(limit=-4))
+            await asyncio.sleep(max(due - loop.time(), 0.01))
+
+    async def _sample(self) -> None:
+        reading = await self._sampler.read()
+        agent, before, now = self.agent, self._latest, self.agent.loop.time()
+        elapsed, self._sampled_at = max(now - self._sampled_at, 1e-3), now
+        predictions = self._predictions.observe(time(), reading)
+        for one in predictions:
+            if all(one.signal != known.signal for known in before.insights.predictions):
+                agent.log.warning("failure predicted", signal=one.signal, seconds_left=one.seconds_left, evidence=one.evidence)
+        self._advisor.observe(now, reading.usage)
+        utilization = reading.utilization
+        if utilization is not None and before.insights.utilization is not None:
+            utilization = round(SMOOTHING * utilization + (1 - SMOOTHING) * before.insights.utilization, 3)
+        advice, sizing = tuple(self._advisor.advice(before.service)), self._advisor.sizing(now)
+        report = replace(before.insights, predictions=predictions, advice=advice, sizing=sizing, utilization=utilization)
+        counts = {name: totals(counters) for name, counters in agent.path.counters.items() if name in agent.path.clusters}
+        calls = {
+            name: replace(count, requests_per_s=max(count.requests - before.calls.get(name, count).requests, 0) / elapsed)
+            for name, count in sorted(counts.items(), key=lambda pair: -pair[1].requests)[:LOCAL_SERVICES_MAX]
+        }
+        self._latest = before._replace(calls=calls, insights=report)
+        self._analyzer.step(time(), [self._latest])
+
+    def tick(self, now: float) -> None:
+        if not self._config.contain_retry_storms or now - self._storms_at < 1.0:
+            return
+        self._storms_at = now
+        path = self.agent.path
+        self._storms = {name: self._storms.get(name) or StormDetector() for name in path.clusters if name in path.counters}
+        for name, detector in self._storms.items():
+            cluster, counters, was_storm = path.clusters[name], path.counters[name], detector.storm
+            count = totals(counters)
+            if detector.observe(now, count.requests, count.errors, counters.retries):
+                cluster.budget.share, cluster.budget.at_least = 0.0, 0
+                if not was_storm:
+                    self.agent.log.warning("retries suspended", service=name)
+            elif was_storm:
+                cluster.budget.share, cluster.budget.at_least = cluster.service.retries.budget, cluster.service.retries.budget_min
+                self.agent.log.info("retries resumed", service=name)
+
+    def _view(self) -> object:
+        return {**view(self._analyzer, [self._latest]), "signals": self._predictions.signals, "problems": self._sampler.problems}
+
+    def collect(self, families: Families) -> None:
+        for name, signal in self._predictions.signals.items():
+            families.add("pilotfish_signal_usage_ratio", (name,), signal.value / signal.limit)
+        for prediction in self._latest.insights.predictions:
+            families.add("pilotfish_predicted_failure_seconds", (prediction.signal,), prediction.seconds_left)
+        for name, detector in self._storms.items():
+            families.add("pilotfish_retries_suspended", (name,), float(detector.storm))
+        if self.agent.settings.control is None and self.agent.settings.coordinator is None:
+            for name, labels, value in gauges(self._analyzer, [self._latest]):
+                families.add(f"pilotfish_{name}", labels, value)

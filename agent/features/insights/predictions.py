@@ -1,0 +1,57 @@
+"""Runs one failure predictor per signal, and exchanges samples and models with the coordinator if there is one."""
+
+from typing import TYPE_CHECKING, Final
+
+from agent.core.anomaly.observations import Prediction
+from agent.core.failure.trend import Predictor
+from agent.core.models.spec import Sample
+from agent.features.insights.sampler import Reading, Signal
+
+if TYPE_CHECKING:
+    from agent.control.models import ModelClient
+
+SIGNALS_MAX: Final = 64
+GAP_MAX: Final = 6
+"""A signal that is missing from more samples in a row loses its history."""
+CRASH_LEVEL: Final = 0.95
+"""A restart with a signal above this share of its limit counts as that signal's failure."""
+
+
+class Predictions:
+    def __init__(self, interval_s: float) -> None:
+        self.client: ModelClient | None = None
+        self.signals: dict[str, Signal] = {}
+        self._interval_s = interval_s
+        self._predictors: dict[str, Predictor] = {}
+        self._missed: dict[str, int] = {}
+
+    def observe(self, at: float, reading: Reading) -> tuple[Prediction, ...]:
+        self._missed = {name: self._missed.get(name, 0) + 1 for name in self._predictors if name not in reading.signals}
+        for name in [name for name in self._predictors if reading.restarted or self._missed.get(name, 0) > GAP_MAX]:
+            predictor = self._predictors.pop(name)
+            del self.signals[name]
+            if predictor.values[-1] >= CRASH_LEVEL:
+                self._upload(predictor.failed())
+        model = self.client.model if self.client is not None else None
+        for name, signal in reading.signals.items():
+            if name in self._predictors or len(self._predictors) < SIGNALS_MAX:
+                self.signals[name] = signal
+                predictor = self._predictors.setdefault(name, Predictor())
+                self._upload(predictor.observe(at, signal.value / signal.limit, model.forest if model else None))
+        found = []
+        for name, predictor in self._predictors.items():
+            if predictor.remaining is not None:
+                signal, minutes = self.signals[name], predictor.window * self._interval_s / 60
+                limit = f"{signal.limit / 2**20:,.0f} MiB" if name.startswith(("memory", "disk:")) and signal.limit > 2**20 else ""
+                change = f"{predictor.values[-predictor.window]:.0%} to {predictor.values[-1]:.0%}"
+                evidence = f"{name} went from {change} of its limit ({limit or format(signal.limit, 'g')}) in {minutes:.2g} min"
+                source = f"model {model.version}" if model else "rule"
+                found.append(
+                    Prediction(name, round(predictor.remaining * self._interval_s, 1), signal.value, signal.limit, evidence, source)
+                )
+        return tuple(found)
+
+    def _upload(self, samples: list[Sample]) -> None:
+        if self.client is not None:
+            for sample in samples:
+                self.client.record(sample.features, sample.label, sample.rules, sample.at)

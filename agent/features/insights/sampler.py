@@ -1,0 +1,159 @@
+"""Combines the proxy's counters, the application's processes, its Prometheus endpoint and `POST /load` into signals with limits."""
+
+import asyncio
+import shutil
+from collections.abc import Awaitable
+from time import monotonic
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from agent.core.anomaly.observations import INGRESS
+from agent.core.control.sections import ServiceReport
+from agent.core.failure.config import InsightsConfig
+from agent.core.routing.cluster import Cluster
+from agent.features.cluster.spec import CLUSTER
+from agent.features.insights.process import ProcessProbe
+from agent.features.insights.scrape import scrape
+from agent.framework.addresses import parse_address
+from agent.framework.context import AgentContext, LoadReport
+from agent.framework.load import waiting
+from agent.proxy.telemetry.counters import CLASSES, ServiceCounters
+from agent.proxy.upstream.pool import Pool
+
+LIMITS: Final = {"queue": 1_000.0, "errors": 0.25, "cpu_throttling": 0.5, "link_loss": 0.3}
+RATIOS: Final = {"errors": ("failed", "served"), "cpu_throttling": ("throttled", "periods"), "link_loss": ("probes_missed", "probes")}
+RATIO_EVENTS_MIN: Final = 50
+"""A ratio's denominator is at least this, so that one failure of an idle service is not a 100% error rate."""
+RATIO_DECAY: Final = 0.85
+SEARCH_EVERY: Final = 6
+"""Searching for a process that was not found reads all of /proc, so it is not repeated at each sample."""
+
+
+class Signal(Struct, frozen=True):
+    value: float
+    limit: float
+
+
+class Reading(NamedTuple):
+    signals: dict[str, Signal]
+    usage: dict[str, float]
+    """`cpu` in cores and `memory` in bytes, where known."""
+    utilization: float | None
+    restarted: bool
+
+
+def totals(counters: ServiceCounters) -> ServiceReport:
+    used = [(index % CLASSES, series) for index, series in enumerate(counters.table) if series is not None]
+    return ServiceReport(
+        requests=sum(series.count for _, series in used),
+        errors=sum(series.count for status_class, series in used if status_class == 5),
+        duration_s=sum(series.sum_s for _, series in used),
+    )
+
+
+def pool_usage(cluster: Cluster) -> float:
+    """The share of `connections_max` that is busy at the service's fullest endpoint."""
+    pools = (endpoint.pool for endpoint in cluster.endpoints if isinstance(endpoint.pool, Pool))
+    return max(((len(pool.open) - len(pool.idle)) / pool.limits.connections_max for pool in pools), default=0.0)
+
+
+def _disk(path: str) -> dict[str, float]:
+    usage = shutil.disk_usage(path)
+    return {f"disk:{path}": usage.used, f"disk:{path}_limit": usage.used + usage.free}
+
+
+class Sampler:
+    def __init__(self, agent: AgentContext, config: InsightsConfig) -> None:
+        self._agent = agent
+        self._config = config
+        settings = agent.settings
+        listeners = settings.application.endpoints if settings.application is not None else settings.announce
+        ports = {place[1] for one in listeners if (place := parse_address(one if isinstance(one, str) else one.address))}
+        self._probe = ProcessProbe(config.process, ports) if config.process or ports else None
+        self.problems: dict[str, str] = {}
+        """Why a source cannot be read."""
+        self._posted: dict[str, float] = {}
+        self._posted_until = 0.0
+        self._previous: dict[str, float] = {}
+        self._read_at = monotonic()
+        self._reads = 0
+        self._started = 0.0
+        self._events: dict[str, float] = {}
+
+    def on_load(self, load: LoadReport) -> None:
+        standard = {"ai": load.ai, "in_flight": load.in_flight, "queue": load.queue}
+        self._posted = {name: float(value) for name, value in standard.items() if value is not None} | load.metrics
+        if self._posted.get("memory", 2) <= 1:  # autoscaling defines it as a share
+            self._posted.setdefault("memory_limit", 1.0)
+        self._posted_until = monotonic() + load.ttl_s
+
+    async def read(self) -> Reading:
+        config = self._config
+        values = await self._application() | self._proxy()
+        now = monotonic()
+        elapsed, self._read_at = max(now - self._read_at, 1e-3), now
+        started = values.get("started", self._started)
+        restarted, self._started = self._started > 0 and abs(started - self._started) > 2, started
+        growth = {name: max(value - self._previous[name], 0.0) for name, value in values.items() if name in self._previous}
+        self._previous = dict(values)
+        for ratio, (part, whole) in RATIOS.items():
+            if part in growth and whole in growth:
+                self._events |= {name: self._events.get(name, 0.0) * RATIO_DECAY + growth[name] for name in (part, whole)}
+                values[ratio] = self._events[part] / max(self._events[whole], RATIO_EVENTS_MIN)
+        usage = {"memory": values["memory"]} if "memory" in values else {}
+        if now < self._posted_until:
+            values |= self._posted
+        loads = [values[name] for name in ("ai", "cpu") if name in values]
+        if "cpu_seconds" in growth:
+            usage["cpu"] = growth["cpu_seconds"] / elapsed
+            loads.append(usage["cpu"] / (config.cpu_limit or values.get("cores") or 1.0))
+        if config.capacity and "served" in growth:
+            loads.append(growth["served"] / elapsed / config.capacity)
+        limits = LIMITS | {name.removesuffix("_limit"): value for name, value in values.items() if name.endswith("_limit")} | config.limits
+        signals = {name: Signal(values[name], limit) for name, limit in limits.items() if name in values and limit > 1e-9}
+        self._set_problem("limits", ", ".join(f"no source reports {name}" for name in config.limits if name not in values | LIMITS))
+        return Reading(signals, usage, max(loads, default=None), restarted)
+
+    async def _application(self) -> dict[str, float]:
+        config = self._config
+        values: dict[str, float] = {}
+        self._reads += 1
+        if config.metrics_url:
+            values |= await self._source("metrics_url", scrape(config.metrics_url, config.limits))
+        if self._probe is not None and ("process" not in self.problems or self._reads % SEARCH_EVERY == 0):
+            values |= await self._source("process", asyncio.to_thread(self._probe.read))
+        for path in config.disks:
+            values |= await self._source(f"disk:{path}", asyncio.to_thread(_disk, path))
+        if config.memory_limit:
+            values["memory_limit"] = config.memory_limit
+        elif "working_set" in values:
+            values["memory"] = values["working_set"]
+        unlimited = "memory" in values and "memory_limit" not in values
+        self._set_problem("memory", "the application's memory limit is unknown; set insights.memory_limit" if unlimited else "")
+        return values
+
+    async def _source(self, name: str, reading: Awaitable[dict[str, float]]) -> dict[str, float]:
+        try:
+            values, problem = await reading, ""
+        except (OSError, LookupError) as error:
+            values, problem = {}, str(error)
+        self._set_problem(name, problem)
+        return values
+
+    def _set_problem(self, source: str, problem: str) -> None:
+        if self.problems.pop(source, None) is None and problem:
+            self._agent.log.warning("signal source unavailable", source=source, error=problem)
+        if problem:
+            self.problems[source] = problem
+
+    def _proxy(self) -> dict[str, float]:
+        agent = self._agent
+        values = {"upstream_pool": max(map(pool_usage, agent.path.clusters.values()), default=0.0), "upstream_pool_limit": 1.0}
+        if agent.application is not None:
+            served = totals(agent.path.counters.get(INGRESS) or ServiceCounters(INGRESS))
+            values.update(queue=sum(map(waiting, agent.application.endpoints)), served=served.requests, failed=served.errors)
+        if (node := agent.get(CLUSTER)) is not None and node.swim is not None:
+            counters = node.swim.counters  # a probe that fails on every path means a dead peer, not a lossy link
+            values.update(probes=counters.probes, probes_missed=counters.probes_indirect - counters.probes_failed)
+        return values

@@ -1,0 +1,26 @@
+"""Measures the accuracy of anomaly detection, root-cause ranking and failure prediction."""
+
+import argparse
+from pathlib import Path
+
+from loadtest.insights import failures, processes, public_data
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m loadtest.insights", description=__doc__)
+    parser.add_argument("benchmark", choices=("nab", "petshop", "failures", "processes"))
+    parser.add_argument("--data", type=Path, default=Path("../shared/data"), help="the folder with the public data sets")
+    parser.add_argument("--tuning-only", action="store_true", help="skip the held-out data; use this while changing a detector")
+    args = parser.parse_args()
+    if args.benchmark == "failures":
+        failures.main(args.tuning_only)
+    elif args.benchmark == "processes":
+        processes.main()
+    elif not args.data.is_dir():
+        parser.error(f"{args.data} is not a folder")
+    else:
+        (public_data.nab if args.benchmark == "nab" else public_data.petshop)(args.data, args.tuning_only)
+
+
+if __name__ == "__main__":
+    main()
