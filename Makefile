@@ -28,7 +28,7 @@ test: test-tools ## run the quick suite on an interpreted install; pass pytest o
 test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
 	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/packaging/test_installed_build.py $(ARGS)
 
-test-all: test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
+test-all: .cache/conda-slow.stamp test-tools install-compiled ## run every test on both builds, with long simulations, chaos and soak tests
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS)
 	PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS)
 
@@ -145,8 +145,10 @@ $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)
 
 # These installs may fail: tests then skip with the reason, and the next run tries again.
 .cache/conda.stamp: tests/conda-packages.txt
-	@rm -rf .cache/conda
-	@micromamba create --yes --quiet --prefix "$(CURDIR)/.cache/conda" --override-channels --channel conda-forge --file $< \
+.cache/conda-slow.stamp: tests/conda-packages-slow.txt
+.cache/conda.stamp .cache/conda-slow.stamp:
+	@rm -rf $(basename $@)
+	@micromamba create --yes --quiet --prefix "$(CURDIR)/$(basename $@)" --override-channels --channel conda-forge --file $< \
 		&& touch $@ || echo "Could not install $< with micromamba; tests that need those programs will be skipped."
 
 .cache/npm.stamp: tests/package.json tests/package-lock.json

@@ -1,5 +1,6 @@
-# One image for agents, injector and coordinator. Pin the base: --build-arg BASE=python:3.11-slim@sha256:…
-ARG BASE=python:3.11-slim
+# One image for agents, injector and coordinator. Pin the base: --build-arg BASE=python:3.11-slim-trixie@sha256:…
+# Debian 13 has OpenSSL 3.5, the first with hybrid post-quantum key exchange.
+ARG BASE=python:3.11-slim-trixie
 
 FROM ${BASE} AS build
 # Such as [keda]: extras of pyproject.toml.

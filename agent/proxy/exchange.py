@@ -117,6 +117,8 @@ class Exchange(Reply):
     def last_request_chunk(self) -> bytes:
         """A trailer must not supply a field that the agent interprets, or that a plugin or route sets or removes."""
         trailers = self.connection.request_trailers
+        if trailers and self.gate.authorizer is not None:
+            trailers = without_identity(trailers)
         if not trailers:
             return LAST_CHUNK
         if self.gate.authorizer is not None:

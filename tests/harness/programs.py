@@ -23,3 +23,13 @@ def require_program(name: str) -> str:
 
         pytest.skip(f"{name} is not installed: run `make system-packages test-tools`", allow_module_level=True)
     return found
+
+
+def require_slow_program(path: str) -> Path:
+    """A file installed from tests/conda-packages-slow.txt. Skips the calling test if it is missing."""
+    import pytest
+
+    found = ROOT / ".cache" / "conda-slow" / path
+    if not found.exists():
+        pytest.skip(f"{path} is not installed: run `make .cache/conda-slow.stamp`")
+    return found

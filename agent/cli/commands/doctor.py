@@ -38,6 +38,10 @@ def run(args: argparse.Namespace) -> int:
         print(plain(f"{'!' if one.grave else '-'} {one.what}"), plain(f"    {one.do}"), sep="\n")
     if not causes and not args.json:
         print("nothing is wrong with this agent, as far as it can be told from here")
+    identity = found.get("/status", {}).get("identity")
+    if identity and not args.json:
+        exchange = "X25519MLKEM768" if identity["post_quantum"] else "unavailable"
+        print(plain(f"mTLS: {identity['mode']} as {identity['id'] or '(no certificate)'}; post-quantum key exchange: {exchange}"))
     if args.bundle is not None:
         files: dict[str, object] = {f"{name.strip('/').replace('/', '-')}.json": value for name, value in found.items()}
         files["findings.json"] = rows

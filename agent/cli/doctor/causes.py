@@ -63,6 +63,16 @@ def _file(found: Found) -> Iterator[Finding]:
         yield Finding(True, f"the agent goes on with its old configuration: {text}", "mend the file, or restart where that is asked for")
 
 
+def identity_problems(found: Found) -> Iterator[Finding]:
+    identity = found.get("/status", {}).get("identity")
+    if identity and identity["renewal_error"]:
+        what = f"certificate renewal fails, with {max(identity['expires_in_s'], 0) / 3600:.1f} h left: {identity['renewal_error']}"
+        yield Finding(True, what, "check that the injector runs, and that this pod can reach its port 15444")
+    if identity and not identity["post_quantum"]:
+        what = f"mTLS has no post-quantum key exchange with {identity['openssl']}"
+        yield Finding(False, what, "run the agent on OpenSSL 3.5 or later, as the Pilotfish image does")
+
+
 def _machine(found: Found) -> Iterator[Finding]:
     machine, loop = found["machine"], found.get("/debug/loop", {})
     if loop.get("lag_s", 0.0) > LAG_S:
@@ -212,6 +222,7 @@ def _group(group: dict[str, Any]) -> Iterator[Finding]:
 RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _there,
     _file,
+    identity_problems,
     _machine,
     _endpoints,
     _parts,

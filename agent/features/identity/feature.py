@@ -14,7 +14,7 @@ from agent.proxy.authorization import Authorizer
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.tcp.acceptor import Acceptor
 from agent.runtime.sockets import is_own_address
-from agent.runtime.tls.contexts import POST_QUANTUM, WorkloadTls
+from agent.runtime.tls.contexts import WorkloadTls, offers_post_quantum
 from agent.runtime.transport.tls import TlsFiles
 
 
@@ -79,6 +79,6 @@ class IdentityFeature(Feature):
                 "expires_in_s": round(workload.expires - time(), 1) if workload else 0.0,
                 "renewal_error": self._renewal.error if self._renewal else "",
                 "openssl": ssl.OPENSSL_VERSION,
-                "post_quantum": POST_QUANTUM,
+                "post_quantum": offers_post_quantum(),
             }
         }

@@ -51,7 +51,9 @@ class Mirrors:
             head = parse_request_head(b"\r\n".join(lines) + b"\r\n\r\n")
         except (BadMessage, UnicodeEncodeError):
             return False
-        wire = request_prefix(head, path.headers, head.target, head.authority, b"", None, [], False) + b"\r\n"
+        tls = path.clusters[service].service.tls
+        authority = tls.host.encode() if tls is not None and tls.host else head.authority
+        wire = request_prefix(head, path.headers, head.target, authority, b"", None, [], False) + b"\r\n"
         if is_grpc(head.get(b"content-type") or b""):
             head.http2 = head.grpc = True
             wire = wire[:-2] + b"TE: trailers\r\n\r\n"

@@ -135,7 +135,7 @@ class Acceptor:
         """See `pause_writing`."""
 
     def on_deadline(self, now: float) -> None:
-        if self._relay is not None and self._relay.server is not None and self._peer is None and not self._received:
+        if self._relay is not None and self._relay.server is not None and not self._received:
             return  # the destination tolerates the silence, so the agent does too
         self.transport.close()
 

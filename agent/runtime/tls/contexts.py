@@ -4,6 +4,8 @@ No context restricts the key exchange groups, so OpenSSL 3.5 and later negotiate
 """
 
 import ssl
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +16,17 @@ from agent.runtime.transport.tls import MutualTls, TlsFiles
 MESH_ALPN: Final = "pilotfish-mtls"
 """Distinguishes a sidecar's handshake from an application's own TLS on the same port."""
 HTTP_ALPN: Final = ("h2", "http/1.1")
-POST_QUANTUM: Final = ssl.OPENSSL_VERSION.startswith("OpenSSL") and ssl.OPENSSL_VERSION_INFO >= (3, 5)
+_HYBRID_KEY_SHARE: Final = bytes.fromhex("11ec 04c0")
+"""The group X25519MLKEM768, and the length of a client's key share."""
+
+
+@cache
+def offers_post_quantum() -> bool:
+    """Inspects a real ClientHello, because openssl.cnf can disable the group and Python cannot list groups."""
+    outgoing = ssl.MemoryBIO()
+    with suppress(ssl.SSLError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="pilotfish").do_handshake()
+    return _HYBRID_KEY_SHARE in outgoing.read()
 
 
 def _configure(context: ssl.SSLContext, certificate: str, key: str, alpn: tuple[str, ...]) -> ssl.SSLContext:

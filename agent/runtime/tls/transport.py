@@ -22,9 +22,9 @@ class TlsTransport:
     def __init__(
         self, context: ssl.SSLContext, server_name: str, established: Callable[["TlsTransport"], None], failed: Callable[[OSError], None]
     ) -> None:
-        self._incoming = ssl.MemoryBIO()
-        self._outgoing = ssl.MemoryBIO()
-        self.ssl_object = context.wrap_bio(self._incoming, self._outgoing, not server_name, server_name or None)
+        self._incoming: Any = ssl.MemoryBIO()
+        self._outgoing: Any = ssl.MemoryBIO()
+        self.ssl_object: Any = context.wrap_bio(self._incoming, self._outgoing, not server_name, server_name or None)
         self.is_tunnel = False
         """Between sidecars. A FIN without close_notify is then a reset; other peers often omit the alert."""
         self._callbacks: tuple[Callable[[TlsTransport], None], Callable[[OSError], None]] | None = (established, failed)
@@ -75,6 +75,8 @@ class TlsTransport:
             callbacks[1](self._error or ConnectionResetError("the connection closed during the TLS handshake"))
         elif protocol is not None:
             protocol.connection_lost(self._error or error)
+        # Free OpenSSL's buffers now: the protocol may keep this object until a garbage collection.
+        self.ssl_object = self._incoming = self._outgoing = None
 
     def pause_writing(self) -> None:
         if self._protocol is not None:
