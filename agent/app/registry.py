@@ -24,6 +24,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "shards",
         "insights",
         "injector",
+        "routing",
     )
 )
 """In start order."""

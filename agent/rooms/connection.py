@@ -50,6 +50,7 @@ class RoomConnection(WebSocket):
         self._awaiting_sync = False
         self._next_flush: bytes | None = None
         self._flushing = False
+        self._is_sdk = False
 
     # -- lifecycle
 
@@ -129,6 +130,10 @@ class RoomConnection(WebSocket):
         if self._backlog > BACKLOG_BYTES_MAX:
             self.close(CloseCode.TOO_SLOW, "the client reads too slowly")
 
+    def on_surrogate_split(self) -> None:
+        if self._is_sdk:
+            self.write(frame(Kind.RELOAD, self._room.replica.compact()))
+
     def _request_sync(self) -> None:
         self._awaiting_sync = True
         self.write(frame(Kind.SYNC_REQUEST, self._room.replica.state_vector()))
@@ -193,6 +198,7 @@ class RoomConnection(WebSocket):
         elif kind is Kind.SYNC_REQUEST:
             self._sync(payload)
         elif kind is Kind.FLUSH:
+            self._is_sdk = True
             self._next_flush = payload
             self._flush()
         elif len(payload) <= INLINE_BYTES_MAX:
@@ -212,6 +218,8 @@ class RoomConnection(WebSocket):
             raise RoomError(CloseCode.UNAVAILABLE, "too many sync requests")
         self._room.broadcaster.clients.add(self)  # only now, so that no update arrives before the edits it depends on
         self._send_presence(self._room.awareness.present())
+        if state_vector != b"\0" and self._room.replica.has_split_surrogates():
+            self.on_surrogate_split()  # it may have happened while the client was away
         self.write(frame(Kind.SYNC_RESPONSE, self._room.replica.diff(state_vector)))
 
     def _edit(self, kind: Kind, update: Update) -> None:

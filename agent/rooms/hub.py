@@ -38,7 +38,7 @@ class RoomHub:
             return
         self._sweep_at = now + min(SWEEP_S, self.config.idle)
         for room in tuple(self.rooms.values()):
-            room.expire_presence(now)
+            room.sweep(now)
             if not room.clients and not room.saver.unsaved_bytes and now - room.last_left_at >= self.config.idle:
                 room.close(CloseCode.GOING_AWAY, "the room is idle")
             if room.closed:

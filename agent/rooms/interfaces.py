@@ -31,6 +31,7 @@ class Client(Protocol):
     def write(self, frames: bytes) -> None: ...
     def close(self, code: int, reason: str) -> None: ...
     def on_loaded(self) -> None: ...
+    def on_surrogate_split(self) -> None: ...
 
 
 class Subscriber(Protocol):
@@ -44,7 +45,7 @@ class Subscriber(Protocol):
 
 
 class RoomStore(Protocol):
-    """Durable, replicated storage. The coroutines raise RoomError."""
+    """Durable, replicated storage. Failures raise RoomError."""
 
     def subscribe(self, name: str, subscriber: Subscriber) -> Callable[[], None]:
         """Returns the function that ends the subscription."""

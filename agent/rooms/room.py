@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from agent.core.yjs.awareness import Awareness, State, decode_states, encode_states
 from agent.core.yjs.encoding import MalformedError
-from agent.core.yjs.replica import Replica
+from agent.core.yjs.replica import Applied, Replica
 from agent.core.yjs.update import Update
 from agent.rooms.broadcast import Broadcaster
 from agent.rooms.interfaces import Client, CloseCode, RoomError, RoomStore
@@ -40,7 +41,7 @@ class Room:
         self._inbox: deque[bytes] = deque()
         self._incomplete: list[Update] = []
         """Stored updates that wait for edits from another agent."""
-        self._unsubscribe = store.subscribe(name, self)
+        self._unsubscribe: Callable[[], None] = lambda: None
         self._task = self._loop.create_task(self._load())
 
     # -- local clients
@@ -61,13 +62,21 @@ class Room:
         if self.saver.unsaved_bytes > self._size_max:
             raise RoomError(CloseCode.UNAVAILABLE, "storage is not accepting edits")
         self._check_size(update)
-        change, complete = self.replica.apply(update)
+        change, complete = self._apply(update)
         if change:
             self._stats.updates += 1
-            self.broadcaster.send_update(change)
             self.saver.add(change)
-            self._retry_incomplete()
         return complete
+
+    def _apply(self, update: Update) -> Applied:
+        splits = self.replica.splits
+        applied = self.replica.apply(update)
+        if self.replica.splits != splits:
+            for client in tuple(self.broadcaster.clients):
+                client.on_surrogate_split()
+        if applied.change and self.loaded:
+            self.broadcaster.send_update(applied.change)
+        return applied
 
     def _check_size(self, update: Update) -> None:
         """A full room still accepts deletions."""
@@ -84,13 +93,16 @@ class Room:
             self.broadcaster.send_presence(states)
             self._store.publish_presence(self.name, encode_states(states))
 
-    def expire_presence(self, now: float) -> None:
+    def sweep(self, now: float) -> None:
+        """Expire presence, and apply stored updates whose dependencies a client has supplied."""
+        self._retry_incomplete()
         self.broadcaster.send_presence(self.awareness.expire(now))
 
     # -- storage and other agents
 
     async def _load(self) -> None:
         try:
+            self._unsubscribe = self._store.subscribe(self.name, self)
             self._inbox.extendleft(reversed(await self._store.load(self.name)))
         except RoomError as error:
             self._on_storage_error(error)
@@ -118,9 +130,7 @@ class Room:
         self._retry_incomplete()
 
     def _apply_stored(self, update: Update) -> bool:
-        change, complete = self.replica.apply(update)
-        if change and self.loaded:
-            self.broadcaster.send_update(change)
+        change, complete = self._apply(update)
         if not complete:
             self._incomplete.append(update)
         return bool(change)
@@ -164,5 +174,7 @@ class Room:
             client.close(code, reason)
         self._unsubscribe()
         self._task.cancel()
+        self._incomplete.clear()
+        del self.replica  # frees its memory now, instead of at a full garbage collection
         if self.saver.task is not None:
             self.saver.task.cancel()

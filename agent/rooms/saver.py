@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from itertools import accumulate
 from typing import Final
 
 from pycrdt import merge_updates
@@ -10,6 +11,7 @@ from agent.rooms.interfaces import RoomError
 
 INTERVAL_S: Final = 0.2
 """The first edit after a pause is written at once; continuous editing is written this often."""
+BATCH_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 1.0
 MERGE_FAN_IN: Final = 32
 
@@ -28,7 +30,8 @@ class Saver:
         self._write = write
         self._on_error = on_error
         self._unsaved: list[bytes] = []
-        self._waiters: list[Callable[[], None]] = []
+        self._waiters: list[tuple[int, Callable[[], None]]] = []
+        self._saved = 0
 
     def add(self, update: bytes) -> None:
         self._unsaved.append(update)
@@ -39,13 +42,14 @@ class Saver:
     def when_saved(self, callback: Callable[[], None]) -> None:
         """Call back once every update added so far is durable."""
         if self._unsaved:
-            self._waiters.append(callback)
+            self._waiters.append((self._saved + len(self._unsaved), callback))
         else:
             callback()
 
     async def _run(self) -> None:
         while self._unsaved:
-            batch, waiting = self._unsaved.copy(), len(self._waiters)
+            fitting = sum(size <= BATCH_BYTES for size in accumulate(map(len, self._unsaved)))
+            batch = self._unsaved[: max(fitting, 1)]
             try:
                 await self._write(merge(batch))
             except RoomError as error:
@@ -54,10 +58,8 @@ class Saver:
                 continue
             del self._unsaved[: len(batch)]
             self.unsaved_bytes -= sum(map(len, batch))
-            if not self._unsaved:
-                waiting = len(self._waiters)
-            saved, self._waiters = self._waiters[:waiting], self._waiters[waiting:]
-            for callback in saved:
-                callback()
+            self._saved += len(batch)
+            while self._waiters and self._waiters[0][0] <= self._saved:
+                self._waiters.pop(0)[1]()
             await asyncio.sleep(INTERVAL_S)
         self.task = None

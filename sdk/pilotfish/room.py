@@ -26,7 +26,10 @@ class Room:
 
     @property
     def doc(self) -> Doc[Any]:
-        """The pycrdt document, for nested types, XML and transactions. Its text offsets count UTF-8 bytes."""
+        """The pycrdt document, for nested types, XML and transactions. Its text offsets count UTF-8 bytes.
+
+        Fetch it again after each `await`: it is replaced if a JavaScript client splits a surrogate pair.
+        """
         if self._task is None:
             raise RuntimeError("enter the room first: async with sidecar.rooms.join(name) as room")
         if self._provider.error is not None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import aiohttp
-from pycrdt import Decoder, Doc, TransactionEvent, write_message, write_var_uint
+from pycrdt import Decoder, Doc, Subscription, TransactionEvent, write_message, write_var_uint
 
 from pilotfish.errors import InvalidRequest, NotConfigured, NotFound, SidecarError, TooLarge
 from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api, segment
@@ -18,6 +18,7 @@ SYNC_RESPONSE: Final = b"\0\1"
 UPDATE: Final = b"\0\2"
 AWARENESS: Final = b"\1"
 FLUSH: Final = b"\x66"
+RELOAD: Final = b"\x67"
 HEARTBEAT_S: Final = 15.0
 """Presence expires after twice this time."""
 FINAL_CLOSE_CODES: Final = range(4400, 4500)
@@ -40,13 +41,15 @@ class Provider:
         self._path = f"/v1/rooms/{segment(name)}"
         self._outbox: asyncio.Queue[bytes] | None = None
         self._changed = asyncio.Event()
+        self._observed: list[tuple[Doc[Any], Subscription]] = []
         self._applying = False
         self._state = b"null"
         self._clock = 0
+        self._presence_id = self.doc.client_id
 
     async def run(self) -> None:
         """Stay connected until cancelled, or until the agent refuses for good."""
-        subscription = self.doc.observe(self._on_update)
+        self._observe()
         pause = BACKOFF_S
         try:
             while True:
@@ -59,7 +62,7 @@ class Provider:
         except SidecarError as error:
             self.error = error
         finally:
-            self.doc.unobserve(subscription)
+            self._unobserve(keep=0)
             self.synced = False
             self.error = self.error or SidecarError("this participant has left the room", "closed")
             self._notify()
@@ -94,8 +97,8 @@ class Provider:
         self._outbox = asyncio.Queue()
         tasks = asyncio.create_task(_write(socket, self._outbox)), asyncio.create_task(self._renew_presence())
         try:
-            self._send(SYNC_REQUEST, self.doc.get_state())
             self.request_flush()
+            self._send(SYNC_REQUEST, self.doc.get_state())
             while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
                 self._receive(message.data)
         finally:
@@ -123,17 +126,40 @@ class Provider:
             self._receive_presence(Decoder(payload))
         elif kind == FLUSH:
             self.saved_edits = int(payload)
+        elif kind == RELOAD:
+            self._reload(payload)
         self._notify()
+
+    def _reload(self, snapshot: bytes) -> None:
+        """pycrdt cannot apply an edit that splits a surrogate pair, so continue from the agent's snapshot plus the local edits.
+
+        The previous document stays observed: edits through a stale reference still reach the room.
+        """
+        old, self.doc = self.doc, Doc()
+        self.doc.apply_update(snapshot)
+        self.doc.apply_update(old.get_update(self.doc.get_state()))
+        self._observe()
+        self._unobserve(keep=2)
+        self.version += 1
 
     def _receive_presence(self, decoder: Decoder) -> None:
         for _ in range(decoder.read_var_uint()):
             client, _clock, state = decoder.read_var_uint(), decoder.read_var_uint(), json.loads(decoder.read_var_string())
-            if client != self.doc.client_id and state != self.presence.get(client):
+            if client != self._presence_id and state != self.presence.get(client):
                 if state is None:
                     del self.presence[client]
                 else:
                     self.presence[client] = state
                 self.version += 1
+
+    def _observe(self) -> None:
+        self._observed.append((self.doc, self.doc.observe(self._on_update)))
+
+    def _unobserve(self, keep: int) -> None:
+        """pycrdt never frees an observed document."""
+        while len(self._observed) > keep:
+            doc, subscription = self._observed.pop(0)
+            doc.unobserve(subscription)
 
     def _on_update(self, event: TransactionEvent) -> None:
         if not self._applying:
@@ -148,7 +174,7 @@ class Provider:
 
     def _announce(self) -> None:
         self._clock += 1
-        self._send(AWARENESS, b"".join(map(write_var_uint, (1, self.doc.client_id, self._clock))) + write_message(self._state))
+        self._send(AWARENESS, b"".join(map(write_var_uint, (1, self._presence_id, self._clock))) + write_message(self._state))
 
     def _send(self, kind: bytes, payload: bytes) -> None:
         """While disconnected nothing is queued: the next sync carries the edits."""

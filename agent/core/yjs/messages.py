@@ -15,9 +15,11 @@ class Kind(bytes, Enum):
     QUERY_AWARENESS = b"\3"
     FLUSH = b"\x66"
     """An extension: the agent echoes it once the client's earlier edits are durable."""
+    RELOAD = b"\x67"
+    """An extension for the SDK, which identifies itself with FLUSH: a snapshot to restart from after a surrogate pair was split."""
 
 
-_KINDS: dict[bytes, Kind] = {kind.value: kind for kind in Kind}
+_KINDS: dict[bytes, Kind] = {kind.value: kind for kind in Kind if kind is not Kind.RELOAD}
 
 
 def encode(kind: Kind, payload: bytes) -> bytes:

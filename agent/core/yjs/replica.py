@@ -9,6 +9,7 @@ from agent.core.yjs.encoding import MalformedError, Reader, uints
 from agent.core.yjs.update import CLOCK_MAX, EMPTY, Id, Update
 
 LOG_BYTES_MIN: Final = 16_384
+_REPLACEMENT: Final = "\ufffd".encode()
 
 
 class Applied(NamedTuple):
@@ -19,7 +20,12 @@ class Applied(NamedTuple):
 
 
 class Replica:
+    _log: list[bytes]
+    """Changes since the snapshot."""
+
     def __init__(self) -> None:
+        self.splits = 0
+        """Updates that split a surrogate pair."""
         self._reset(EMPTY)
 
     @property
@@ -30,6 +36,9 @@ class Replica:
     def size(self) -> int:
         """The approximate encoded size in bytes; exact after `compact`."""
         return len(self._snapshot) + self._log_bytes
+
+    def has_split_surrogates(self) -> bool:
+        return self.splits > 0 or any(_REPLACEMENT in update for update in (self._snapshot, *self._log))
 
     def state_vector(self) -> bytes:
         return self._doc.get_state()
@@ -75,15 +84,25 @@ class Replica:
             update = self._replace_split_surrogates(update)
         blocks = self._index.admit(update)
         complete = not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
-        self._doc.apply_update(update.data if complete and blocks == update.blocks else update.select(blocks, self.clocks))
+        change = self._integrate(update.data if complete and blocks == update.blocks else update.select(blocks, self.clocks))
         self._surrogates.update(position for position in update.surrogates if position[1] < self.clocks.get(position[0], 0))
-        change = self._changes.pop() if self._changes else EMPTY
         return Applied(b"" if change == EMPTY else change, complete)
+
+    def _integrate(self, update: bytes) -> bytes:
+        changes = [EMPTY]
+        subscription = self._doc.observe(lambda event: changes.append(event.update))
+        try:
+            self._doc.apply_update(update)
+        finally:
+            self._doc.unobserve(subscription)  # pycrdt never frees an observed document
+            del subscription  # a traceback must not carry it to another thread
+        return changes[-1]
 
     def _replace_split_surrogates(self, update: Update) -> Update:
         """pycrdt stores UTF-8 and cannot split a surrogate pair, so replace the pair before an edit would split it."""
         boundaries = update.boundaries()
         if split := boundaries & self._surrogates:
+            self.splits += 1
             self._reset(Update(self.compact()).replace_surrogates(split))
         boundaries.update((client, self.clocks.get(client, 0)) for client in update.blocks)
         return update if boundaries.isdisjoint(update.surrogates) else Update(update.replace_surrogates(boundaries))
@@ -98,13 +117,10 @@ class Replica:
     def _reset(self, snapshot: bytes) -> None:
         update = Update(snapshot)
         self._snapshot = snapshot
-        self._log: list[bytes] = []
+        self._log = []
         self._log_bytes = 0
         self._index = CausalIndex()
         self._index.admit(update)
         self._surrogates: set[Id] = set(update.surrogates)
         self._doc: Doc[Any] = Doc()
         self._doc.apply_update(snapshot)
-        changes: list[bytes] = []  # the callback must not refer to self: the collector cannot see cycles through native code
-        self._changes = changes
-        self._doc.observe(lambda event: changes.append(event.update))

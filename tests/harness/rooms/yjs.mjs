@@ -26,10 +26,15 @@ function leaveAll() {
   }
 }
 
-// The content that these hex-encoded updates produce.
-function content(updates) {
+// The document that these hex-encoded updates produce.
+function load(updates) {
   const doc = new Y.Doc();
   for (const update of updates) Y.applyUpdate(doc, Buffer.from(update, "hex"));
+  return doc;
+}
+
+function content(updates) {
+  const doc = load(updates);
   return [doc.getText("text").toDelta(), doc.getMap("map").toJSON(), doc.getArray("array").toJSON(), doc.getXmlFragment("xml").toString()];
 }
 
@@ -64,7 +69,7 @@ function randomUpdates(seed, count) {
   return updates;
 }
 
-Object.assign(globalThis, { Y, join, leaveAll, content, randomUpdates });
+Object.assign(globalThis, { Y, join, leaveAll, load, content, randomUpdates });
 for await (const line of readline.createInterface({ input: process.stdin })) {
   try {
     console.log(JSON.stringify({ value: (await (0, eval)(JSON.parse(line))) ?? null }));

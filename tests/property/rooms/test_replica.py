@@ -1,6 +1,7 @@
 """The room's replica, checked against Yjs itself."""
 
 import random
+import weakref
 from contextlib import suppress
 
 import pytest
@@ -68,7 +69,17 @@ def test_corrupt_update_changes_nothing_or_stays_loadable(yjs, seed):
     reloaded = Replica()
     assert reloaded.apply(Update(replica.compact())).complete
     assert reloaded.clocks == replica.clocks
-    assert content(yjs, replica.compact()) == content(yjs, *changes)
+    # Content is not compared: Yjs orders well-formed insertions that name false neighbours by their arrival.
+    for updates in ([replica.compact()], changes):
+        assert dict(yjs.value(f"[...Y.decodeStateVector(Y.encodeStateVector(load({[data.hex() for data in updates]})))]")) == replica.clocks
+
+
+def test_dropped_replica_frees_its_document():
+    replica = Replica()
+    replica.apply(Update(b"\1\1\1\0\4\1\4text\1x\0"))
+    document = weakref.ref(replica._doc)
+    del replica
+    assert document() is None
 
 
 def test_deeply_nested_value_is_refused():

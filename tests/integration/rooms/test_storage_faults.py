@@ -1,0 +1,89 @@
+"""Rooms on a store that fails, or that delivers updates out of order."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from agent.rooms.api import register
+from agent.rooms.config import RoomsConfig
+from agent.rooms.hub import RoomHub
+from agent.rooms.interfaces import CloseCode, RoomError
+from agent.runtime.api.config import ApiConfig
+from agent.runtime.api.server import ApiServer
+from agent.runtime.log import Logger
+from pilotfish import AsyncSidecar, OutcomeUnknown
+from tests.harness.wait import until
+
+
+class FaultyStore:
+    def __init__(self):
+        self.updates = []
+        self.failing = False
+
+    def subscribe(self, name, subscriber):
+        return lambda: None
+
+    def publish_presence(self, name, payload):
+        pass
+
+    async def load(self, name):
+        self.check()
+        return list(self.updates)
+
+    async def append(self, name, update):
+        self.check()
+        self.updates.append(update)
+
+    def check(self):
+        if self.failing:
+            raise RoomError(CloseCode.UNAVAILABLE, "the disk is full")
+
+
+@asynccontextmanager
+async def serve(store):
+    server = ApiServer(ApiConfig(listen="127.0.0.1:0"))
+    hub = RoomHub(RoomsConfig(), store, server.wheel, Logger("error"))
+    register(server, hub)
+    await server.start()
+    try:
+        async with AsyncSidecar(server.address, timeout_s=60) as sidecar:
+            yield hub, sidecar.rooms
+    finally:
+        await server.stop()
+        await hub.stop()
+
+
+def test_edits_flow_but_are_not_confirmed_while_storage_fails():
+    async def run(store):
+        async with serve(store) as (_, rooms), rooms.join("a") as writer, rooms.join("a") as reader:
+            store.failing = True
+            writer.append_text("text", "kept")
+            await until(lambda: reader.text("text") == "kept")
+            with pytest.raises(OutcomeUnknown):
+                await writer.flush(timeout_s=0.1)
+            store.failing = False
+        async with serve(store) as (hub, rooms):
+            store.failing = True
+            joining = asyncio.create_task(rooms.join("a").__aenter__())
+            await until(lambda: hub.stats.closes[CloseCode.UNAVAILABLE])
+            store.failing = False
+            assert (await joining).text("text") == "kept"
+
+    asyncio.run(run(FaultyStore()))
+
+
+def test_stored_updates_wait_for_their_dependencies():
+    async def run(store):
+        async with serve(store) as (_, rooms), rooms.join("a") as room:
+            for word in ("one ", "two ", "three"):
+                room.append_text("text", word)
+                await room.flush()
+        first, second, third = store.updates
+        store.updates = [third, b"damaged", first]
+        async with serve(store) as (hub, rooms), rooms.join("a") as room:
+            assert room.text("text") == "one "
+            hub.rooms["a"].on_stored(second)
+            await until(lambda: room.text("text") == "one two three")
+
+    asyncio.run(run(FaultyStore()))
