@@ -15,6 +15,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "consensus",
         "prefetch",
         "objects",
+        "documents",
         # Features that add application API routes or attach to Redis tiers go above this line.
         "api",
         "shared_cache",

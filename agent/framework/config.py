@@ -16,6 +16,7 @@ from agent.core.identity.config import IdentityConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.routing.config import Service
 from agent.core.units import Duration, Positive
+from agent.documents.config import DocumentsConfig
 from agent.injector.config import InjectorConfig
 from agent.proxy.config import AccessLog, Announcement, Egress, Listen
 from agent.runtime.api.config import ApiConfig
@@ -90,6 +91,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Absent: this agent takes no part in agreeing with others, and asks none."""
     objects: ObjectsConfig | None = None
     """Absent: there is no cache of the application's own objects."""
+    documents: DocumentsConfig | None = None
+    """Geo-replicated documents and personas. Absent: disabled."""
     injector: InjectorConfig | None = None
     """For `pilotfish injector` alone: what it puts into pods."""
     tiers: TiersConfig = TiersConfig()

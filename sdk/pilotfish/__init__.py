@@ -28,6 +28,7 @@ from pilotfish.objects import Object, Put
 from pilotfish.scenes import SceneEvent, SceneState
 from pilotfish.sync import Sidecar
 from pilotfish.types import Consistency, Event, Holder, Item, LeaseInfo, Page, Written
+from pilotfish.update import Update
 
 __all__ = [
     "JSON",
@@ -63,6 +64,7 @@ __all__ = [
     "SidecarError",
     "TooLarge",
     "Unavailable",
+    "Update",
     "WaitOver",
     "Written",
 ]

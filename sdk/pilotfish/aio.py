@@ -13,11 +13,13 @@ from typing import Any, Final
 from pilotfish.address import find_admin, find_api
 from pilotfish.admin import Admin, Cache, Cluster
 from pilotfish.counters import Barrier, Counter
+from pilotfish.documents import Documents, Level
 from pilotfish.errors import SidecarError
 from pilotfish.kv import Kv
 from pilotfish.leases import Leases
 from pilotfish.locks import Election, Leadership, Lock
 from pilotfish.objects import Objects
+from pilotfish.personas import Persona
 from pilotfish.rooms import Rooms
 from pilotfish.scenes import Scene
 from pilotfish.transport import Api
@@ -58,6 +60,7 @@ class AsyncSidecar:
         self.leases = Leases(self._api)
         self.objects = Objects(self._api)
         self.rooms = Rooms(self._api)
+        self.documents = Documents(self._api)
         self.cache = Cache(self._admin)
         self.cluster = Cluster(self._admin)
 
@@ -65,6 +68,10 @@ class AsyncSidecar:
     def _owner(self) -> str:
         """Computed on each use, because the process may have forked since the client was created."""
         return self._named or f"{socket.gethostname()}/{os.getpid()}"
+
+    def persona(self, name: str, *, consistency: Level | None = None, session: Documents | None = None) -> Persona:
+        """Return an AI persona's replicated state. `session` defaults to `documents`."""
+        return Persona(session or self.documents, name, consistency)
 
     # -- coordination
 

@@ -11,7 +11,9 @@ from typing import Any
 
 from pilotfish import aio, ownership
 from pilotfish import leases as async_leases
+from pilotfish.documents import Level
 from pilotfish.portal import Portal
+from pilotfish.sync_documents import Documents, Persona
 from pilotfish.sync_kv import Kv
 from pilotfish.sync_objects import Objects
 from pilotfish.sync_rooms import Rooms, Scene
@@ -302,8 +304,13 @@ class Sidecar:
         self.leases = Leases(self._portal, self._async.leases)
         self.objects = Objects(self._portal, self._async.objects)
         self.rooms = Rooms(self._portal, self._async.rooms)
+        self.documents = Documents(self._portal, self._async.documents)
         self.cache = Cache(self._portal, self._async.cache)
         self.cluster = Cluster(self._portal, self._async.cluster)
+
+    def persona(self, name: str, *, consistency: Level | None = None, session: Documents | None = None) -> Persona:
+        """Return an AI persona's replicated state. `session` defaults to `documents`."""
+        return Persona(self._portal, self._async.persona(name, consistency=consistency, session=(session or self.documents).asynchronous))
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:
         """Return a lock that is renewed while this process runs and expires `ttl_s` after it dies."""

@@ -1,0 +1,132 @@
+"""`pilotfish documents`: read, change and administer replicated documents."""
+
+import argparse
+import json
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from agent.cli.cluster_text import plain
+from agent.documents.config import LEVELS
+from agent.documents.storage import sqlite
+from pilotfish import Sidecar, SidecarError, Update
+from pilotfish.sync_documents import Documents
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+
+    def command(name: str, summary: str, *positionals: str) -> argparse.ArgumentParser:
+        added = commands.add_parser(name, help=summary, description=summary)
+        for positional in positionals:
+            added.add_argument(positional)
+        if "directory" not in positionals:
+            added.add_argument("--api", help="the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)")
+        if "collection" in positionals:
+            added.add_argument("--level", choices=LEVELS, help="consistency level (default: the collection's)")
+        if "subject" in positionals:
+            added.add_argument("--wait", type=float, default=10.0, metavar="SECONDS", help="wait for other replicas (default: 10)")
+        return added
+
+    status = command("status", "show replication status; exit 1 if storage fails or a replica is unreachable")
+    status.add_argument("--json", action="store_true", help="print JSON")
+    command("get", "print a document as JSON", "collection", "id")
+    command("set", "set a field to a JSON value or to text", "collection", "id", "field", "value")
+    command("update", "apply a JSON list of operations; - reads it from standard input", "collection", "id", "operations")
+    command("delete", "delete a document", "collection", "id")
+    listing = command("list", "print a collection as JSON lines", "collection")
+    listing.add_argument("--conflicts", action="store_true", help="only documents with unresolved conflicts")
+    watch = command("watch", "print documents as they change", "collection")
+    watch.add_argument("id", nargs="?")
+    watch.add_argument("--after", default="", metavar="CURSOR", help="resume an earlier watch")
+    command("export", "print a user's or persona's data; exit 1 if it may be incomplete", "subject")
+    command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")
+    command("erasure", "check an earlier erase; exit 1 until every replica confirms", "subject")
+    command("retire", "stop waiting for a replica that is permanently gone", "replica")
+    command("backup", "copy an embedded store, even while its agent runs", "directory", "file")
+    command("restore", "install a backup in a new data directory", "file", "directory")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        if args.command == "backup":
+            sqlite.backup(Path(args.directory), Path(args.file))
+        elif args.command == "restore":
+            sqlite.restore(Path(args.file), Path(args.directory))
+        else:
+            with Sidecar(args.api, timeout_s=5.0) as sidecar:
+                return (_use if "collection" in args else _administer)(sidecar.documents, args)
+    except KeyboardInterrupt:
+        return 130
+    except (SidecarError, OSError, ValueError, RecursionError) as error:
+        print(f"pilotfish documents {args.command}: {plain(str(error))}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _print(result: Any) -> None:
+    print(json.dumps(asdict(result)), flush=True)
+
+
+def _update(args: argparse.Namespace) -> Update:
+    update = Update()
+    if args.command == "update":
+        try:
+            update.operations = json.loads(sys.stdin.buffer.read() if args.operations == "-" else args.operations)
+        except ValueError as error:
+            raise ValueError(f"the operations are not valid JSON: {error}") from None
+        return update
+    try:
+        return update.set(args.field, json.loads(args.value, parse_constant=str))
+    except ValueError:
+        return update.set(args.field, args.value)
+
+
+def _use(documents: Documents, args: argparse.Namespace) -> int:
+    if args.command == "list":
+        snapshots = documents.scan(args.collection, conflicts=args.conflicts, consistency=args.level)
+    elif args.id is None:
+        snapshots = documents.watch(args.collection, after=args.after, consistency=args.level)
+    else:
+        document = documents.document(args.collection, args.id, consistency=args.level)
+        if args.command != "watch":
+            result = {"get": document.get, "delete": document.delete}.get(args.command, lambda: document.update(_update(args)))()
+            if result is None:
+                raise ValueError(f"document {args.collection}/{args.id} does not exist")
+            _print(result)
+            return 0
+        snapshots = document.watch(after=args.after)
+    for snapshot in snapshots:
+        _print(snapshot)
+    return 0
+
+
+def _administer(documents: Documents, args: argparse.Namespace) -> int:
+    if args.command == "retire":
+        documents.retire(args.replica)
+        return 0
+    if args.command == "status":
+        status = documents.status()
+        print(json.dumps(status) if args.json else _describe(status))
+        return int(bool(status["error"]) or not all(replica["reachable"] for replica in status["replicas"]))
+    result = getattr(documents, args.command)(args.subject, wait_s=args.wait)
+    _print(result)
+    return int(not result.complete)
+
+
+def _describe(status: dict[str, Any]) -> str:
+    lag = "no recent changes" if status["lag_ms"] is None else f"{status['lag_ms']:.1f} ms at p99"
+    lines = [
+        f"replica      {status['replica']} in {status['region']}",
+        f"storage      {status['storage']}: {status['error'] or 'ok'}",
+        f"collections  {', '.join(status['collections']) or 'none'}",
+        f"conflicts    {status['conflicts']}",
+        f"lag          {lag}",
+    ]
+    lines += [
+        f"peer         {peer['id']} {peer['region']}/{peer['name']}: {'reachable' if peer['reachable'] else 'UNREACHABLE'}, "
+        f"in sync {peer['staleness_s']:.1f} s ago, backlog {peer['backlog']}"
+        for peer in status["replicas"]
+    ]
+    return "\n".join(map(plain, lines))

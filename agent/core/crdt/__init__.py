@@ -1,0 +1,1 @@
+"""Conflict-free replicated documents: entries, merging, operations and rendering."""

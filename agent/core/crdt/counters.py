@@ -1,0 +1,47 @@
+"""Counters: each replica keeps its own running total, and the value is their sum.
+
+A bounded counter also records how much its bounds have clipped so far. Those amounts merge by maximum, so two replicas that clip the
+same excess concurrently subtract it once.
+"""
+
+import msgspec
+from msgspec import Struct
+
+from agent.core.crdt.entries import Entry
+
+
+class Share(Struct, frozen=True, array_like=True):
+    total: int | float = 0
+    clipped_above: int | float = 0
+    clipped_below: int | float = 0
+    low: int | float | None = None
+    high: int | float | None = None
+
+
+_decode = msgspec.json.Decoder(Share).decode
+
+
+def _combine(entries: list[Entry]) -> Share:
+    # A fixed order makes floating-point sums identical on every replica.
+    shares = [_decode(entry.value) for entry in sorted(entries, key=Entry.order)] or [Share()]
+    above, below = max(share.clipped_above for share in shares), max(share.clipped_below for share in shares)
+    return Share(sum(share.total for share in shares) - above + below, above, below, shares[-1].low, shares[-1].high)
+
+
+def _clamp(number: float, low: float | None, high: float | None) -> float:
+    if low is not None and number < low:
+        return low
+    return high if high is not None and number > high else number
+
+
+def value(entries: list[Entry]) -> float:
+    combined = _combine(entries)
+    return round(_clamp(combined.total, combined.low, combined.high), 12)
+
+
+def incremented(entries: list[Entry], own: list[Entry], by: float, low: float | None, high: float | None) -> bytes:
+    """The share that replaces `own`, this replica's part of `entries`."""
+    combined = _combine(entries)
+    excess = combined.total + by - _clamp(_clamp(combined.total, combined.low, combined.high) + by, low, high)
+    total = sum(_decode(entry.value).total for entry in own) + by
+    return msgspec.json.encode(Share(total, combined.clipped_above + max(0, excess), combined.clipped_below + max(0, -excess), low, high))

@@ -1,0 +1,147 @@
+"""A document is a set of entries, indexed as a tree of fields.
+
+Changes that arrive in any causal order give the same set. So does joining the states of two replicas.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+
+from agent.core.clocks.vector import Vector
+from agent.core.crdt.entries import CUMULATIVE, Entry, EntryId, FieldPath, Kind
+
+
+class Field:
+    """A node of the tree. It has either children or entries of one kind, unless concurrent writes disagreed about its type."""
+
+    __slots__ = ("children", "slots")
+
+    def __init__(self) -> None:
+        self.children: dict[str, Field] = {}
+        self.slots: dict[Kind, dict[str, dict[EntryId, Entry]]] = {}
+
+    def entries(self, kind: Kind, key: str | None = None) -> list[Entry]:
+        slots = self.slots.get(kind, {})
+        if key is not None:
+            return list(slots.get(key, {}).values())
+        return [entry for slot in slots.values() for entry in slot.values()]
+
+    def walk(self) -> Iterator[Entry]:
+        """The entries of this field and all fields below it."""
+        for kind in self.slots:
+            yield from self.entries(kind)
+        for child in self.children.values():
+            yield from child.walk()
+
+    def has_conflict(self) -> bool:
+        if len(self.slots) + bool(self.children) > 1:
+            return True
+        return Kind.MULTI_VALUE in self.slots and len({entry.value for entry in self.entries(Kind.MULTI_VALUE)}) > 1
+
+
+class Document:
+    def __init__(self, entries: Iterable[Entry] = ()) -> None:
+        self.entries: dict[EntryId, Entry] = {}
+        self.root = Field()
+        self.size = 0
+        self.conflicts: set[FieldPath] = set()
+        self._tombstones: dict[FieldPath, dict[EntryId, Entry]] = {}
+        for entry in entries:
+            self.insert(entry)
+
+    @property
+    def exists(self) -> bool:
+        return bool(self.root.children)
+
+    def field(self, path: FieldPath) -> Field:
+        """The field at `path`, or a detached empty one."""
+        field = self.root
+        for name in path:
+            if name not in field.children:
+                return Field()
+            field = field.children[name]
+        return field
+
+    def apply(self, adds: Iterable[Entry], removes: Iterable[EntryId]) -> tuple[list[Entry], list[EntryId]]:
+        """Apply a change exactly once. Returns the entries to store, and the entries to delete after that."""
+        added = []
+        removed = [entry_id for entry_id in removes if self.discard(entry_id)]
+        for entry in adds:
+            if self._is_deleted(entry):
+                continue
+            self.insert(entry)
+            added.append(entry)
+            if entry.kind == Kind.TOMBSTONE:
+                below = [*self.field(entry.path).walk(), *self._tombstones[entry.path].values()] if entry.path else [*self.entries.values()]
+                removed += [old.id for old in below if self._is_superseded(old, entry) and self.discard(old.id)]
+        return added, removed
+
+    def join(
+        self, seen: Vector, their_entries: Iterable[Entry], their_ids: Collection[EntryId], their_seen: Vector
+    ) -> tuple[list[Entry], list[EntryId]]:
+        """Merge another replica's state. An entry that one side has seen but no longer holds was removed there, and stays removed."""
+        adds = [entry for entry in their_entries if entry.id[1] > seen.get(entry.id[0], 0)]
+        removes = [own for own in self.entries if own not in their_ids and own[1] <= their_seen.get(own[0], 0)]
+        return self.apply(adds, removes)
+
+    def insert(self, entry: Entry) -> None:
+        self.entries[entry.id] = entry
+        self.size += entry.size()
+        if entry.kind == Kind.TOMBSTONE:
+            self._tombstones.setdefault(entry.path, {})[entry.id] = entry
+            return
+        branch = self._branch(entry.path)
+        branch[-1].slots.setdefault(entry.kind, {}).setdefault(entry.key, {})[entry.id] = entry
+        self._reindex(entry.path, branch)
+
+    def discard(self, entry_id: EntryId) -> bool:
+        entry = self.entries.pop(entry_id, None)
+        if entry is None:
+            return False
+        self.size -= entry.size()
+        if entry.kind == Kind.TOMBSTONE:
+            del self._tombstones[entry.path][entry_id]
+            if not self._tombstones[entry.path]:
+                del self._tombstones[entry.path]
+            return True
+        branch = self._branch(entry.path)
+        slots = branch[-1].slots[entry.kind]
+        del slots[entry.key][entry_id]
+        if not slots[entry.key]:
+            del slots[entry.key]
+        if not slots:
+            del branch[-1].slots[entry.kind]
+        self._reindex(entry.path, branch)
+        return True
+
+    def _branch(self, path: FieldPath) -> list[Field]:
+        branch = [self.root]
+        for name in path:
+            children = branch[-1].children
+            branch.append(children.get(name) or children.setdefault(name, Field()))
+        return branch
+
+    def _reindex(self, path: FieldPath, branch: list[Field]) -> None:
+        """Prune empty fields and update `conflicts` along one path."""
+        for depth in range(len(path), 0, -1):
+            field = branch[depth]
+            if field.has_conflict():
+                self.conflicts.add(path[:depth])
+            elif self.conflicts:
+                self.conflicts.discard(path[:depth])
+            if not field.slots and not field.children:
+                del branch[depth - 1].children[path[depth - 1]]
+
+    def _is_deleted(self, entry: Entry) -> bool:
+        return bool(self._tombstones) and any(
+            self._is_superseded(entry, tombstone)
+            for depth in range(len(entry.path) + 1)
+            for tombstone in self._tombstones.get(entry.path[:depth], {}).values()
+        )
+
+    @staticmethod
+    def _is_superseded(entry: Entry, tombstone: Entry) -> bool:
+        """A document's tombstone covers every older entry. A field's covers only cumulative ones, so concurrent adds win."""
+        if entry.since >= tombstone.stamp:
+            return False
+        if not tombstone.path:
+            return True
+        return entry.path == tombstone.path if entry.kind == Kind.TOMBSTONE else entry.kind in CUMULATIVE

@@ -1,0 +1,153 @@
+"""Turns edits into the entries that a change adds and removes."""
+
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from agent.core.crdt import counters, sequences
+from agent.core.crdt.document import Document, Field
+from agent.core.crdt.entries import CUMULATIVE, Entry, EntryId, FieldPath, Kind
+
+VALUE_DEPTH_MAX: Final = 64
+_encode = msgspec.json.Encoder(order="sorted").encode
+
+
+class EditError(ValueError):
+    """An edit cannot be applied. `code` is the API's error code."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        super().__init__(detail)
+        self.code = code
+
+
+def encode_value(value: object) -> bytes:
+    """Canonical JSON, so that equal values have equal bytes."""
+    level = [value]
+    for _ in range(VALUE_DEPTH_MAX + 1):
+        nested = [item for item in level if isinstance(item, dict | list)]
+        if not nested:
+            return _encode(value)
+        level = [child for item in nested for child in (item.values() if isinstance(item, dict) else item)]
+    raise EditError("bad_request", f"a value is nested more than {VALUE_DEPTH_MAX} levels deep")
+
+
+class Editor:
+    """Builds one change. Each edit sees the earlier ones; leaving the `with` block restores the document."""
+
+    def __init__(self, document: Document, origin: str, sequence: int, stamp: int, subject: str = "") -> None:
+        self.document = document
+        self.stamp = stamp
+        self.adds: dict[EntryId, Entry] = {}
+        self.removes: dict[EntryId, Entry] = {}
+        self._origin = origin
+        self._sequence = sequence
+        self._subject = subject
+        self._count = 0
+
+    def __enter__(self) -> "Editor":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for entry_id in self.adds:
+            self.document.discard(entry_id)
+        for entry in self.removes.values():
+            self.document.insert(entry)
+
+    def set(self, path: FieldPath, value: object, kind: Kind = Kind.REGISTER) -> None:
+        self.drop(self._field(path, kind).entries(kind))
+        self._insert(kind, path, "", encode_value(value))
+
+    def increment(self, path: FieldPath, by: float, low: float | None = None, high: float | None = None) -> None:
+        field = self._field(path, Kind.COUNTER)
+        key = self._origin + self._subject
+        shares, own = field.entries(Kind.COUNTER), field.entries(Kind.COUNTER, key)
+        self.drop(own)
+        self._insert(Kind.COUNTER, path, key, counters.incremented(shares, own, by, low, high), shares)
+
+    def add(self, path: FieldPath, value: object) -> None:
+        member = encode_value(value).decode()
+        self.drop(self._field(path, Kind.SET).entries(Kind.SET, member))
+        self._insert(Kind.SET, path, member, b"")
+
+    def discard(self, path: FieldPath, value: object) -> None:
+        self.drop(self._field(path, Kind.SET).entries(Kind.SET, encode_value(value).decode()))
+
+    def append(self, path: FieldPath, value: object, event_id: str = "", keep: int = 0) -> None:
+        """Append an event unless the log has one with this ID, then drop all but the last `keep` events."""
+        key = event_id or f"{self._origin}.{self._sequence}.{self._count}"
+        if not self._field(path, Kind.LOG).entries(Kind.LOG, key):
+            self._insert(Kind.LOG, path, key, encode_value(value))
+        field = self.document.field(path)
+        if keep and len(field.slots[Kind.LOG]) > keep:
+            for old in events(field)[:-keep]:
+                self.drop(field.entries(Kind.LOG, old.key))
+
+    def splice(self, path: FieldPath, index: int | None, delete: int, insert: str | list[object]) -> None:
+        kind = Kind.TEXT if isinstance(insert, str) else Kind.LIST
+        updates = self._field(path, kind).entries(kind)
+        # One Yjs client ID per replica and lifetime of the field: its clock restarts if the field is deleted and created again.
+        client = int.from_bytes(blake2b(f"{self._origin}.{self._since(updates)}".encode(), digest_size=4).digest())
+        content = insert if isinstance(insert, str) else [encode_value(item).decode() for item in insert]
+        try:
+            update = sequences.splice(updates, client, index, delete, content)
+        except IndexError as error:
+            raise EditError("out_of_range", f"{'.'.join(path)}: {error}") from None
+        if update:
+            self.append_update(path, update, kind)
+
+    def append_update(self, path: FieldPath, update: bytes, kind: Kind = Kind.YJS) -> None:
+        if self._subject:
+            raise EditError("bad_request", "text and list edits cannot have a subject, because later edits build on them")
+        updates = self._field(path, kind).entries(kind)
+        replaced, merged = sequences.compact(updates)
+        if replaced:
+            self.drop(replaced)
+            self._insert(kind, path, "", merged, updates)
+        self._insert(kind, path, "", update, updates)
+
+    def remove(self, path: FieldPath) -> None:
+        """Remove a field and everything below it."""
+        entries = list(self.document.field(path).walk())
+        self.drop(entries)
+        if any(entry.kind in CUMULATIVE for entry in entries):
+            self._insert(Kind.TOMBSTONE, path, "", b"")
+
+    def delete(self) -> None:
+        """Delete the document. Must be the change's only edit."""
+        self._insert(Kind.TOMBSTONE, (), "", b"")
+
+    def drop(self, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            self.document.discard(entry.id)
+            if self.adds.pop(entry.id, None) is None:
+                self.removes[entry.id] = entry
+
+    def _since(self, base: Iterable[Entry]) -> int:
+        return min((entry.since for entry in base), default=self.stamp)
+
+    def _insert(self, kind: Kind, path: FieldPath, key: str, value: bytes, base: Iterable[Entry] = ()) -> None:
+        entry = Entry((self._origin, self._sequence, self._count), kind, path, key, value, self.stamp, self._since(base), self._subject)
+        self._count += 1
+        self.adds[entry.id] = entry
+        self.document.insert(entry)
+
+    def _field(self, path: FieldPath, kind: Kind) -> Field:
+        """The field at `path`, which must be absent or of this kind, below maps only."""
+        field = self.document.root
+        for depth, name in enumerate(path, 1):
+            if name not in field.children:
+                return Field()
+            field = field.children[name]
+            last = depth == len(path)
+            if not (kind in field.slots if last else field.children):
+                found = next((other.name.lower() for other in field.slots), "map")
+                expected = kind.name.lower() if last else "map"
+                raise EditError("type_mismatch", f"{'.'.join(path[:depth])} is a {found}, not a {expected}; remove it to change its type")
+        return field
+
+
+def events(field: Field) -> list[Entry]:
+    """A log's events in causal order. Of events with one ID, the earliest counts, since it precedes the replies to all of them."""
+    return sorted((min(slot.values(), key=Entry.order) for slot in field.slots.get(Kind.LOG, {}).values()), key=Entry.order)

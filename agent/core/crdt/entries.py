@@ -1,0 +1,71 @@
+"""The stored and replicated units of a document. Field order and kind numbers are part of the storage and wire formats."""
+
+from enum import IntEnum
+from typing import Final
+
+from msgspec import Struct
+
+FieldPath = tuple[str, ...]
+EntryId = tuple[str, int, int]
+"""The origin replica, the sequence number of its change, and the index within that change."""
+
+
+class Kind(IntEnum):
+    REGISTER = 1
+    MULTI_VALUE = 2
+    COUNTER = 3
+    SET = 4
+    LOG = 5
+    TEXT = 6
+    LIST = 7
+    YJS = 8
+    TOMBSTONE = 9
+
+
+CUMULATIVE: Final = frozenset({Kind.COUNTER, Kind.TEXT, Kind.LIST, Kind.YJS, Kind.TOMBSTONE})
+"""Kinds whose new entries incorporate older ones. Removing them takes a tombstone, or a concurrent write would restore the old data."""
+ENTRY_OVERHEAD: Final = 64
+
+
+class Entry(Struct, frozen=True, array_like=True, gc=False):
+    """An immutable part of a field: a register's value, a set member, an event, one replica's counter total or a Yjs update."""
+
+    id: EntryId
+    kind: Kind
+    path: FieldPath
+    key: str
+    """Distinguishes set members, events and counter shares within a field."""
+    value: bytes
+    stamp: int
+    """Hybrid logical time of the write."""
+    since: int
+    """Stamp of the oldest write that this entry builds on. Tombstones compare against it."""
+    subject: str = ""
+    """The user whose export or erasure includes this entry."""
+
+    def order(self) -> tuple[int, EntryId]:
+        """A total order that respects causality."""
+        return self.stamp, self.id
+
+    def size(self) -> int:
+        return ENTRY_OVERHEAD + len(self.value) + len(self.key) + len(self.subject) + sum(map(len, self.path))
+
+
+class Change(Struct, frozen=True, array_like=True):
+    """One atomic write to one document."""
+
+    collection: str
+    document: str
+    origin: str
+    sequence: int
+    parents: dict[str, int]
+    """The changes that must be applied first: the collection's heads at the origin."""
+    stamp: int
+    time: float
+    """The origin's wall clock, used only to measure lag."""
+    adds: list[Entry]
+    removes: list[EntryId]
+    request: str = ""
+    """The idempotency key."""
+    fingerprint: bytes = b""
+    """A hash of the request, to detect reuse of its key."""

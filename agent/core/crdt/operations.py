@@ -1,0 +1,103 @@
+"""The operations of an update request, as clients send them."""
+
+from typing import Annotated, Any, Final
+
+from msgspec import Meta, Struct
+
+from agent.core.crdt.editor import EditError, Editor
+from agent.core.crdt.entries import FieldPath, Kind
+from agent.core.units import Count
+
+PATH_DEPTH_MAX: Final = 16
+NAME_LENGTH_MAX: Final = 512
+Number = Annotated[int, Meta(ge=-(2**53), le=2**53)] | Annotated[float, Meta(ge=-(2**53), le=2**53)]
+
+
+class FieldOperation(Struct, frozen=True, tag_field="op", forbid_unknown_fields=True):
+    path: str | tuple[str, ...]
+    """Field names joined by dots, or a list of names if one contains a dot."""
+
+    def names(self) -> FieldPath:
+        names = tuple(self.path.split(".", PATH_DEPTH_MAX)) if isinstance(self.path, str) else self.path
+        if not 0 < len(names) <= PATH_DEPTH_MAX or not all(0 < len(name) <= NAME_LENGTH_MAX for name in names):
+            raise EditError("bad_request", f"path: expected 1 to {PATH_DEPTH_MAX} names of 1 to {NAME_LENGTH_MAX} characters each")
+        return names
+
+
+class Set(FieldOperation, frozen=True, tag="set"):
+    value: Any
+    multi: bool = False
+
+    def apply(self, editor: Editor) -> None:
+        editor.set(self.names(), self.value, Kind.MULTI_VALUE if self.multi else Kind.REGISTER)
+
+
+class Increment(FieldOperation, frozen=True, tag="increment"):
+    by: Number = 1
+    min: Number | None = None
+    max: Number | None = None
+
+    def apply(self, editor: Editor) -> None:
+        if self.min is not None and self.max is not None and self.min > self.max:
+            raise EditError("bad_request", f"min: found {self.min}, expected at most max, {self.max}")
+        editor.increment(self.names(), self.by, self.min, self.max)
+
+
+class Add(FieldOperation, frozen=True, tag="add"):
+    value: Any
+
+    def apply(self, editor: Editor) -> None:
+        editor.add(self.names(), self.value)
+
+
+class Discard(FieldOperation, frozen=True, tag="discard"):
+    value: Any
+
+    def apply(self, editor: Editor) -> None:
+        editor.discard(self.names(), self.value)
+
+
+class Append(FieldOperation, frozen=True, tag="append"):
+    value: Any
+    id: Annotated[str, Meta(max_length=NAME_LENGTH_MAX)] = ""
+    keep: Count = 0
+
+    def apply(self, editor: Editor) -> None:
+        editor.append(self.names(), self.value, self.id, self.keep)
+
+
+class SpliceText(FieldOperation, frozen=True, tag="splice_text"):
+    index: Count | None = None
+    delete: Count = 0
+    insert: str = ""
+
+    def apply(self, editor: Editor) -> None:
+        editor.splice(self.names(), self.index, self.delete, self.insert)
+
+
+class SpliceList(FieldOperation, frozen=True, tag="splice_list"):
+    index: Count | None = None
+    delete: Count = 0
+    insert: Annotated[list[Any], Meta(max_length=1000)] = []
+
+    def apply(self, editor: Editor) -> None:
+        editor.splice(self.names(), self.index, self.delete, self.insert)
+
+
+class Remove(FieldOperation, frozen=True, tag="remove"):
+    def apply(self, editor: Editor) -> None:
+        editor.remove(self.names())
+
+
+Operation = Set | Increment | Add | Discard | Append | SpliceText | SpliceList | Remove
+
+
+class DocumentUpdate(Struct, frozen=True, forbid_unknown_fields=True):
+    """Operations that apply atomically, in order."""
+
+    operations: Annotated[list[Operation], Meta(min_length=1, max_length=1000)]
+    subject: str = ""
+
+    def apply(self, editor: Editor) -> None:
+        for operation in self.operations:
+            operation.apply(editor)

@@ -1,0 +1,72 @@
+"""Text and list fields, stored as Yjs updates."""
+
+from typing import Any, Final
+
+from pycrdt import Array, Doc, Text, merge_updates
+
+from agent.core.crdt.entries import Entry, Kind
+
+ROOT: Final = "value"
+COMPACT_AFTER: Final = 64
+MERGED_BYTES_MAX: Final = 2 * 1024 * 1024
+
+
+def _merge(entries: list[Entry]) -> bytes:
+    return merge_updates(*(entry.value for entry in sorted(entries, key=Entry.order)))
+
+
+def _load(entries: list[Entry], client: int = 1) -> "Doc[Any]":
+    doc: Doc[Any] = Doc(client_id=client)
+    if entries:
+        doc.apply_update(_merge(entries))  # pycrdt can misplace text if it receives updates one by one, out of order
+    return doc
+
+
+def text(entries: list[Entry]) -> str:
+    return str(_load(entries).get(ROOT, type=Text))
+
+
+def items(entries: list[Entry]) -> list[str]:
+    """The list's items as JSON text. Yjs itself would turn integers into floats."""
+    return list(_load(entries).get(ROOT, type=Array).to_py() or ())
+
+
+def splice(entries: list[Entry], client: int, index: int | None, delete: int, insert: str | list[str]) -> bytes:
+    """The update for an edit at `index`, or at the end; empty if nothing changes. Text offsets are code points. Raises IndexError."""
+    doc = _load(entries, client)
+    target: Any = doc.get(ROOT, type=Text if isinstance(insert, str) else Array)
+    current = str(target) if isinstance(insert, str) else target
+    start = len(current) if index is None else index
+    end = start + delete
+    if end > len(current):
+        raise IndexError(f"position {end} is beyond the length, {len(current)}")
+    if isinstance(current, str):
+        start, end = len(current[:start].encode()), len(current[:end].encode())  # pycrdt counts UTF-8 bytes
+    updates: list[bytes] = []
+    subscription = doc.observe(lambda event: updates.append(event.update))
+    with doc.transaction():
+        if delete:
+            del target[start:end]
+        # Inserting in reverse at one position avoids walking over the new items.
+        for item in [insert] if isinstance(insert, str) else reversed(insert):
+            target.insert(start, item)
+    doc.unobserve(subscription)
+    return b"".join(updates)
+
+
+def compact(entries: list[Entry]) -> tuple[list[Entry], bytes]:
+    """Choose updates to replace, and merge them. Only similar sizes merge, so each byte is rewritten a logarithmic number of times."""
+    if len(entries) < COMPACT_AFTER:
+        return [], b""
+    chosen: list[Entry] = []
+    size = 0
+    for entry in sorted(entries, key=Entry.size):
+        if size + entry.size() > MERGED_BYTES_MAX or (len(chosen) >= COMPACT_AFTER // 2 and entry.size() > size):
+            break
+        chosen.append(entry)
+        size += entry.size()
+    if len(chosen) < 2:
+        return [], b""
+    if len(chosen) == len(entries) and entries[0].kind != Kind.YJS:
+        return chosen, _load(chosen).get_update()  # also drops deleted content; unsafe for raw updates, which may have gaps
+    return chosen, _merge(chosen)

@@ -1,0 +1,1 @@
+"""Causal clocks, wire messages and progress tracking for document replication."""

@@ -1,0 +1,77 @@
+"""Messages between replicas. Tags and field order are the wire format; new fields go last and need defaults."""
+
+from msgspec import Struct
+
+from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.core.replication.clock import CausalClock
+
+Beat = tuple[int, float]
+"""A replica's term, which rises whenever its replicator starts, and its own clock."""
+
+
+class Progress(Struct, frozen=True, array_like=True):
+    """What one replica has applied. Peers relay it unchanged."""
+
+    replica: str
+    name: str
+    region: str
+    lineage: str
+    created: float
+    beat: Beat
+    echoes: dict[str, Beat]
+    """The latest beat that it had received from each other replica."""
+    heads: dict[str, dict[str, int]]
+    counts: dict[str, int]
+    """Applied changes by collection."""
+    erasures: dict[str, int]
+    """Its version vector of the erasure collection."""
+    retired: bool = False
+
+
+class Subscribe(Struct, frozen=True, array_like=True, tag=1):
+    """Requests every change beyond `seen`, except in the `excluded` collections. Replaces any earlier subscription."""
+
+    stream: int
+    seen: dict[str, dict[str, int]]
+    excluded: list[str]
+
+
+class Changes(Struct, frozen=True, array_like=True, tag=2):
+    stream: int
+    number: int
+    changes: list[Change]
+
+
+class DocumentState(Struct, frozen=True, array_like=True):
+    """A document in a snapshot. A large one spans consecutive items."""
+
+    collection: str
+    document: str
+    entries: list[Entry]
+    unchanged: list[EntryId]
+    """Entries that the subscriber has already seen."""
+
+
+class SnapshotChunk(Struct, frozen=True, array_like=True, tag=3):
+    stream: int
+    number: int
+    documents: list[DocumentState]
+
+
+class SnapshotEnd(Struct, frozen=True, array_like=True, tag=4):
+    stream: int
+    number: int
+    clocks: dict[str, CausalClock]
+    stamp: int
+
+
+class Heartbeat(Struct, frozen=True, array_like=True, tag=5):
+    """`sent` and `received` are the stream and last message number in each direction. They reveal losses and open the send window."""
+
+    sent: tuple[int, int]
+    received: tuple[int, int]
+    progress: list[Progress]
+
+
+StreamMessage = Changes | SnapshotChunk | SnapshotEnd
+Message = Subscribe | StreamMessage | Heartbeat

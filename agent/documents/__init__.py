@@ -1,0 +1,1 @@
+"""Geo-replicated documents and personas. See docs/internals/document-replication.md."""

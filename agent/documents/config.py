@@ -1,0 +1,79 @@
+"""Settings for documents and personas."""
+
+import re
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from agent.core.units import Duration, Positive, Size
+
+Level = Literal["eventual", "causal", "bounded", "strong"]
+LEVELS: Final[tuple[Level, ...]] = ("eventual", "causal", "bounded", "strong")
+COLLECTION_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
+COLLECTION_NAME_RULE: Final = "1 to 64 letters, digits, - or _, starting with a letter or digit"
+
+
+class DocumentCollection(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The policy of one collection. Use the same on every agent."""
+
+    consistency: Level = "causal"
+    """The level of requests that name none."""
+    max_staleness: Duration = 5.0
+    """At level `bounded`, a request sees every write acknowledged at least this long before it."""
+    fallback: Level | None = None
+    """The weakest level to fall back to if `consistency` cannot be met in time. Absent: such requests fail."""
+    regions: tuple[str, ...] = ()
+    """The only regions that may store, serve or relay the collection. Empty: all."""
+    resolvers: dict[str, str] = {}
+    """Field pattern to the resolver for concurrent register values: `latest`, `min`, `max`, `union`, a `pilotfish.resolvers` entry
+    point, or `module:function`."""
+
+
+class PersonasConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Retention and recall for personas, which are stored in the collection `personas`."""
+
+    memories_max: Positive = 1000
+    """Memories per persona. Beyond it, those with the lowest recall score are dropped."""
+    messages_max: Positive = 1000
+    """Messages per conversation. Beyond it, the oldest are dropped."""
+    half_life: Duration = 604_800.0
+    """The age at which a memory's recency counts half."""
+    qdrant: str = ""
+    """Enables similarity recall: the URL of a Qdrant server, or `local` for an in-memory index. Needs `pilotfish[qdrant]`."""
+    qdrant_api_key: str = ""
+    """The Qdrant server's API key."""
+
+
+class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Documents that every region can write. Set either `data` or `postgres`."""
+
+    data: str = ""
+    """The directory of this agent's embedded SQLite replica."""
+    postgres: str = ""
+    """The connection string of a PostgreSQL database that all agents of this region share. Needs `pilotfish[postgres]`."""
+    bind: str = ""
+    """The `host:port` for replication, secured like the cluster. Empty: a free port on the host of `cluster.bind`."""
+    advertise: str = ""
+    """The `host:port` at which other agents reach `bind`, if it differs."""
+    collections: dict[str, DocumentCollection] = {}
+    """Policies by name. Other collections use the defaults."""
+    history: Duration = 3600.0
+    """How long changes and idempotency keys are kept. A replica that is away for longer catches up from a snapshot."""
+    retire_after: Duration = 3600.0
+    """Bounded reads and erasures stop waiting for a replica that its own region has not heard from for this long."""
+    cache: Size = 32 * 1024 * 1024
+    """Approximate memory for documents in use."""
+    document_bytes_max: Size = 16 * 1024 * 1024
+    """A write that grows a document beyond this size is refused."""
+    personas: PersonasConfig = PersonasConfig()
+    """Persona retention and recall."""
+
+    def policy(self, collection: str) -> DocumentCollection:
+        return self.collections.get(collection, _DEFAULT_POLICY)
+
+    def allows(self, collection: str, region: str) -> bool:
+        regions = self.policy(collection).regions
+        return not regions or region in regions
+
+
+_DEFAULT_POLICY: Final = DocumentCollection()

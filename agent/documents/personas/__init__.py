@@ -1,0 +1,1 @@
+"""AI persona state, stored as documents."""

@@ -1,0 +1,1 @@
+"""Streams changes and snapshots between replicas."""

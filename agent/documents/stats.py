@@ -1,0 +1,30 @@
+"""Counters behind the document metrics."""
+
+from collections import Counter, deque
+from typing import Final
+
+from agent.core.histogram import Histogram
+
+LAG_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0)
+RECENT_S: Final = 60.0
+
+
+class DocumentStats:
+    def __init__(self) -> None:
+        self.lag = Histogram(LAG_BOUNDS_S)
+        self._recent_lag: deque[tuple[float, float]] = deque(maxlen=4096)
+        self.requests: Counter[tuple[str, str]] = Counter()
+        """By requested consistency level and outcome."""
+        self.snapshots = 0
+        self.storage_errors = 0
+        self.identity_changes = 0
+        self.conflicts = 0
+
+    def record_lag(self, written: float, now: float) -> None:
+        lag = max(now - written, 0.0)
+        self.lag.add(lag)
+        self._recent_lag.append((now, lag))
+
+    def lag_p99_ms(self, now: float) -> float | None:
+        lags = sorted(lag for at, lag in self._recent_lag.copy() if now - at < RECENT_S)
+        return round(lags[len(lags) * 99 // 100] * 1000, 3) if lags else None

@@ -1,0 +1,1 @@
+"""The SQL engines that can hold a replica."""

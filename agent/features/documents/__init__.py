@@ -1,0 +1,1 @@
+"""Connects documents and personas to the agent."""

@@ -1,0 +1,26 @@
+"""Registers the `documents` feature."""
+
+from typing import TYPE_CHECKING
+
+from agent.framework.spec import FeatureSpec, ServiceKey
+
+if TYPE_CHECKING:
+    from agent.documents.service import DocumentService
+
+DOCUMENTS: "ServiceKey[DocumentService]" = ServiceKey("documents")
+"""Published in `start`."""
+
+SPEC = FeatureSpec(
+    name="documents",
+    enabled=lambda settings: settings.documents is not None,
+    requires=("api",),
+    factory="agent.features.documents.feature:DocumentsFeature",
+    validate="agent.features.documents.validation:validate",
+    sections=("documents",),
+    env={f"PILOTFISH_DOCUMENTS_{field.upper()}": ("documents", field) for field in ("data", "postgres", "bind", "advertise")},
+    secrets=("documents.postgres", "documents.personas.qdrant_api_key"),
+    status={"documents": None},
+    openapi="agent.features.documents.openapi",
+    metrics="agent.features.documents.metrics:METRICS",
+    commands={"documents": ("agent.cli.commands.documents", "use replicated documents: status, get, update, watch, export, erase, …")},
+)

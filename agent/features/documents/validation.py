@@ -1,0 +1,74 @@
+"""Validates the `documents` section."""
+
+from collections.abc import Iterator
+from importlib.util import find_spec
+
+from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, LEVELS, DocumentCollection, DocumentsConfig
+from agent.documents.resolvers import load_resolver
+from agent.framework.config import Settings
+from agent.runtime.discovery import parse_place
+
+Problems = Iterator[tuple[str, str]]
+
+
+def validate(settings: Settings) -> list[tuple[str, str]]:
+    config = settings.documents
+    assert config is not None
+    problems = [*_storage(config), *_replication(config, settings), *_personas(config)]
+    for name, policy in config.collections.items():
+        problems += [(f"documents.collections.{name}{field}", text) for field, text in _collection(name, policy, settings)]
+    return problems
+
+
+def _storage(config: DocumentsConfig) -> Problems:
+    if bool(config.data) == bool(config.postgres):
+        yield "documents", f"found {'both' if config.data else 'neither'}, expected one of `data` and `postgres`"
+    elif config.postgres and find_spec("psycopg") is None:
+        yield "documents.postgres", "needs the PostgreSQL driver: pip install 'pilotfish[postgres]'"
+    elif config.postgres:
+        from agent.documents.storage.postgres import with_defaults
+
+        try:
+            with_defaults(config.postgres)
+        except ValueError as error:
+            yield "documents.postgres", str(error)
+
+
+def _replication(config: DocumentsConfig, settings: Settings) -> Problems:
+    for field, address in (("bind", config.bind.removesuffix(":0")), ("advertise", config.advertise)):
+        if address and settings.cluster is None:
+            yield f"documents.{field}", f"found {address!r}, which needs `cluster`"
+        elif address:
+            try:
+                parse_place(address, 1)
+            except ValueError as error:
+                yield f"documents.{field}", str(error)
+    for field, seconds in (("history", config.history), ("retire_after", config.retire_after)):
+        if seconds < 1:
+            yield f"documents.{field}", f"found {seconds:g}s, expected at least 1s"
+    if "/" in settings.agent.region:
+        yield "agent.region", f"found {settings.agent.region!r}, expected a name without a slash, which `documents` requires"
+
+
+def _personas(config: DocumentsConfig) -> Problems:
+    qdrant = config.personas.qdrant
+    if not config.personas.half_life:
+        yield "documents.personas.half_life", "found 0, expected a positive duration"
+    if qdrant and qdrant != "local" and not qdrant.startswith(("http://", "https://")):
+        yield "documents.personas.qdrant", f"found {qdrant!r}, expected local or an http(s) URL"
+    elif qdrant and find_spec("qdrant_client") is None:
+        yield "documents.personas.qdrant", "needs the Qdrant client: pip install 'pilotfish[qdrant]'"
+
+
+def _collection(name: str, policy: DocumentCollection, settings: Settings) -> Problems:
+    if not COLLECTION_NAME.fullmatch(name):
+        yield "", f"found {name!r}, expected {COLLECTION_NAME_RULE}"
+    if policy.fallback is not None and LEVELS.index(policy.fallback) > LEVELS.index(policy.consistency):
+        yield ".fallback", f"found {policy.fallback}, expected a level no stronger than {policy.consistency}"
+    if policy.consistency == "strong" and settings.cluster is not None and settings.consensus is None:
+        yield ".consistency", "found strong, which needs `consensus` in a cluster"
+    for pattern, resolver in policy.resolvers.items():
+        try:
+            load_resolver(resolver)
+        except ValueError as error:
+            yield f".resolvers.{pattern}", str(error)

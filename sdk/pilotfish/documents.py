@@ -1,0 +1,239 @@
+"""Geo-replicated documents: `sidecar.documents`."""
+
+import asyncio
+import json
+import secrets
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from pilotfish.errors import AgentUnreachable, InvalidRequest, NotConfigured, Unavailable, error_of
+from pilotfish.transport import Call, Transport, duration, segment
+from pilotfish.update import Update
+
+Level = Literal["eventual", "causal", "bounded", "strong"]
+POLL_S: Final = 25.0
+RECONNECT_S: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class FieldConflict:
+    """Concurrent values of one field. Writing the field again resolves it; if the types differ, remove it first."""
+
+    path: list[str]
+    values: list[Any]
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt:
+    consistency: Level
+    """The level that was met."""
+    degraded: bool
+    """Whether that is a fallback from the requested level."""
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot(Receipt):
+    id: str
+    value: dict[str, Any] | None
+    """None when a watch reports a deletion."""
+    conflicts: list[FieldConflict]
+    cursor: str = ""
+    """Pass it to `watch` as `after` to resume."""
+
+
+@dataclass(frozen=True, slots=True)
+class Erasure:
+    complete: bool
+    confirmed: list[str]
+    pending: list[str]
+    """Replicas that have not confirmed yet. They erase the data as soon as they reconnect."""
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    documents: list[dict[str, Any]]
+    complete: bool
+    pending: list[str]
+    """Replicas whose latest writes may be missing."""
+    restricted: dict[str, list[str]]
+    """Collections that must be exported in one of their own regions."""
+
+
+def level_options(consistency: Level | None, max_staleness_s: float | None = None, fallback: Level | None = None) -> dict[str, str]:
+    options = {"level": consistency, "fallback": fallback, "max_staleness": None if max_staleness_s is None else duration(max_staleness_s)}
+    return {name: value for name, value in options.items() if value is not None}
+
+
+def _snapshot(document: Mapping[str, Any], response: Mapping[str, Any], cursor: str = "") -> Snapshot:
+    conflicts = [FieldConflict(item["path"], item["values"], item["reason"]) for item in document["conflicts"]]
+    return Snapshot(response["consistency"], response["degraded"], document["id"], document["value"], conflicts, cursor)
+
+
+def _collection_path(collection: str) -> str:
+    if "/" in collection:
+        raise InvalidRequest(f"collection: found {collection!r}, expected a name without a slash", "bad_request")
+    return f"/v1/documents/{segment(collection)}"
+
+
+class Documents:
+    """One causal session: reads include everything that it has written or read before, in any region."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+        self._seen: dict[str, dict[str, int]] = {}
+
+    @property
+    def session(self) -> str:
+        """The session token. Pass it to `resume` or `new_session` in another process or region."""
+        return ",".join(filter(None, map(self._token, list(self._seen))))
+
+    def resume(self, token: str) -> None:
+        """Add another session's history to this one."""
+        for part in filter(None, token.split(",")):
+            try:
+                collection, origin, text = part.split(":")
+                sequence = int(text)
+            except ValueError:
+                raise InvalidRequest("malformed session token", "bad_request") from None
+            seen = self._seen.get(collection, {})
+            self._seen[collection] = {**seen, origin: max(seen.get(origin, 0), sequence)}
+
+    def new_session(self, token: str = "") -> "Documents":
+        """An independent session on the same connections. Use one per user, so that one user's token cannot delay the others."""
+        session = Documents(self._transport)
+        session.resume(token)
+        return session
+
+    def _token(self, collection: str) -> str:
+        return ",".join(f"{collection}:{origin}:{sequence}" for origin, sequence in self._seen.get(collection, {}).items())
+
+    async def request(
+        self, method: str, path: str, query: Mapping[str, str], body: Any = None, *, collection: str = "", wait_s: float | None = None
+    ) -> dict[str, Any]:
+        """Send a request within this session. Retries reuse one idempotency key."""
+        sent, query = self._seen.get(collection, {}), dict(query)
+        if sent:
+            query["session"] = self._token(collection)
+        if wait_s is not None:
+            query["wait"] = duration(wait_s)
+        headers = {} if method == "GET" else {"Idempotency-Key": secrets.token_urlsafe(12), "Content-Type": "application/json"}
+        data = None if body is None else json.dumps(body, allow_nan=False).encode()
+        answer = await self._transport.ask(Call(method, path, query, headers, data, frozenset({404})), None, waits_s=wait_s or 0.0)
+        response: dict[str, Any] = answer.json()
+        if answer.status == 404 and response.get("error") != "document_not_found":
+            error = error_of(404, response, None)
+            if isinstance(error, NotConfigured):
+                raise NotConfigured("the agent's configuration has no `documents:` section", error.code, 404)
+            raise error
+        if token := response.get("session"):
+            # The new token implies the one that was sent, so entries that it omits can go.
+            self.resume(token)
+            self._seen[collection] = {
+                origin: sequence
+                for origin, sequence in self._seen[collection].items()
+                if sequence != sent.get(origin) or f":{origin}:" in token
+            }
+        return response
+
+    def document(
+        self,
+        collection: str,
+        id: str,
+        *,
+        consistency: Level | None = None,
+        max_staleness_s: float | None = None,
+        fallback: Level | None = None,
+    ) -> "Document":
+        """A handle whose requests use this level instead of the collection's. A level that cannot be met raises Unavailable."""
+        return Document(self, collection, id, level_options(consistency, max_staleness_s, fallback))
+
+    async def scan(self, collection: str, *, conflicts: bool = False, consistency: Level | None = None) -> AsyncIterator[Snapshot]:
+        """All documents, or those with conflicts. One that changes during the scan may appear twice."""
+        query = {**level_options(consistency), "conflicts": str(int(conflicts))}
+        while True:
+            page = await self.request("GET", _collection_path(collection), query, collection=collection)
+            for document in page["documents"]:
+                if document["value"] is not None:
+                    yield _snapshot(document, page)
+            if not page["more"]:
+                return
+            query["after"] = page["cursor"]
+
+    def watch(self, collection: str, *, after: str = "", consistency: Level | None = None) -> AsyncIterator[Snapshot]:
+        """Every document's current state, then its changes. Survives restarts of the agent. Rapid changes may be coalesced."""
+        return _watch(self, collection, level_options(consistency), after)
+
+    async def status(self) -> dict[str, Any]:
+        """The local replica's lag, backlog and conflicts, and its view of the other replicas."""
+        return await self.request("GET", "/v1/documents", {})
+
+    async def export(self, subject: str, *, wait_s: float = 10.0) -> Export:
+        """A user's or persona's data, after waiting up to `wait_s` to sync with every replica."""
+        path = f"/v1/subjects/{segment(subject)}"
+        page = await self.request("GET", path, {}, wait_s=wait_s)
+        export = Export(page["documents"], page["complete"], page["pending"], page["restricted"])
+        while page["more"]:
+            page = await self.request("GET", path, {"after": page["cursor"]}, wait_s=0)
+            export.documents.extend(page["documents"])
+        return export
+
+    async def erase(self, subject: str, *, wait_s: float = 10.0) -> Erasure:
+        """Erase a user's or persona's data everywhere, and wait up to `wait_s` for confirmation."""
+        result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", {}, wait_s=wait_s)
+        return Erasure(result["complete"], result["confirmed"], result["pending"])
+
+    async def erasure(self, subject: str, *, wait_s: float = 0.0) -> Erasure:
+        """The progress of an earlier `erase`."""
+        result = await self.request("GET", f"/v1/subjects/{segment(subject)}/erasure", {}, wait_s=wait_s)
+        return Erasure(result["complete"], result["confirmed"], result["pending"])
+
+    async def retire(self, replica: str) -> None:
+        """Stop waiting for a replica that is permanently gone."""
+        await self.request("DELETE", f"/v1/replicas/{segment(replica)}", {})
+
+
+async def _watch(documents: Documents, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[Snapshot]:
+    path, wait_s = _collection_path(collection), 0.0
+    while True:
+        try:
+            page = await documents.request("GET", path, {**options, "after": after}, collection=collection, wait_s=wait_s)
+        except (AgentUnreachable, Unavailable):
+            if not wait_s:
+                raise  # the watch never worked
+            await asyncio.sleep(RECONNECT_S)
+            continue
+        for document in page["documents"]:
+            yield _snapshot(document, page, page["cursor"] if document is page["documents"][-1] else after)
+        after, wait_s = page["cursor"], POLL_S
+
+
+class Document:
+    def __init__(self, documents: Documents, collection: str, id: str, options: Mapping[str, str]) -> None:
+        self.collection = collection
+        self.id = id
+        self._documents = documents
+        self._options = options
+        self._path = f"{_collection_path(collection)}/{segment(id)}"
+
+    async def _request(self, method: str, body: Any = None) -> dict[str, Any]:
+        return await self._documents.request(method, self._path, self._options, body, collection=self.collection)
+
+    async def get(self) -> Snapshot | None:
+        """None if the document has no fields."""
+        response = await self._request("GET")
+        return None if "error" in response else _snapshot(response, response)
+
+    async def update(self, update: Update, *, subject: str = "") -> Receipt:
+        """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure."""
+        response = await self._request("POST", {"operations": update.operations, "subject": subject})
+        return Receipt(response["consistency"], response["degraded"])
+
+    async def delete(self) -> Receipt:
+        response = await self._request("DELETE")
+        return Receipt(response["consistency"], response["degraded"])
+
+    def watch(self, *, after: str = "") -> AsyncIterator[Snapshot]:
+        """The current state, if the document was ever written, then its changes. See `Documents.watch`."""
+        return _watch(self._documents, self.collection, {**self._options, "id": self.id}, after)

@@ -1,0 +1,101 @@
+"""Regions of real agents that replicate documents through links that a test can cut."""
+
+from contextlib import ExitStack
+
+from pilotfish import Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.cluster.mesh import PORT, clustered
+from tests.harness.consensus.regions import GLOBAL_PORT, GLOBAL_TIMING, WAN_PORT
+from tests.harness.net.addresses import loopback_address
+from tests.harness.net.slow_link import SlowLink
+from tests.harness.wait import wait_until
+
+REPLICATION_PORT = 17960
+CONSENSUS_PORT = 17961
+
+
+def region_of(name):
+    return name.partition("-")[0]
+
+
+class DocumentRegions(ExitStack):
+    """Agents named `REGION` or `REGION-N`. Each region is a gossip cluster, whose first agent is its gateway.
+
+    `postgres` maps regions to connection strings; others use SQLite. `strong` adds global consensus. Other keywords are config sections.
+    """
+
+    def __init__(self, directory, *names, postgres=None, strong=False, relayed=True, **sections):
+        super().__init__()
+        self.directory = directory
+        self.hosts = {name: loopback_address() for name in names}
+        self.gateways = {region_of(name): name for name in reversed(names)}
+        self.postgres = postgres or {}
+        self.strong = strong
+        self.relayed = relayed
+        self.sections = sections
+        self.agents = {}
+        self.links = {}
+
+    def __enter__(self):
+        try:
+            for name, host in self.hosts.items():
+                if self.relayed:
+                    self.links[name] = self.enter_context(SlowLink((host, REPLICATION_PORT)))
+                self.start(name)
+            self.wait_connected()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def config(self, name):
+        host, region = self.hosts[name], region_of(name)
+        documents = {"postgres": self.postgres[region]} if region in self.postgres else {"data": str(self.directory / name)}
+        if self.relayed:
+            documents |= {"bind": f"{host}:{REPLICATION_PORT}", "advertise": self.links[name].address}
+        config = clustered(name, host, [f"{self.hosts[self.gateways[region]]}:{PORT}"], **self.sections)
+        config["agent"]["region"] = region
+        config["api"] = {"listen": self.api(name), **config.get("api", {})}
+        config["documents"] = documents | config.get("documents", {})
+        if name == self.gateways[region]:
+            seeds = [f"{self.hosts[gateway]}:{WAN_PORT}" for gateway in self.gateways.values()]
+            config["cluster"]["wan"] = {"bind": f"{host}:{WAN_PORT}", "seeds": seeds, "preset": "local"}
+        if self.strong:
+            config["consensus"] = {
+                "bind": f"{host}:{CONSENSUS_PORT}",
+                "data": str(self.directory / f"{name}-consensus"),
+                "bootstrap": [self.gateways[region]],
+                "voters": 1,
+                "hierarchy": {"bind": f"{host}:{GLOBAL_PORT}", "timing": GLOBAL_TIMING, "regions": sorted(self.gateways)},
+            }
+        return config
+
+    def start(self, name, **options):
+        """Start or restart an agent, with its earlier addresses and data."""
+        self.agents[name] = self.enter_context(AgentProcess(self.config(name), **options))
+        return self.agents[name]
+
+    def api(self, name):
+        return f"{self.hosts[name]}:15030"
+
+    def client(self, name, timeout_s=30.0):
+        return self.enter_context(Sidecar(self.api(name), timeout_s=timeout_s))
+
+    def status(self, name):
+        return self.agents[name].get("/status")["documents"]
+
+    def wait_connected(self):
+        others = len({region_of(name) if region_of(name) in self.postgres else name for name in self.hosts}) - 1
+        wait_until(
+            lambda: all([peer["reachable"] for peer in self.status(name)["replicas"]] == [True] * others for name in self.hosts),
+            "the replicas to find each other",
+        )
+
+    def cut(self, *names):
+        """Stop direct replication among these agents, or among all. They still reach the others, and gossip continues."""
+        for name in names or self.links:
+            self.links[name].refuse()
+
+    def heal(self):
+        for link in self.links.values():
+            link.accept()

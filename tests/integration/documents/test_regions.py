@@ -1,0 +1,127 @@
+"""Three regions of real agents: partitions, consistency levels, restrictions and erasure."""
+
+import pytest
+
+from pilotfish import Conflict, InvalidRequest, Unavailable, Update
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import wait_until
+
+COLLECTIONS = {
+    "private": {"regions": ["eu", "us"]},
+    "adaptive": {"consistency": "bounded", "max_staleness": "1ms", "fallback": "causal"},
+    "scores": {"resolvers": {"best.*": "max", "mean": "statistics:fmean"}},
+}
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory):
+    with DocumentRegions(tmp_path_factory.mktemp("regions"), "eu", "us", "ap", documents={"collections": COLLECTIONS}) as fleet:
+        yield fleet
+
+
+@pytest.fixture
+def regions(fleet):
+    yield fleet
+    fleet.heal()
+
+
+def synced(client, collection, name):
+    """The document, including every write acknowledged anywhere before this call."""
+    return client.documents.document(collection, name, max_staleness_s=0).get()
+
+
+def on_disk(regions, name, text):
+    return any(text.encode() in file.read_bytes() for file in (regions.directory / name).iterdir())
+
+
+def test_persona_converges_after_a_partition(regions):
+    eu, us = regions.client("eu"), regions.client("us")
+    here, there = eu.persona("mira"), us.persona("mira")
+    question = here.add_message("inn", "ann", "Any rooms?")
+    there.add_message("inn", "mira", "One left.", reply_to=question)
+    regions.cut()
+    here.feel({"joy": 0.5})
+    there.feel({"joy": 0.25, "fear": -0.5})
+    here.remember("Ann likes dragons", importance=0.9)
+    there.remember("It rained", importance=0.1)
+    unseen = here.add_message("inn", "ann", "Hello?")
+    with pytest.raises(Conflict, match="has not arrived"):
+        regions.client("us", 1.0).persona("mira").add_message("inn", "mira", "Yes?", reply_to=unseen)
+    assert here.emotions() == {"joy": 0.5}
+    assert regions.agents["eu"].metric("pilotfish_documents_backlog_changes", peer_region="us") >= 2
+    regions.heal()
+    for client, persona in ((eu, here), (us, there)):
+        synced(client, "personas", "mira")
+        assert persona.emotions() == {"joy": 0.75, "fear": -0.5}
+        assert [memory.content for memory in persona.recall()] == ["Ann likes dragons", "It rained"]
+        assert [message.content for message in persona.history("inn")] == ["Any rooms?", "One left.", "Hello?"]
+    assert regions.status("us")["lag_ms"] > 0
+
+
+def test_unmet_levels_fail_or_fall_back(regions):
+    eu, us = regions.client("eu").documents, regions.client("us", 0.4).documents
+    regions.cut()
+    eu.document("notes", "a").update(Update().set("text", "new"))
+    with pytest.raises(Unavailable, match=r"bounded cannot be met: not in sync with .*eu/eu"):
+        us.document("notes", "a", max_staleness_s=0).get()
+    with pytest.raises(Unavailable, match="needs `consensus`"):
+        us.document("notes", "a", consistency="strong").get()
+    us.resume(eu.session)
+    with pytest.raises(Unavailable, match="causal cannot be met"):
+        us.document("notes", "a").update(Update().set("text", "refused"))
+    assert us.document("notes", "a", consistency="eventual").get() is None
+    receipt = regions.client("us", 2.0).documents.document("adaptive", "a").update(Update().increment("n"))
+    assert (receipt.consistency, receipt.degraded) == ("causal", True)
+    regions.heal()
+    assert regions.client("us").documents.new_session(us.session).document("notes", "a").get().value == {"text": "new"}
+
+
+def test_conflicts_are_visible_until_resolved(regions):
+    eu, us = regions.client("eu"), regions.client("us")
+    regions.cut()
+    for client, name, score in ((eu, "Ann", 9), (us, "Bob", 4)):
+        update = Update().set("winner", name, multi=True).set("best.round", score, multi=True).set("mean", score)
+        client.documents.document("scores", "final").update(update)
+    regions.heal()
+    merged = synced(eu, "scores", "final")
+    assert (merged.value["best"], merged.value["mean"]) == ({"round": 9}, 6.5)
+    assert [(conflict.path, sorted(conflict.values)) for conflict in merged.conflicts] == [(["winner"], ["Ann", "Bob"])]
+    assert [document.id for document in eu.documents.scan("scores", conflicts=True)] == ["final"]
+    wait_until(lambda: regions.agents["eu"].metric("pilotfish_documents_conflicts") == 1, "the conflict metric")
+    eu.documents.document("scores", "final").update(Update().set("winner", "Ann", multi=True))
+    assert synced(us, "scores", "final").conflicts == []
+    assert list(us.documents.scan("scores", conflicts=True)) == []
+
+
+def test_third_region_relays_only_what_it_may_hold(regions):
+    eu, us = regions.client("eu"), regions.client("us")
+    regions.cut("eu", "us")
+    eu.documents.document("private", "p").update(Update().set("text", "restricted-text"))
+    eu.documents.document("public", "p").update(Update().set("text", "public-text"))
+    assert synced(us, "public", "p").value == {"text": "public-text"}
+    assert us.documents.document("private", "p").get() is None
+    with pytest.raises(InvalidRequest, match="restricted to eu, us"):
+        regions.client("ap").documents.document("private", "p").get()
+    regions.heal()
+    assert synced(us, "private", "p").value == {"text": "restricted-text"}
+    assert on_disk(regions, "ap", "public-text") and not on_disk(regions, "ap", "restricted-text")
+
+
+def test_erasure_reaches_every_disk(regions):
+    eu, us, ap = map(regions.client, ("eu", "us", "ap"))
+    eu.documents.document("private", "zoe").update(Update().set("address", "zoe-secret-old"))
+    eu.documents.document("private", "zoe").update(Update().set("address", "zoe-secret-new"))
+    eu.persona("bard").remember("zoe-secret-memory", user="zoe")
+    eu.persona("bard").remember("kept")
+    export = us.documents.export("zoe", wait_s=30)
+    assert export.complete and [document["id"] for document in export.documents] == ["bard/memories", "zoe"]
+    assert ap.documents.export("zoe", wait_s=0).restricted == {"private": ["eu", "us"]}
+    regions.cut()
+    assert ap.documents.erase("zoe", wait_s=0).pending == ["eu/eu", "us/us"]
+    us.persona("bard").add_message("inn", "zoe", "zoe-secret-concurrent")
+    ap.documents.document("public", "zoe").update(Update().set("registered", "again"))
+    regions.heal()
+    assert ap.documents.erasure("zoe", wait_s=30).confirmed == ["ap/ap", "eu/eu", "us/us"]
+    assert [document["value"] for document in eu.documents.export("zoe", wait_s=30).documents] == [{"registered": "again"}]
+    assert [memory.content for memory in us.persona("bard").recall()] == ["kept"]
+    wait_until(lambda: not any(on_disk(regions, name, "zoe-secret") for name in regions.agents), "the files to be purged")
