@@ -16,6 +16,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "prefetch",
         "objects",
         "documents",
+        "rooms",
         # Features that add application API routes or attach to Redis tiers go above this line.
         "api",
         "shared_cache",

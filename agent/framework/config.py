@@ -19,6 +19,7 @@ from agent.core.units import Duration, Positive
 from agent.documents.config import DocumentsConfig
 from agent.injector.config import InjectorConfig
 from agent.proxy.config import AccessLog, Announcement, Egress, Listen
+from agent.rooms.config import RoomsConfig
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.otlp.config import TracingConfig
 from agent.runtime.redis.config import TiersConfig
@@ -93,6 +94,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Absent: there is no cache of the application's own objects."""
     documents: DocumentsConfig | None = None
     """Geo-replicated documents and personas. Absent: disabled."""
+    rooms: RoomsConfig | None = None
+    """Limits of collaboration rooms, and their listener for browsers. Rooms need only `documents`."""
     injector: InjectorConfig | None = None
     """For `pilotfish injector` alone: what it puts into pods."""
     tiers: TiersConfig = TiersConfig()

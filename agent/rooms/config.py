@@ -22,7 +22,7 @@ class RoomsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Yjs rooms, which every agent with `documents` serves at ``/v1/rooms/NAME``. Changes need a restart."""
 
     size_max: Size = 1024 * 1024
-    """The largest encoded document, and the largest update. A loaded room can take 20 times its encoded size in memory."""
+    """The largest encoded document, and the largest update; at most 2 MiB. A loaded room takes several times its encoded size in memory."""
     idle: Duration = 30.0
     """How long a room stays in memory after its last client leaves."""
     browser: RoomsBrowserConfig | None = None

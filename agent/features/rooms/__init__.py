@@ -1,0 +1,1 @@
+"""Yjs collaboration rooms, stored and replicated as documents."""
