@@ -19,7 +19,8 @@ LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 CONNECT_S: Final = 1.0
 _CERTAIN: Final = ("no leader", "too many requests", "etcdserver: not capable", "server stopped", "mvcc: database space exceeded")
 """Errors that say that nothing was done (etcd's `rpctypes`); of others nobody knows."""
-_TOKEN: Final = ("invalid auth token", "user name is empty", "revision in auth store")
+_TOKEN: Final = ("invalid auth token", "user name is empty", "revision of auth store is old", "revision in header is old")
+"""Errors that a new login resolves."""
 
 
 class _Login(msgspec.Struct):
@@ -72,7 +73,8 @@ class EtcdClient:
                 continue
             try:
                 async with self._http().post(url + path, json=body, headers=headers, timeout=timeout) as response:
-                    found = msgspec.json.decode(await response.read(), type=dict[str, Any])
+                    raw = await response.read()
+                    found = msgspec.json.decode(raw, type=dict[str, Any])
                     if response.status == 200:
                         return found
                 last = str(found.get("message") or found.get("error"))
@@ -81,7 +83,10 @@ class EtcdClient:
                 self._next(url)
                 continue
             except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError) as error:
-                last = f"{url}: {type(error).__name__}"
+                if isinstance(error, msgspec.DecodeError):
+                    last = f"{url}: HTTP {response.status}: {raw[:200].decode(errors='replace').strip()!r}"
+                else:
+                    last = f"{url}: {type(error).__name__}"
                 self._next(url)
                 if writes:
                     raise OutcomeUnknown(f"no answer of etcd: {last}") from None
@@ -137,6 +142,9 @@ class EtcdClient:
                     *lines, rest = (rest + piece).split(b"\n")
                     for line in lines:
                         found = msgspec.json.decode(line, type=dict[str, Any])
+                        problem = str(found.get("error") or found.get("result", {}).get("cancel_reason", ""))
+                        if any(text in problem for text in (*_TOKEN, "permission denied")):  # how a watch reports a stale token
+                            self._token = ""
                         if "result" not in found:
                             self._next(url)
                             return

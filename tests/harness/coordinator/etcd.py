@@ -21,7 +21,8 @@ BOUND_S = 60.0
 class Etcd:
     """A context manager: `size` members that are one cluster. `urls`: where each answers clients."""
 
-    def __init__(self, size: int = 1) -> None:
+    def __init__(self, size: int = 1, flags: tuple[str, ...] = ()) -> None:
+        self._flags = flags
         self._folder = Path(tempfile.mkdtemp(prefix="pilotfish-etcd-"))
         hosts = [loopback_address() for _ in range(size)]
         self.urls = [f"http://{host}:2379" for host in hosts]
@@ -40,6 +41,7 @@ class Etcd:
                     *("--listen-client-urls", client, "--advertise-client-urls", client),
                     *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
                     *("--initial-cluster", cluster, "--initial-cluster-state", "new"),
+                    *self._flags,
                 ],
                 stdout=log,
                 stderr=log,
