@@ -198,8 +198,8 @@ def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
         raise ConfigError(source, _explained(walker, text))
     origins = _override(walker, document, environ)
     for spec in FEATURES:
-        if spec.env_defaults and isinstance(section := document.get(spec.name), dict):
-            walker.warnings += [Problem(spec.name, message) for message in resolve(spec.env_defaults)(section, environ)]
+        if spec.complete and isinstance(section := document.get(spec.name), dict):
+            walker.warnings += [Problem(spec.name, message) for message in resolve(spec.complete)(section, environ)]
     walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in normalize(document)]
     problems = walker.problems
     try:

@@ -54,7 +54,7 @@ class FeatureSpec(NamedTuple):
     """Exceptions to `sections`, as `section.field`."""
     env: Mapping[str, tuple[str, str]] = MappingProxyType({})
     """Environment overrides: variable to (section, field). The section must be present in the file."""
-    env_defaults: str = ""
+    complete: str = ""
     """A function `(section, environ) -> warnings` that fills unset fields of the section named like the feature, if the file has it."""
     secrets: tuple[str, ...] = ()
     """Dotted config paths that `GET /config` masks. `*` matches every item of a list or map."""

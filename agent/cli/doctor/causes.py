@@ -157,6 +157,8 @@ def _written(found: Found) -> Iterator[Finding]:
 def _parts(found: Found) -> Iterator[Finding]:
     status = found.get("/status", {})
     for tier in status.get("tiers", ()):
+        if tier.get("trouble"):
+            yield Finding(True, f"{tier['name']}: {tier['trouble']}", "check the Redis requirements in docs/guides/tiers.md")
         for node in tier["nodes"]:
             if node["why"]:
                 yield Finding(

@@ -43,6 +43,7 @@ def make_tiers(config: TiersConfig, log: Logger) -> list[RedisTier]:
             journal = _TierLogger(name, log)
             tier.client.roster.changed = journal.changed
             tier.client.roster.asked = journal.asked
+            tier.on_script_error = journal.script_failed
             tiers.append(tier)
     return tiers
 
@@ -64,6 +65,9 @@ class _TierLogger:
             write = self._log.info if breaker.why is None else self._log.warning
             why = node.refused or breaker.why or ""
             write("tier breaker " + STATE_NAMES[breaker.state], tier=self._tier, node=node.name, calls=calls, why=why)
+
+    def script_failed(self, error: str) -> None:
+        self._log.warning("tier rejected a write", tier=self._tier, error=error)
 
     def asked(self, trouble: TierError | None) -> None:
         """The Sentinels or the cluster do not say who is primary (None: they do again)."""

@@ -70,7 +70,7 @@ def tier_rows(tiers: "list[RedisTier]") -> list[dict[str, Any]]:
             "available": tier.available,
             "writable": tier.writable,
             "in_flight": tier.client.in_flight,
-            "trouble": str(tier.client.roster.trouble or ""),
+            "trouble": str(tier.client.roster.trouble or next(iter(tier.script_errors.values()), "")),
             "nodes": [_row(node) for node in tier.client.roster.serving],
         }
         for tier in tiers

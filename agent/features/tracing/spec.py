@@ -11,7 +11,7 @@ SPEC = FeatureSpec(
     env={
         "PILOTFISH_TRACING_ENDPOINT": ("tracing", "endpoint"),
     },
-    env_defaults="agent.features.tracing.environment:apply",
+    complete="agent.features.tracing.environment:apply",
     secrets=("tracing.headers.*",),
     metrics="agent.features.tracing.metrics:METRICS",
 )

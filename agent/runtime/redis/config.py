@@ -8,7 +8,7 @@ from agent.core.units import Address, Count, Duration, Positive, Share
 
 
 class TierTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """TLS to Redis, and to the Sentinels. The files are read at each connection."""
+    """TLS to Redis and the Sentinels. New connections use the latest files."""
 
     authorities: str = ""
     """PEM file: whose certificates we believe; the system's where empty."""
@@ -44,7 +44,7 @@ class TierConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Redis as a tier. Changing it needs a restart."""
 
     nodes: tuple[Address, ...]
-    """`host:port` of: the one server (`standalone`), some Sentinels, or some nodes of the cluster; the others are found through them."""
+    """The server, some Sentinels or some cluster nodes, as `host:port` or `redis[s]://user:password@host:port/database`."""
     mode: Literal["standalone", "sentinel", "cluster"] = "standalone"
     master: str = ""
     """What the Sentinels call the primary."""
@@ -52,10 +52,14 @@ class TierConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Of every key. Agents that share one share what is cached."""
     username: str = ""
     """Of an ACL; Redis's `default` where empty."""
+    password: str = ""
+    """Used if `password_file` is not set."""
     password_file: str = ""
     """A file with the password; it is read at each connection, so that a new one needs no restart. No password where empty."""
+    sentinel_username: str = ""
+    """ACL user on the Sentinels; `default` if empty."""
     sentinel_password_file: str = ""
-    """The same, of the Sentinels."""
+    """A file with the Sentinels' password."""
     tls: TierTls | None = None
     """Absent: plain TCP."""
     database: Count = 0

@@ -3,12 +3,13 @@
 import asyncio
 import ssl
 from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from hiredis import ReplyError
 
-from agent.runtime.redis.config import TierConfig
+from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connection import Argument, Connection
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.tracking import HELLO, Tracker
@@ -40,7 +41,7 @@ async def connect(
     lane = Connection(loop, config.timeout, ended)
     try:
         async with asyncio.timeout(config.connect_timeout):
-            context = tls_context(config)
+            context = await asyncio.to_thread(tls_context, config) if config.tls is not None else None
             name = (config.tls.server_name if config.tls is not None else "") or host
             await loop.create_connection(lambda: lane, host, port, ssl=context, server_hostname=name if context is not None else None)
             await _greet(lane, config, sentinel)
@@ -62,10 +63,10 @@ async def connect(
 
 
 async def _greet(lane: Connection, config: TierConfig, sentinel: bool) -> None:
-    password = secret(config.sentinel_password_file if sentinel else config.password_file)
+    username, password = credentials(config, sentinel)
     words: list[Argument] = ["HELLO", 3]
     if password:
-        words += ["AUTH", "default" if sentinel or not config.username else config.username, password]
+        words += ["AUTH", username or "default", password]
     words += ["SETNAME", CLIENT_NAME]
     asked = [lane.call(*words, timeout_s=config.connect_timeout)]
     if config.database and not sentinel:
@@ -94,6 +95,13 @@ def _refusal(text: str) -> TierError:
     return TierError("loading" if text.startswith("LOADING") else "protocol", text)
 
 
+def credentials(config: TierConfig, sentinel: bool = False) -> tuple[str, str]:
+    """User name and password, either of which may be empty. Raises TierError: refused."""
+    if sentinel:
+        return config.sentinel_username, secret(config.sentinel_password_file)
+    return config.username, secret(config.password_file) or config.password
+
+
 def secret(file: str) -> str:
     """What stands in a file of its own; empty where none is named. Raises TierError: refused."""
     if not file:
@@ -106,14 +114,20 @@ def secret(file: str) -> str:
 
 
 def tls_context(config: TierConfig) -> ssl.SSLContext | None:
-    """Made anew from the files; None for plain TCP. Raises TierError: refused."""
+    """Reused until one of its files changes; None for plain TCP. Raises TierError: refused."""
     tls = config.tls
     if tls is None:
         return None
     try:
-        context = ssl.create_default_context(cafile=tls.authorities or None)
-        if tls.certificate:
-            context.load_cert_chain(tls.certificate, tls.key)
-    except OSError as error:  # of which SSLError is one
+        files = [Path(name).stat() for name in (tls.authorities, tls.certificate, tls.key) if name]
+        return _load_context(tls, tuple((file.st_ino, file.st_mtime_ns, file.st_size) for file in files))
+    except OSError as error:  # includes SSLError
         raise TierError("refused", f"TLS files cannot be used: {error}") from None
+
+
+@lru_cache(maxsize=4)
+def _load_context(tls: TierTls, file_versions: tuple[tuple[int, int, int], ...]) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=tls.authorities or None)
+    if tls.certificate:
+        context.load_cert_chain(tls.certificate, tls.key)
     return context

@@ -18,6 +18,8 @@ QUIET_S: Final = 5.0
 """A connection on which nothing came for so long is asked whether it is there."""
 BUSY_LANE: Final = 32
 """Calls in flight on each connection before another is made."""
+RECONNECT_S: Final = 1.0
+"""Minimum time between reconnections to an address that answers READONLY."""
 PROBE_TTL_MS: Final = 60_000
 TRIAL_PAUSE_S: Final = 0.05
 """Between probes while half-open."""
@@ -81,6 +83,7 @@ class Node:
         """What it said when it last let us not in."""
         self.tracker = tracker
         self._closed = False
+        self._connected_at = 0.0
         self._changed = changed
         self._loop = asyncio.get_running_loop()
         self._wake = asyncio.Event()
@@ -155,6 +158,7 @@ class Node:
             return
         self.lanes.append(lane)
         self.connected += 1
+        self._connected_at = self._loop.time()
         self.refused = ""
         if not self._came.done():
             self._came.set_result(None)
@@ -243,6 +247,14 @@ class Node:
                 changed |= breaker.probed(self._loop.time(), began, reason)
         if changed:
             self._changed(self)
+        if isinstance(answers[-1], ReplyError) and str(answers[-1]).startswith("READONLY"):
+            self._leave_replica()
+
+    def _leave_replica(self) -> None:
+        """After a failover behind one address (DNS, a Service, a load balancer), only a new connection reaches the new primary."""
+        if self.config.mode == "standalone" and self._loop.time() - self._connected_at >= RECONNECT_S:
+            for lane in list(self.lanes):
+                lane.close("the server has become a replica")
 
 
 def _load(lane: Connection) -> int:

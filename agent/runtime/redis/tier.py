@@ -1,7 +1,7 @@
 """Implements `Tier` on Redis."""
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from secrets import randbelow
 from time import perf_counter
@@ -36,6 +36,10 @@ class RedisTier:
         self.names = layout.Names(config.prefix)
         self.client = Client(config, self.names.probe, random)
         self.holding = LeaseRenewer(self.client, self.figures)
+        self.script_errors: dict[str, str] = {}
+        """The server's error for each script whose last run it rejected, by SHA-1."""
+        self.on_script_error: Callable[[str], None] = lambda _: None
+        """Called when a script starts to fail."""
 
     def start(self) -> None:
         """Begins to connect, in the running loop; nothing waits for it, and nothing fails where Redis is gone."""
@@ -211,10 +215,19 @@ class RedisTier:
 
     async def _run(self, script: Script, name: bytes, words: tuple[Argument, ...]) -> Reply:
         remember = script is LEASE  # the one that reads for somebody who may keep it
-        answer = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *words), True, remember)
-        if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
-            answer = await self.client.call(name, ("EVAL", script.text, 1, name, *words), True, remember)
-        return _good(answer)
+        try:
+            answer = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *words), True, remember)
+            if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
+                answer = await self.client.call(name, ("EVAL", script.text, 1, name, *words), True, remember)
+            _good(answer)
+        except TierError as error:
+            if error.reason in ("protocol", "refused"):
+                if script.sha1 not in self.script_errors:
+                    self.on_script_error(error.detail)
+                self.script_errors[script.sha1] = error.detail
+            raise
+        self.script_errors.pop(script.sha1, None)
+        return answer
 
     async def _timed(self, operation: str, work: Awaitable[T]) -> T:
         began = perf_counter()
@@ -272,7 +285,7 @@ def _token(token: int) -> bytes:
 
 def _good(answer: Reply) -> Reply:
     if type(answer) is ReplyError:
-        raise TierError("protocol", str(answer))
+        raise TierError("protocol", str(answer).partition(", with args")[0])  # the arguments are user data
     return answer
 
 

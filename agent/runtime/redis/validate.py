@@ -32,14 +32,16 @@ def _tier(config: TierConfig) -> list[tuple[str, str]]:
     if config.mode == "sentinel" and not config.master:
         found.append(("master", "is needed with mode: sentinel (what the Sentinels call the primary)"))
     if config.mode != "sentinel":
-        for field in ("master", "sentinel_password_file"):
+        for field in ("master", "sentinel_username", "sentinel_password_file"):
             if getattr(config, field):
                 found.append((field, f"is set, but mode is {config.mode}: only Sentinels have one"))
     if config.mode == "cluster" and config.database:
         found.append(("database", f"found {config.database}, expected 0: a cluster has no other"))
     if not config.prefix or len(config.prefix.encode()) > PREFIX_BYTES_MAX or not config.prefix.isprintable():
         found.append(("prefix", f"found {config.prefix[:80]!r}, expected 1 to {PREFIX_BYTES_MAX} printable octets"))
-    if config.username and not config.password_file:
+    if config.sentinel_username and not config.sentinel_password_file:
+        found.append(("sentinel_username", "is set, but sentinel_password_file is not"))
+    if config.username and not config.password_file and not config.password:
         found.append(("username", "is set, but password_file is not"))
     for field in ("timeout", "connect_timeout"):
         value = getattr(config, field)

@@ -35,6 +35,7 @@ def _where() -> argparse.ArgumentParser:
     parser.add_argument("--master", default="", help="what the Sentinels call the primary")
     parser.add_argument("--username", default="", help="of an ACL")
     parser.add_argument("--password-file", default="", help="a file with the password; one here would be seen")
+    parser.add_argument("--sentinel-username", default="", help="ACL user on the Sentinels (default: default)")
     parser.add_argument("--sentinel-password-file", default="")
     parser.add_argument("--tls", action="store_true", help="TLS to the nodes")
     parser.add_argument("--tls-authorities", default="", help="PEM: whose certificates are believed; the system's where absent")

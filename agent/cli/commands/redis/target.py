@@ -4,14 +4,15 @@ import argparse
 import os
 from pathlib import Path
 
-from msgspec import Struct
+from msgspec import Struct, ValidationError, convert, to_builtins
 
 from agent.app.settings import ConfigError, load
 from agent.runtime.redis.config import TierConfig, TierTls
-from agent.runtime.redis.connect import secret, tls_context
+from agent.runtime.redis.connect import credentials, tls_context
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.manager.node import Access
 from agent.runtime.redis.manager.sole import own_name
+from agent.runtime.redis.urls import expand
 from agent.runtime.redis.validate import split_place
 
 
@@ -37,14 +38,14 @@ def where(args: argparse.Namespace) -> RedisTarget:
             raise UsageError(f"found node {node!r}, expected host:port")
     try:
         context = tls_context(config)
-        password, sentinels = secret(config.password_file), secret(config.sentinel_password_file)
+        login, sentinel_login = credentials(config), credentials(config, sentinel=True)
     except TierError as error:
         raise UsageError(error.detail) from error
     name = config.tls.server_name if config.tls is not None else ""
     # Who only looks gives its connections no name: it is no manager at work, and may be a user that cannot.
     own = own_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
-    access = Access(config.username, password, context, name, args.timeout, own)
-    return RedisTarget(config.nodes, mode, config.master, access, Access("", sentinels, context, name, args.timeout))
+    access = Access(*login, context, name, args.timeout, own)
+    return RedisTarget(config.nodes, mode, config.master, access, Access(*sentinel_login, context, name, args.timeout))
 
 
 def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:
@@ -59,10 +60,16 @@ def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:
         master=args.master,
         username=args.username,
         password_file=args.password_file,
+        sentinel_username=args.sentinel_username,
         sentinel_password_file=args.sentinel_password_file,
         tls=tls,
     )
-    return config, ""
+    fields = to_builtins(config)
+    expand(fields)
+    try:
+        return convert(fields, TierConfig), ""
+    except ValidationError as error:
+        raise UsageError(f"--nodes: {error}") from error
 
 
 def _from_file(args: argparse.Namespace) -> tuple[TierConfig, str]:
