@@ -100,8 +100,8 @@ class InjectorApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     token_file: str = "/var/run/secrets/kubernetes.io/serviceaccount/token"
     authorities: str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"
     config_map: Annotated[str, Meta(pattern=r"^$|^[a-z0-9-]+/[a-z0-9.-]+$")] = ""
-    """``NAMESPACE/NAME`` of the ConfigMap that holds this file as `injector.yaml`. Changes to the agents' configuration, region and fleet
-    keys then apply at once, so that pods created during an upgrade get them."""
+    """``NAMESPACE/NAME`` of the ConfigMap that holds this file as `injector.yaml`. Changes to `defaults`, `region`, `secret_namespaces` and
+    the agents' configuration then apply at once, so that pods created during an upgrade get them."""
     webhook: Name = ""
     """A MutatingWebhookConfiguration whose `caBundle` the injector restores from the `ca.crt` beside its certificate."""
 

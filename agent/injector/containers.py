@@ -76,7 +76,9 @@ def environment(config: InjectorConfig, wanted: SidecarConfig, pod_name: str = "
     if wanted.service:
         found["PILOTFISH_CONTROL_SERVICE"] = wanted.service
     if config.discovery is not None:
-        found["PILOTFISH_DISCOVERY_SERVER"] = config.discovery.url
+        # Discovery decides which peers use mTLS, so such pods get it from the issuer's authenticated listener.
+        server = config.issuer if config.issuer is not None and wanted.mtls != "disabled" else config.discovery
+        found["PILOTFISH_DISCOVERY_SERVER"] = server.url
         found["PILOTFISH_DISCOVERY_NAMESPACE"] = _field("metadata.namespace")
         found["PILOTFISH_DISCOVERY_NODE"] = _field("spec.nodeName")
     if config.region:

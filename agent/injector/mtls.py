@@ -29,7 +29,7 @@ def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorCo
     """Only the agent's container mounts the token. Raises BadPod."""
     issuer = config.issuer
     if issuer is None or not issuer.trust_bundle:
-        raise BadPod("mTLS needs the issuer: set the chart's mtls.mode, or injector.issuer.trust_bundle for --patch")
+        raise BadPod("mTLS needs the issuer: set the chart's mtls.mode and let the injector roll out; --patch needs issuer.trust_bundle")
     identity: dict[str, object] = {
         "mode": wanted.mtls,
         "trust_domain": issuer.trust_domain,

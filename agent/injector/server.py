@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence
+from time import monotonic
 from typing import Any, Final
 
 from aiohttp import web
@@ -22,6 +23,8 @@ from agent.runtime.transport.cert_reload import ReloadingFiles
 
 REVIEW_BYTES_MAX: Final = 8 * 1024 * 1024
 """The API server takes requests of 3 MiB; a review holds one twice at most."""
+SYNC_WAIT_S: Final = 60.0
+"""How long readiness waits for discovery. After that, injection matters more."""
 
 
 class WebhookStats:
@@ -67,11 +70,15 @@ class Webhook:
         self._watching: asyncio.Task[None] | None = None
         self.figures = WebhookStats()
         self.address = ""
+        self._ready_by = monotonic() + SYNC_WAIT_S
         self.limits: Callable[[str], Sequence[Limit]] = lambda namespace: ()
 
     def update_fleet(self, config: InjectorConfig, agent_configs: tuple[str, str]) -> None:
         """Take the part of a newer configuration that depends on neither the image nor this process's listeners."""
-        defaults = structs.replace(self._config.defaults, secret=config.defaults.secret)
+        defaults = config.defaults
+        # Without an issuer, pods that need mTLS are refused until a new replica takes over. `admit` would leave them without a sidecar.
+        if self._config.issuer is None and self._config.on_problem == "admit":
+            defaults = structs.replace(defaults, mtls="disabled")
         self._config = structs.replace(self._config, defaults=defaults, secret_namespaces=config.secret_namespaces, region=config.region)
         self._agent_configs = agent_configs
 
@@ -81,6 +88,7 @@ class Webhook:
         app = web.Application(client_max_size=REVIEW_BYTES_MAX)
         app.router.add_post("/inject", self._inject)
         app.router.add_get("/healthz", self._healthz)
+        app.router.add_get("/readyz", self._readyz)
         app.router.add_get("/metrics", self._metrics)
         self._runner = make_runner(app, handle_signals=False)
         await self._runner.setup()
@@ -125,6 +133,12 @@ class Webhook:
 
     async def _healthz(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "ok"})
+
+    async def _readyz(self, request: web.Request) -> web.Response:
+        discovery = self.figures.discovery
+        if discovery is not None and not discovery.current and monotonic() < self._ready_by:
+            return web.json_response({"status": "synchronizing"}, status=503)
+        return await self._healthz(request)
 
     async def _metrics(self, request: web.Request) -> web.Response:
         body, kind = self._render(self.figures)

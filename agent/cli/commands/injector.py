@@ -121,6 +121,8 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                 if config.issuer is not None:
                     issuer = webhook.figures.issuer = Issuer(config.issuer, api, log)
                     cleanup.push_async_callback(issuer.stop)
+                    if config.discovery is not None:
+                        discovery.mount(issuer.app)
                     addresses["issuer"] = await issuer.start()
                     cleanup.callback(tasks.create_task(issuer.run()).cancel)
             cleanup.push_async_callback(webhook.stop)

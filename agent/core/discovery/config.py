@@ -14,7 +14,7 @@ class ServiceDiscovery(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """The pod's namespace, in which short names are resolved."""
     node: str = ""
     """The pod's node, whose zone is used if `agent.zone` is empty."""
-    timeout: Duration = 1.0
+    timeout: Duration = 3.0
     """How long the first requests to a destination wait for the lookup before they are passed through."""
     fallback_after: Duration = 2.0
     """How long endpoints stay in use without a connection to the server. After that, requests go to the ClusterIP."""

@@ -44,7 +44,8 @@ class DiscoveryClient:
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._subscriptions_changed = asyncio.Event()
-        self._stale_timer: asyncio.TimerHandle | None = None
+        self._stale_timer: asyncio.TimerHandle | None = self._loop.call_later(config.fallback_after, self._set_stale, True)
+        self._outage_logged = False
         self.lookups: OrderedDict[tuple[str, int], Lookup] = OrderedDict()
         """Least recently used first."""
         self.zone = ""
@@ -96,9 +97,11 @@ class DiscoveryClient:
         if self.stale != stale:
             self.stale = stale
             self._on_change()
+            for lookup in self.lookups.values() if stale else ():
+                self._release(lookup)
 
-    async def run(self, tls: Callable[[], ssl.SSLContext | bool]) -> None:
-        """Run until cancelled."""
+    async def run(self, trust: Callable[[], ssl.SSLContext] | None, server_name: str | None) -> None:
+        """Run until cancelled. By default, an HTTPS server is verified by its host name and the system's CAs."""
         config, backoff_s = self._config, BACKOFF_MIN_S
         # A new connection per attempt lets kube-proxy pick another replica.
         connector = aiohttp.TCPConnector(force_close=True)
@@ -109,15 +112,18 @@ class DiscoveryClient:
                     async with session.ws_connect(
                         config.server + PATH,
                         params={"namespace": config.namespace, "node": config.node},
-                        ssl=tls(),
+                        ssl=trust() if trust is not None else True,
+                        server_hostname=server_name,
                         heartbeat=HEARTBEAT_S,
                         max_msg_size=MESSAGE_BYTES_MAX,
                     ) as socket:
                         await self._receive(socket)
                 except (OSError, ValueError, aiohttp.ClientError) as error:
                     problem = str(error) or type(error).__name__
-                if self._stale_timer is None:
+                if not self._outage_logged:
+                    self._outage_logged = True
                     self._log.warning("discovery disconnected", server=config.server, error=problem)
+                if self._stale_timer is None:
                     self._stale_timer = self._loop.call_later(config.fallback_after, self._set_stale, True)
                 backoff_s = BACKOFF_MIN_S if monotonic() - started > BACKOFF_MAX_S else min(backoff_s * 2, BACKOFF_MAX_S)
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1))
@@ -143,6 +149,7 @@ class DiscoveryClient:
 
     def _synchronized(self) -> None:
         self.connected = True
+        self._outage_logged = False
         self._log.info("discovery connected", server=self._config.server)
         if self._stale_timer is not None:
             self._stale_timer.cancel()

@@ -1,11 +1,10 @@
 """Installs discovered Services in the proxy, and maps destinations to them."""
 
 import asyncio
-import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -15,10 +14,13 @@ from agent.core.layered import Layered, mark_explicit, merge
 from agent.core.routing.config import Service, TrafficPolicy
 from agent.core.routing.endpoint import EndpointSpec
 from agent.features.discovery.client import DiscoveryClient
+from agent.features.identity.spec import ISSUER_TRUST
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.proxy.upstream.dialer import Destination
+
+STARTUP_WAIT_S: Final = 30.0
 
 
 class DiscoveryFeature(Feature):
@@ -27,6 +29,8 @@ class DiscoveryFeature(Feature):
         self._local_names = _local_names()
         self._installed: dict[str, ServiceInfo] = {}
         self._installed_stale = False
+        # With mTLS, an application that started before discovery would send plaintext.
+        self._ready_by = self.agent.loop.time() + STARTUP_WAIT_S if settings.identity is not None else 0.0
         self.agent.path.discover = self._discover
         self.agent.path.connector.resolve = self._resolve
 
@@ -35,7 +39,17 @@ class DiscoveryFeature(Feature):
         self._install()
 
     async def start(self) -> None:
-        self.agent.tasks.append(self.agent.loop.create_task(self._client.run(self._tls)))
+        name = None
+        if trust := self.agent.get(ISSUER_TRUST):
+            from agent.core.identity.authority import ISSUER_NAME  # imports cryptography
+
+            name = ISSUER_NAME
+        self.agent.tasks.append(self.agent.loop.create_task(self._client.run(trust, name)))
+
+    def not_ready(self) -> str:
+        if self._client.connected:
+            self._ready_by = 0.0
+        return "waiting for service discovery" if self.agent.loop.time() < self._ready_by else ""
 
     def tick(self, now: float) -> None:
         self._client.expire()
@@ -44,9 +58,6 @@ class DiscoveryFeature(Feature):
         families.add("pilotfish_discovery_connected", (), int(self._client.connected))
         families.add("pilotfish_discovery_destinations", (), len(self._client.lookups))
         families.add("pilotfish_discovery_timeouts", (), self._client.timeouts)
-
-    def _tls(self) -> ssl.SSLContext | bool:
-        return True
 
     def _discover(self, host: str, port: int, resume: Callable[[], None]) -> Destination | None:
         if host in self._local_names or len(host) > HOST_LENGTH_MAX:

@@ -6,6 +6,7 @@ from time import time
 from typing import Any
 
 from agent.features.identity.renewal import Renewal
+from agent.features.identity.spec import ISSUER_TRUST
 from agent.features.tcp.spec import CONNECTIONS
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
@@ -26,6 +27,7 @@ class IdentityFeature(Feature):
         self._authorizer = Authorizer(config, agent.log)
         self._renewal = Renewal(config.issuer, config.trust_domain, connector) if config.issuer is not None else None
         if self._renewal is not None:
+            agent.provide(ISSUER_TRUST, self._renewal.issuer_context)
             agent.tasks.append(agent.loop.create_task(self._renewal.run()))
         else:
             try:

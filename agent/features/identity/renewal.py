@@ -69,9 +69,12 @@ class Renewal:
         return msgspec.json.decode(body, type=Issued)
 
     def _credentials(self) -> tuple[str, ssl.SSLContext]:
+        return Path(self._config.token_file).read_text().strip(), self.issuer_context()
+
+    def issuer_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(cadata=self._bundle.read_text() if self._bundle.exists() else self._config.trust_bundle)
-        return Path(self._config.token_file).read_text().strip(), context
+        return context
 
     def _store(self, key: bytes, issued: Issued) -> WorkloadTls:
         self._pair.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,6 +1,15 @@
 """Registers the `identity` feature."""
 
-from agent.framework.spec import FeatureSpec
+from typing import TYPE_CHECKING
+
+from agent.framework.spec import FeatureSpec, ServiceKey
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from ssl import SSLContext
+
+ISSUER_TRUST: "ServiceKey[Callable[[], SSLContext]]" = ServiceKey("issuer_trust")
+"""Builds a client context that verifies the issuer against the current CA bundle. Published only if there is an issuer."""
 
 SPEC = FeatureSpec(
     name="identity",

@@ -11,7 +11,6 @@ from agent.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, T
 from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Port, Service
 from agent.runtime.reflector import Key, R
 
-MTLS_LABEL: Final = PREFIX + "mtls"
 _OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
 """Values of `appProtocol` that skip protocol detection."""
 

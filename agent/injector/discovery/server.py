@@ -10,7 +10,8 @@ import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from agent.core.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Subscription
-from agent.injector.discovery.catalog import MTLS_LABEL, Catalog, Term
+from agent.injector.constants import MTLS
+from agent.injector.discovery.catalog import Catalog, Term
 from agent.injector.discovery.objects import EndpointSlice, HttpRoute, Pod, Service
 from agent.injector.discovery.status import GATEWAY_API, StatusWriter
 from agent.runtime.kubernetes import Kubernetes
@@ -68,7 +69,7 @@ class DiscoveryServer:
         self._reflectors = (
             Reflector(api, "/api/v1/services", Service, log, self._service_changed),
             Reflector(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice, log, catalog.slices.update),
-            Reflector(api, "/api/v1/pods", Pod, log, catalog.pods.update, {"labelSelector": f"{MTLS_LABEL}=true"}),
+            Reflector(api, "/api/v1/pods", Pod, log, catalog.pods.update, {"labelSelector": f"{MTLS}=true"}),
             self._nodes,
             self._routes,
         )
@@ -79,13 +80,17 @@ class DiscoveryServer:
         self._stopping = False
         self.streams: set[_Stream] = set()
         app = web.Application()
-        app.router.add_get(PATH, self.handle)
+        self.mount(app)
         self._runner = make_runner(app, handle_signals=False, shutdown_timeout=1)
 
     @property
     def current(self) -> bool:
         """Whether the watches reflect the cluster."""
         return all(reflector.synced and reflector.stale_for() < STALE_S for reflector in self._reflectors)
+
+    def mount(self, app: web.Application) -> None:
+        app.router.add_get(PATH, self._handle)
+        app.on_shutdown.append(self._shut_down)
 
     async def listen(self, address: str) -> str:
         """Returns the bound address. Raises OSError."""
@@ -105,14 +110,16 @@ class DiscoveryServer:
                     await self._close_streams()
 
     async def stop(self) -> None:
+        await self._runner.cleanup()
+
+    async def _shut_down(self, app: web.Application) -> None:
         self._stopping = True
         await self._close_streams()
-        await self._runner.cleanup()
 
     async def _close_streams(self) -> None:
         await asyncio.gather(*(stream.socket.close(code=WSCloseCode.TRY_AGAIN_LATER, drain=False) for stream in self.streams))
 
-    async def handle(self, request: web.Request) -> web.StreamResponse:
+    async def _handle(self, request: web.Request) -> web.StreamResponse:
         if self._stopping or not self.current:
             raise web.HTTPServiceUnavailable(text="not synchronized with the API server")
         namespace = request.query.get("namespace", "")[:63]

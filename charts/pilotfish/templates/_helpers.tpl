@@ -93,9 +93,9 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{- /* Non-empty if the injector serves discovery. The value is absent after `--reuse-values` from a chart without it. */}}
+{{- /* Non-empty if the injector serves discovery. After `--reuse-values` from a chart without the value, only mTLS turns it on. */}}
 {{- define "pilotfish.discovery" -}}
-{{- if (.Values.discovery | default dict).enabled }}true{{ end -}}
+{{- if (.Values.discovery | default (dict "enabled" (include "pilotfish.mtls" .))).enabled }}true{{ end -}}
 {{- end }}
 
 {{- /* Empty unless the coordinator serves external metrics. */}}

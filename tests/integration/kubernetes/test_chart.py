@@ -54,6 +54,15 @@ SETS: dict[str, dict[str, Any]] = {
         "injector": {"enabled": False},
         "coordinator": {"enabled": True, "replicas": 1, "persistence": {"enabled": False}},
     },
+    "announcing agents": {
+        "coordinator": {"enabled": True},
+        "injector": {
+            "agentConfig": {
+                "announce": [{"service": "api", "address": "192.0.2.1:80"}],
+                "services": {"api": {"hosts": ["api"], "discovered": True}},
+            }
+        },
+    },
     "external metrics, no discovery": {
         "coordinator": {"enabled": True, "scaling": {"externalMetrics": {"enabled": True}}},
         "discovery": {"enabled": False},

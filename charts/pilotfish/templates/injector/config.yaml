@@ -8,7 +8,18 @@
 {{- $alone := "" }}
 {{- if .Values.coordinator.enabled }}
 {{- if not .Values.fleet.existingSecret }}
-{{- $alone = toYaml $agent }}
+{{- /* Outside the fleet there are no members to announce to, or to discover endpoints from. */}}
+{{- $standalone := deepCopy $agent }}
+{{- if not $agent.cluster }}
+{{- $_ := unset $standalone "announce" }}
+{{- range $name, $service := $standalone.services }}
+{{- if $service.discovered }}
+{{- $_ := unset $service "discovered" }}
+{{- if not $service.endpoints }}{{ $_ := unset $standalone.services $name }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $alone = toYaml $standalone }}
 {{- end }}
 {{- $_ := set $defaults "secret" (include "pilotfish.keysSecret" .) }}
 {{- $cluster := include "pilotfish.cluster" (merge (dict "keyring" "/etc/pilotfish-secret/keyring.json") .) | fromYaml }}

@@ -56,7 +56,7 @@ spec:
             - { name: discovery, containerPort: 15445 }
             {{- end }}
           readinessProbe:
-            httpGet: { path: /healthz, port: https, scheme: HTTPS }
+            httpGet: { path: /readyz, port: https, scheme: HTTPS }
             periodSeconds: 2
           livenessProbe:
             httpGet: { path: /healthz, port: https, scheme: HTTPS }
