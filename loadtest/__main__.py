@@ -13,6 +13,7 @@ from loadtest.fleet_stream import measure as fleet_stream
 from loadtest.harness import page
 from loadtest.proxy import http2, micro, mtls, overload, plot, profile, proxies, scenarios, soak, tables, traced
 from loadtest.proxy.compare import Results, compare
+from loadtest.rooms import command as rooms
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -41,7 +42,7 @@ def parser() -> argparse.ArgumentParser:
     inside.add_argument("--out", type=Path, help="also write it into this folder")
     _build(inside)
     inside.set_defaults(run=lambda given: profile.main(given.scenario, given.seconds, not given.interpreted, given.agent_python, given.out))
-    for one in (consensus, fleet_stream, fleet, micro, mtls, overload, traced):
+    for one in (consensus, fleet_stream, fleet, micro, mtls, overload, rooms, traced):
         one.add(commands)
     hitratio.add(commands)
     http2.add(commands)

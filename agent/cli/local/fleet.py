@@ -11,6 +11,7 @@ from agent.cli.local import backing_services, members
 from agent.cli.local.backing_services import UnavailableError
 from agent.cli.local.children import end_children, free_address, unused_ports
 from agent.cli.local.process import LocalProcess
+from agent.cli.local.roleplay_demo import add_roleplay
 from agent.cli.local.traffic import Traffic
 
 READY_S: Final = 90.0
@@ -32,6 +33,7 @@ class Fleet:
         self._port = port
         self.plan = members.plan(agents, min(regions, agents), coordinators, port, self._usual)
         self.prometheus = ""
+        self.roleplay_url = ""
         self.traffic: list[Traffic] = []
 
     def prepare(self) -> None:
@@ -48,7 +50,8 @@ class Fleet:
             self.plan.database = f"{database['PGHOST']}:{database['PGPORT']}"
         except UnavailableError as missing:
             self.missing.append(str(missing))
-        parts += members.parts(self.plan, self.folder, database)
+        roleplay, self.roleplay_url = add_roleplay(self.plan.members, self.folder, self._port)
+        parts += members.parts(self.plan, self.folder, database) + roleplay
         try:
             targets = [member.admin for member in self.plan.members] + [head["admin"] for head in self.plan.coordinators]
             address = self._usual("127.0.0.1:9090")

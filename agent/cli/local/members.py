@@ -35,6 +35,8 @@ class Member:
     peers: str
     wan: str = ""
     """Where it is its region's gateway."""
+    sections: dict[str, Any] = field(default_factory=dict)
+    """Additional sections of its configuration."""
 
 
 @dataclass
@@ -152,6 +154,7 @@ def agent(fleet: Plan, own: Member) -> dict[str, Any]:
             "security": {"keys": [fleet.key]},
         },
         **({"tiers": {"l2": fleet.tier}} if fleet.tier is not None else {}),
+        **own.sections,
     }
 
 

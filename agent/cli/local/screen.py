@@ -19,6 +19,7 @@ def screen(fleet: Fleet, command: str) -> str:
         f"{_count(len(plan.members), 'agent')} in {_count(regions, 'region')}, an application beside each, {heads}",
         "",
         f"  console      http://{console}/",
+        f"  role-play    {fleet.roleplay_url}",
         f"  metrics      http://{first.admin}/metrics",
     ]
     if "Prometheus" in kinds:

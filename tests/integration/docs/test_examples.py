@@ -36,7 +36,7 @@ def agent_configurations():
 
 @pytest.mark.parametrize("block", list(agent_configurations()))
 def test_configuration_is_valid(block):
-    assert isinstance(parse(block, {}), Settings)
+    assert isinstance(parse(block, {"ROOM_SECRET": "s" * 32}), Settings)
 
 
 def arguments(command):

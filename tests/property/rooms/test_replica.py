@@ -5,8 +5,11 @@ import weakref
 from contextlib import suppress
 
 import pytest
+from pycrdt import Doc, Map
 
+from agent.core.crdt import entries, sequences
 from agent.core.yjs.awareness import LEFT, TIMEOUT_S, Awareness, State, decode_states, encode_states
+from agent.core.yjs.compaction import snapshot
 from agent.core.yjs.encoding import MalformedError, uints
 from agent.core.yjs.messages import Kind, decode, encode
 from agent.core.yjs.replica import Replica
@@ -72,6 +75,25 @@ def test_corrupt_update_changes_nothing_or_stays_loadable(yjs, seed):
     # Content is not compared: Yjs orders well-formed insertions that name false neighbours by their arrival.
     for updates in ([replica.compact()], changes):
         assert dict(yjs.value(f"[...Y.decodeStateVector(Y.encodeStateVector(load({[data.hex() for data in updates]})))]")) == replica.clocks
+
+
+def test_snapshot_keeps_edits_that_wait_for_others(yjs):
+    updates = random_updates(yjs, 1, 100)
+    assert content(yjs, snapshot([snapshot(updates[:40] + updates[50:]), *updates[40:50]])) == content(yjs, *updates)
+
+
+@pytest.mark.parametrize("size", [50, 1000, 30_000])
+def test_overwritten_values_leave_storage(yjs, size):
+    doc, stored = Doc(client_id=1), []
+    for number in range(min(2000, 2_000_000 // size)):
+        before = doc.get_state()
+        doc.get("map", type=Map)["key"] = value = str(number).zfill(size)
+        replaced, merged = sequences.compact(stored)
+        stored = [entry for entry in stored if entry not in replaced]
+        for index, update in enumerate(filter(None, (merged, doc.get_update(before)))):
+            stored.append(entries.Entry(("a", number, index), entries.Kind.YJS, (), "", update, number, 0))
+        assert sum(len(entry.value) for entry in stored) < 35_000 + 12 * size
+    assert content(yjs, *(entry.value for entry in stored))[1] == {"key": value}
 
 
 def test_dropped_replica_frees_its_document():

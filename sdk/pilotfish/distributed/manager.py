@@ -1,0 +1,94 @@
+"""`DistributedSystemsManager`."""
+
+import atexit
+import logging
+from collections.abc import Mapping
+from contextlib import ExitStack
+from typing import Any, Final
+
+from pilotfish.address import find_admin
+from pilotfish.admin import Admin
+from pilotfish.aio import TIMEOUT_S, AsyncSidecar
+from pilotfish.distributed.balancer import LoadBalancer
+from pilotfish.distributed.cache import CacheManager
+from pilotfish.distributed.config import ManagerConfig
+from pilotfish.distributed.overview import overview
+from pilotfish.distributed.personas import AIConsensusManager
+from pilotfish.distributed.private_agent import PrivateAgent, has_sidecar
+from pilotfish.errors import SidecarError
+from pilotfish.portal import Portal
+
+STATUS_TIMEOUT_S: Final = 3.0
+_log = logging.getLogger("pilotfish.distributed")
+
+
+class DistributedSystemsManager:
+    """Uses the local sidecar, or starts a private agent if none is configured or running.
+
+    Create one per process, after any fork; any thread or event loop can use it. The constructor blocks until the agent responds, and
+    raises ValueError or AgentUnreachable. `unused_config` maps each key without effect to the reason.
+    """
+
+    def __init__(self, config: Mapping[str, Any] | None = None) -> None:
+        self._config = ManagerConfig(config or {})
+        self.manager_id: str = self._config.values.get("manager_id", "")
+        self._portal = Portal()
+        with ExitStack() as cleanup:
+            self._connect(cleanup)
+            settings = self._portal.run(self._admin.get("/config"))
+            self._cleanup = cleanup.pop_all()
+        atexit.register(self.close)
+        self.region: str = settings["agent"]["region"]
+        self.unused_config = self._config.unused(settings)
+        for key, reason in self.unused_config.items():
+            _log.warning("Pilotfish: config key %s is unused: %s", key, reason)
+        service = self._config.service if self._config.service in settings["services"] else ""
+        self.ai_consensus_manager = AIConsensusManager(self._portal, self._sidecar)
+        self.cache_manager = CacheManager(self._portal, self._sidecar.objects)
+        self.load_balancer = LoadBalancer(self._portal, self._admin, service)
+
+    def _connect(self, cleanup: ExitStack) -> None:
+        values = self._config.values
+        api, admin = values.get("sidecar.api"), values.get("sidecar.admin")
+        self.is_private = not has_sidecar(self._config)
+        if self.is_private:
+            agent = PrivateAgent(self._config)
+            cleanup.callback(agent.stop)
+            api, admin = agent.api, agent.admin
+            _log.warning(
+                "Pilotfish: no sidecar found, so a private agent was started (pid %d). Nothing is replicated.%s%s",
+                agent.process.pid,
+                "" if "data_dir" in values else " Data is deleted on exit unless you set data_dir.",
+                "" if "load_balancing.endpoints" in values else " It is the only node to route to unless you set load_balancing.endpoints.",
+            )
+        self._sidecar = AsyncSidecar(api, admin, owner=self.manager_id)
+        self._admin = Admin(find_admin(admin), TIMEOUT_S)
+        cleanup.callback(self._portal.close)
+        cleanup.callback(lambda: self._portal.run(self._sidecar.close()))
+        cleanup.callback(lambda: self._portal.run(self._admin.close()))
+
+    def get_system_overview(self) -> dict[str, Any]:
+        """Return the local agent's measurements since it started, against `performance_targets`. A metric without data is None."""
+        try:
+            status = self._portal.run(self._admin.get("/status", None, STATUS_TIMEOUT_S))
+        except SidecarError:
+            status = {}
+        return {
+            "manager_id": self.manager_id,
+            "region": self.region,
+            "agent": "private" if self.is_private else "sidecar",
+            **overview(status, bool(status) and not status["draining"], self._config.targets),
+            "unused_config": dict(self.unused_config),
+        }
+
+    def close(self) -> None:
+        """Close the connections and stop a private agent. Also runs at exit."""
+        atexit.unregister(self.close)
+        if not self._portal.is_anothers:
+            self._cleanup.close()
+
+    def __enter__(self) -> "DistributedSystemsManager":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

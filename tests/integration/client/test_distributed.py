@@ -1,0 +1,132 @@
+"""`pilotfish.distributed`, with a private agent and with a sidecar."""
+
+import ast
+import asyncio
+import os
+import re
+import socket
+import subprocess
+import sys
+
+import httpx
+import psutil
+import pytest
+
+from pilotfish import AgentUnreachable, address
+from pilotfish.distributed import DistributedSystemsManager, Request, RequestType
+from tests.harness.agent import ROOT, AgentProcess
+from tests.harness.proxy.upstream import Upstream
+from tests.harness.wait import wait_until
+
+EXAMPLES = (ROOT / "tests/vectors/distributed_examples.txt").read_text()
+"""Application code that must keep running unchanged."""
+
+
+@pytest.fixture(autouse=True)
+def closed_port(monkeypatch, tmp_path):
+    """Points the default addresses at a port where nothing listens."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        closed = f"127.0.0.1:{reserved.getsockname()[1]}"
+        for kind in ("API", "ADMIN"):
+            monkeypatch.delenv(f"PILOTFISH_{kind}", raising=False)
+            monkeypatch.setattr(address, f"{kind}_DEFAULT", closed)
+            monkeypatch.setattr(address, f"{kind}_SOCKET", str(tmp_path / "absent"))
+        yield closed
+
+
+@pytest.fixture
+def agent(tmp_path, monkeypatch):
+    """A sidecar at the default addresses. Its upstream responds with the status in the path."""
+    with Upstream(lambda request: b"HTTP/1.1 %b X\r\nContent-Length: 0\r\n\r\n" % request.target[1:].encode()) as upstream:
+        services = {"web": {"hosts": ["*"], "endpoints": [f"127.0.0.1:{upstream.port}"]}}
+        config = {"api": {"listen": "127.0.0.1:0"}, "objects": {}, "documents": {"data": str(tmp_path)}, "services": services}
+        with AgentProcess(config) as process:
+            monkeypatch.setattr(address, "API_DEFAULT", process.addresses["api"][0])
+            monkeypatch.setattr(address, "ADMIN_DEFAULT", process.addresses["admin"])
+            yield process
+
+
+def run_examples():
+    names = {"user_data": {"class": "ranger"}}
+    asyncio.run(eval(compile(EXAMPLES, "examples", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names))
+    assert (names["value"], names["cache_layer"]) == ({"class": "ranger"}, "l1")
+    personas = names["manager"].ai_consensus_manager
+    assert [(memory.id, memory.importance) for memory in asyncio.run(personas.get_ai_memories("persona_123"))] == [("interaction_456", 0.8)]
+    emotions = asyncio.run(personas.get_emotional_state("persona_123"))
+    assert emotions == pytest.approx({"excitement": 0.7, "curiosity": 0.9, "engagement": 0.8})
+    return names
+
+
+def test_examples_run_on_a_private_agent(caplog):
+    names = run_examples()
+    with names["manager"] as manager:
+        assert (manager.is_private, manager.region, names["routing_decision"].service) == (True, "us-east-1", "production-cluster")
+        assert set(names["overview"]["system_metrics"].values()) == {None}
+        unused = {"consensus.cluster_name", "consensus.nodes", "caching.l2_max_size_mb", "caching.l3_max_size_mb"}
+        assert set(manager.unused_config) == unused | {"load_balancing.default_strategy"}
+        assert all(key in caplog.text for key in unused)
+    assert not psutil.pid_exists(int(re.search(r"private agent was started \(pid (\d+)", caplog.text)[1]))
+
+
+def test_examples_run_on_a_sidecar_and_the_overview_measures_it(agent):
+    names = run_examples()
+    with names["manager"] as manager:
+        assert not manager.is_private
+        assert [names["routing_decision"].target_node] == agent.config["services"]["web"]["endpoints"]
+        assert {"region", "caching.l1_max_size_mb", "load_balancing.cluster_id"} < set(manager.unused_config)
+        assert manager.get_system_overview()["system_status"] == "healthy"
+        asyncio.run(manager.cache_manager.purge_user("user_123"))
+        assert asyncio.run(manager.cache_manager.get("user_profile_123")) == (None, None)
+        with httpx.Client(trust_env=False, timeout=60) as http:
+            for status in (200, 200, 404, 500):
+                http.post(f"{agent.url}/{status}")
+        overview = manager.get_system_overview()
+        assert overview["system_status"] == "degraded"
+        assert overview["performance_targets"]["min_availability"] == {"target": 99.99, "measured": 75.0, "met": False}
+        assert overview["system_metrics"]["cache_hit_rate"] == 50.0
+        assert overview["system_metrics"]["global_latency_p99"] > 0
+        agent.stop()
+        assert manager.get_system_overview()["system_status"] == "unavailable"
+
+
+def test_the_guide_runs(agent, capsys):
+    exec(re.search(r"```python\n(.*?)```", (ROOT / "docs/guides/distributed-manager.md").read_text(), re.DOTALL)[1], {})
+    assert "'measured': 100.0, 'met': True" in capsys.readouterr().out
+
+
+def test_configured_sidecar_is_never_replaced(closed_port, monkeypatch):
+    monkeypatch.setattr("pilotfish.distributed.manager.TIMEOUT_S", 0.1)
+    monkeypatch.setenv("PILOTFISH_ADMIN", closed_port)
+    with pytest.raises(AgentUnreachable, match=closed_port):
+        DistributedSystemsManager({})
+
+
+@pytest.mark.parametrize("config", [{"caching": 5}, {"region": 1}, {"performance_targets": {"max_latency_ms": "fast"}}])
+def test_invalid_value_names_its_key(config):
+    with pytest.raises(ValueError, match=next(iter(config))):
+        DistributedSystemsManager(config)
+
+
+@pytest.mark.slow
+def test_private_agent_exits_with_a_killed_parent_and_keeps_its_data(closed_port, tmp_path):
+    endpoints = [f"unix:{tmp_path}/{name}" for name in "ab"]
+    config = {"data_dir": str(tmp_path / "data"), "load_balancing": {"endpoints": endpoints, "default_strategy": "round_robin"}, "typo": 1}
+    (tmp_path / "agent.py").write_text("raise SystemExit('the application has its own module named agent')")
+    script = f"""
+import asyncio, os
+from pilotfish import address, distributed
+address.ADMIN_DEFAULT, address.ADMIN_SOCKET = {closed_port!r}, "absent"
+manager = distributed.DistributedSystemsManager({config})
+asyncio.run(manager.ai_consensus_manager.propose_emotional_state_update("a", dict(joy=0.5)))
+os.kill(os.getpid(), 9)
+"""
+    ran = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True)
+    assert ran.returncode == -9, ran.stderr
+    pid = int(re.search(r"\(pid (\d+)", ran.stderr)[1])
+    wait_until(lambda: not os.path.exists(f"/proc/{pid}/exe"), "the private agent to exit")
+    with DistributedSystemsManager(config) as manager:
+        assert manager.unused_config == {"typo": "unknown key"}
+        assert asyncio.run(manager.ai_consensus_manager.get_emotional_state("a")) == {"joy": 0.5}
+        decisions = [asyncio.run(manager.load_balancer.route_request(Request("r", RequestType.API_CALL))) for _ in endpoints]
+        assert sorted(decision.target_node for decision in decisions) == endpoints

@@ -1,0 +1,51 @@
+"""Rooms across partitions and restarts."""
+
+import pytest
+
+from pilotfish import InvalidRequest, Sidecar
+from tests.harness.agent import AgentProcess
+from tests.harness.documents.regions import DocumentRegions
+from tests.harness.wait import wait_until
+
+
+def test_regions_converge_after_a_partition(yjs, tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        yjs.join(regions.api("eu"), "tavern", "eu")
+        yjs.run("eu.text.insert(0, 'the old inn'); eu.awareness.setLocalState({name: 'Ranger'})")
+        yjs.join(regions.api("us"), "tavern", "us", "neighbour")
+        yjs.expect("[us.text, us.names()]", ["the old inn", ["Ranger"]])
+        regions.cut()
+        yjs.run("eu.text.delete(4, 4); us.text.insert(11, ' burns 🔥')")
+        yjs.expect("[eu.text, neighbour.text]", ["the inn", "the old inn burns 🔥"])
+        regions.heal()
+        yjs.expect("[eu.text, us.text, neighbour.text]", ["the inn burns 🔥"] * 3)
+        yjs.run("eu.provider.destroy()")
+        yjs.expect("us.names()", [])
+
+
+@pytest.fixture
+def config(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("r")
+    return {"api": {"listen": f"unix:{folder}/api"}, "documents": {"data": str(folder / "data")}}
+
+
+def test_restricted_region_refuses_rooms(config):
+    config["documents"]["collections"] = {"rooms": {"regions": ["eu"]}}
+    with AgentProcess({**config, "agent": {"region": "us"}}), Sidecar(config["api"]["listen"], timeout_s=60) as sidecar:
+        room = sidecar.rooms.join("tavern")
+        with pytest.raises(InvalidRequest, match="restricted to eu"):
+            room.__enter__()
+
+
+def test_flushed_and_offline_edits_survive_a_kill(config):
+    with AgentProcess(config) as first, Sidecar(config["api"]["listen"], timeout_s=60) as sidecar:
+        with sidecar.rooms.join("left") as left:
+            left.append_text("text", "flushed")
+        with sidecar.rooms.join("open") as room:
+            first.kill()
+            wait_until(lambda: not room.is_connected, "the disconnection")
+            room.append_text("text", "offline")
+            with AgentProcess(config):
+                room.flush()
+                with sidecar.rooms.join("left") as left, sidecar.rooms.join("open") as other:
+                    assert (left.text("text"), other.text("text")) == ("flushed", "offline")
