@@ -1,12 +1,14 @@
 """Synthetic resource signals, as shares of the limit, sampled every ten seconds."""
 
+from bisect import bisect_left
 from collections.abc import Callable
+from itertools import accumulate
 from math import exp, pi, sin
 from random import Random
 
 HOUR = 360
-FAULTS = ("linear", "leak under GC", "accelerating", "noisy queue")
-UNSEEN_FAULTS = ("staircase", "load-dependent", "slowing", "exponential")
+FAULTS = ("linear", "leak under GC", "accelerating", "noisy queue", "staircase")
+UNSEEN_FAULTS = ("random jumps", "rate change", "load-dependent", "slowing", "exponential")
 HARMLESS = ("GC sawtooth", "cache warm-up", "daily peak", "step", "bursts")
 UNSEEN_HARMLESS = ("log rotation", "wandering", "bounded cache")
 
@@ -16,7 +18,10 @@ def fault(shape: str, random: Random) -> list[float]:
     base, onset, length = random.uniform(0.1, 0.6), random.randint(HOUR, 2 * HOUR), 120 * 9 ** random.random()
     period, tooth = random.randint(6, 40), random.uniform(0.05, 0.2) * (shape == "leak under GC")
     noise = random.uniform(0.01, 0.03) if shape == "noisy queue" else random.uniform(0.001, 0.006)
+    jumps = list(accumulate(random.expovariate(40) for _ in range(200 * (shape == "random jumps"))))
     curves: dict[str, Callable[[float], float]] = {
+        "random jumps": lambda x: bisect_left(jumps, x) / 40,
+        "rate change": lambda x: max(x / 2, 1.5 * x - 0.5),
         "accelerating": lambda x: x * x,
         "staircase": lambda x: x * length // period * period / length,
         "load-dependent": lambda x: x + 0.5 * sin(4 * pi * x + period) / (4 * pi) - 0.5 * sin(period) / (4 * pi),

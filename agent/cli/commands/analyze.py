@@ -110,6 +110,8 @@ def _root_cause(args: argparse.Namespace) -> None:
     baseline = read_series(*_load(args.baseline), options)
     if (args.service, args.metric) not in baseline:
         raise ValueError(f"{args.baseline}: found no {args.metric} of {args.service}")
+    if unknown := sorted({service for service, _ in incident} - {service for service, _ in baseline}):
+        _note(f"warning: not in the baseline, so check the spelling: {', '.join(map(repr, unknown[:5]))}")
     if not graph.dependencies(args.service):
         _note(f"warning: {args.service} calls no service in {args.graph}")
     try:

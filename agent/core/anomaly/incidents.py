@@ -127,9 +127,9 @@ class Analyzer:
         involved = graph.dependencies(lead.service) | {symptom.service for symptom in incident.symptoms}
         series = {key: list(monitor.recent) for key, monitor in self._monitors.items() if key[0] in involved}
         baseline = {key: [point for point in points if point[0] < lead.started_at] for key, points in series.items()}
-        if lead.metric == TRAFFIC:  # unlike faults, load propagates from caller to callee
+        if all(symptom.metric == TRAFFIC for symptom in incident.symptoms):  # unlike faults, load propagates from caller to callee
             incident.causes = [Cause(lead.service, 1.0, f"requests per second went from {lead.typical:.4g} to {lead.value:.4g}")]
-        elif baseline[lead.service, lead.metric]:
+        elif lead.metric != TRAFFIC and baseline[lead.service, lead.metric]:
             ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at)
             incident.causes = [cause for cause in ranking[:5] if cause.score >= 0.05]
         involved |= {caller for caller, callee in self.edges if callee in involved}

@@ -1,14 +1,17 @@
 """Turns detector output for one live metric into symptoms that are worth an operator's attention."""
 
 from collections import deque
+from statistics import median
 from typing import Final
 
 from msgspec import Struct
 
-from agent.core.anomaly.detector import Anomaly, Detector
+from agent.core.anomaly.detector import WARM_UP, Anomaly, Detector
 
 CONFIRMATIONS: Final = 3
 CLEARANCES: Final = 6
+OUTAGE: Final = 0.25
+"""An error ratio above this is suspect even if it has been seen before, as it often has during start-up."""
 NEW_NORMAL: Final = 360
 """A change in traffic or latency that lasts this many points becomes the new baseline. Errors never do."""
 
@@ -47,7 +50,9 @@ class Monitor:
         """Returns a symptom once, when it is confirmed."""
         self.recent.append((at, value))
         if self._onset is None and (anomaly := self._detector.check(at, value)) is not None:
-            self._onset = anomaly._replace(typical=sorted(self._usual)[len(self._usual) // 2])
+            self._onset = anomaly._replace(typical=median(self._usual))
+        if self._onset is None and self._metric == "errors" and value > OUTAGE and len(self._usual) >= WARM_UP:
+            self._onset = Anomaly(at, value, median(self._usual), 1.0, "value")
         onset = self._onset
         if onset is None or not _material(self._metric, value, onset.typical):
             self._detector.learn(at, value)

@@ -10,7 +10,7 @@ from agent.core.anomaly.observations import InsightsReport
 from agent.core.failure.config import RecoveryConfig
 
 HOUR_S: Final = 3_600.0
-SATURATION: Final = frozenset(("queue", "cpu_throttling"))
+SATURATION: Final = frozenset(("queue", "pool", "cpu_throttling"))
 Phase = Literal["dry_run", "blocked", "draining", "restarting", "replacing", "done", "failed"]
 
 

@@ -80,6 +80,8 @@ def fit(values: list[float]) -> Trend | None:
     if max(values[-LEAD:]) + 4 * (max(values[-LEAD:]) - min(values[-LEAD:])) < 0.9:  # too flat to get near the limit
         return None
     drawdown = max(map(sub, accumulate(values, max), values))
+    jump = max(map(sub, values[-LEAD:], values[-LEAD - 1 :]))
+    drawdown = max(drawdown, jump)  # if growth comes in steps, a window must span several
     for size in (size for size in BLOCKS if 3 * size <= len(values)):
         blocks = values[-3 * size : -2 * size], values[-2 * size : -size], values[-size:]
         first, second, third = (sum(block) / size for block in blocks)

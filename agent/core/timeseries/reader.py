@@ -91,7 +91,7 @@ class _Sheet:
         rows = table.rows
         start = next((index for index, row in enumerate(rows) if self._timed(row) and self._numeric(row)), None)
         if start is None:
-            raise table.error([row for row in rows if self._timed(row)][-1], f"{expected}, such as 1998-04-30 21:30:00,2")
+            raise table.error([row for row in rows if self._timed(row)][-1], f"{expected}: no row has a number beside its time")
         titled = [index for index in range(start) if len(rows[index].filled) > 1 and not self._timed(rows[index])]
         named = [index for index in titled if _TIME_NAME.match(rows[index].cell(self.time))]
         self.header = Row(0, [])

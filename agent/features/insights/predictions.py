@@ -42,9 +42,15 @@ class Predictions:
         for name, predictor in self._predictors.items():
             if predictor.remaining is not None:
                 signal, minutes = self.signals[name], predictor.window * self._interval_s / 60
-                limit = f"{signal.limit / 2**20:,.0f} MiB" if name.startswith(("memory", "disk:")) and signal.limit > 2**20 else ""
+                limit = (
+                    f"{signal.limit / 2**20:,.0f} MiB"
+                    if name.startswith(("memory", "disk:")) and signal.limit > 2**20
+                    else f"{signal.limit:g}"
+                )
                 change = f"{predictor.values[-predictor.window]:.0%} to {predictor.values[-1]:.0%}"
-                evidence = f"{name} went from {change} of its limit ({limit or format(signal.limit, 'g')}) in {minutes:.2g} min"
+                evidence = f"{name} went from {change} of its limit ({limit}) in {minutes:.2g} min"
+                if predictor.remaining == 0:
+                    evidence = f"{name} is at {predictor.values[-1]:.0%} of its limit ({limit})"
                 source = f"model {model.version}" if model else "rule"
                 found.append(
                     Prediction(name, round(predictor.remaining * self._interval_s, 1), signal.value, signal.limit, evidence, source)

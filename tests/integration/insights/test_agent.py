@@ -1,0 +1,80 @@
+"""Signals, predictions and advice in an agent without a coordinator."""
+
+import itertools
+import threading
+from contextlib import ExitStack
+
+import jsonschema
+import pytest
+import yaml
+
+from agent.features.insights.openapi import COMPONENTS
+from tests.harness.agent import AgentProcess
+from tests.harness.command import pilotfish
+from tests.harness.proxy.client import RawClient
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
+
+
+def advice(agent, kind):
+    return next((one for one in agent.get("/insights")["advice"] if one["kind"] == kind), None)
+
+
+def test_every_source_feeds_signals_and_a_filling_pool_is_predicted(tmp_path):
+    scrapes = itertools.count(30)
+    with Upstream(lambda _: response(f'db_busy{{pool="a"}} 1\ndb_busy{{pool="b"}} {next(scrapes)}\n')) as app:
+        insights = {"interval": "50ms", "metrics_url": f"http://{app.address}/", "limits": {"db_busy": 170, "typo": 1}}
+        insights |= {"disks": [str(tmp_path)], "memory_request": "1TiB", "sizing_window": "1s"}
+        with AgentProcess(
+            {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [app.address]}, "insights": insights}
+        ) as agent:
+            agent.post("/load", {"metrics": {"pool": 3, "pool_limit": 20}, "ttl": 300})
+            wait_until(lambda: any(event.get("signal") == "db_busy" for event in agent.events), "a prediction", 120)
+            found = agent.get("/insights")
+            jsonschema.validate(found, COMPONENTS["Insights"])
+            assert {"memory", "descriptors", "queue", "errors", f"disk:{tmp_path}"} < found["signals"].keys()
+            assert found["problems"] == {"limits": "no source reports typo"}
+            assert agent.metric("pilotfish_signal_usage_ratio", signal="pool") == 0.15
+            assert b'pilotfish_predicted_failure_seconds{signal="db_busy"}' in agent.call("/metrics")[1]
+            shown = pilotfish("insights", "--admin", agent.addresses["admin"]).stdout
+            assert "of its limit (170)" in shown and "Lower the memory request" in shown
+
+
+@pytest.mark.parametrize("answer", [response(status=500), response("process_open_fds{oops 1"), response("#" * 5_000_000)], ids=len)
+def test_a_broken_metrics_endpoint_is_reported(answer):
+    with Upstream(answer) as app, AgentProcess({"insights": {"metrics_url": f"http://{app.address}/"}}) as agent:
+        assert "cannot scrape" in wait_until(lambda: agent.get("/insights")["problems"], "a problem")["metrics_url"]
+
+
+def test_applying_cache_advice_gives_hits():
+    with Upstream() as upstream:
+        service = {"hosts": ["*"], "endpoints": [upstream.address]}
+        with AgentProcess({"services": {"shop": service}, "insights": {"interval": "200ms"}}) as agent, RawClient(agent.egress) as client:
+            numbers = itertools.count()
+
+            def browse():
+                client.get("/account", "test", "Cookie: id=1")
+                client.get(f"/search?q={next(numbers)}")
+                client.get("/products/7")
+                return agent.get("/insights")["advice"]
+
+            (found,) = wait_until(browse, "advice")
+        assert found["summary"] == "Cache /products"
+        upstream.requests.clear()
+        service |= yaml.safe_load(found["apply"])["services"]["shop"]
+        with AgentProcess({"services": {"shop": service}}) as agent, RawClient(agent.egress) as client:
+            assert [client.get(path).status for path in ("/products/7", "/products/7", "/account")] == [200] * 3
+        assert len(upstream.requests) == 2
+
+
+def test_a_full_connection_pool_is_a_bottleneck():
+    release = threading.Event()
+    with ExitStack() as stack:
+        upstream = stack.enter_context(Upstream(lambda _: release.wait() and response()))
+        service = {"hosts": ["*"], "endpoints": [upstream.address], "limits": {"connections_max": 1}}
+        agent = stack.enter_context(AgentProcess({"services": {"db": service}, "insights": {"interval": "50ms"}}))
+        stack.callback(release.set)
+        for _ in range(3):
+            stack.enter_context(RawClient(agent.egress)).send(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n")
+        found = wait_until(lambda: advice(agent, "bottleneck"), "advice")
+        assert yaml.safe_load(found["apply"]) == {"services": {"db": {"limits": {"connections_max": 2}}}}

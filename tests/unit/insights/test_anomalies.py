@@ -1,0 +1,100 @@
+"""The detector, incidents and fleet-wide advice."""
+
+import pickle
+from random import Random
+
+from agent.core.anomaly.advice import advise
+from agent.core.anomaly.detector import Detector, alarms
+from agent.core.anomaly.incidents import Analyzer, Change
+from agent.core.anomaly.monitor import Monitor
+from agent.core.anomaly.observations import InsightsReport, Observation, Sizing
+from agent.core.control.sections import ServiceReport
+
+
+def office_hours(days, closed=-1):
+    random = Random(1)
+    return [(1800.0 * i, random.random() + 50 * (18 <= i % 48 < 34 and i // 48 != closed)) for i in range(48 * days)]
+
+
+def test_a_missing_daily_peak_is_anomalous():
+    assert not list(alarms(office_hours(12)))
+    assert [(alarm.time / 1800, alarm.kind) for alarm in alarms(office_hours(12, closed=9))] == [(9 * 48 + 18, "seasonal")]
+
+
+def test_a_small_alarm_does_not_hide_a_large_one():
+    points = [(float(i), {500: 1.1, 520: 30.0}.get(i, i % 2)) for i in range(600)]
+    assert [alarm.time for alarm in alarms(points)] == [500, 520]
+
+
+def test_a_frozen_series_is_anomalous():
+    random = Random(1)
+    found = [alarm for alarm in alarms((float(i), random.random() if i < 900 else 0.5) for i in range(930)) if alarm.time >= 900]
+    assert found[0].kind == "volatility"
+
+
+def test_errors_at_start_up_do_not_hide_an_outage():
+    monitor = Monitor("db", "errors")
+    assert [at for at in range(110) if monitor.observe(at, float(at < 15 or at >= 100))] == [102]
+
+
+def test_memory_is_bounded():
+    detector, sizes = Detector(), []
+    for index, point in enumerate(office_hours(200)):
+        detector.learn(*point)
+        if index in (4_500, 9_000):
+            sizes.append(len(pickle.dumps(detector)))
+    assert sizes[1] < 1.02 * sizes[0] < 300_000
+
+
+class Fleet:
+    """edge calls web, web calls api, and api calls db. Unrelated to them, cron calls mail."""
+
+    def __init__(self):
+        self.analyzer, self.random, self.steps = Analyzer(), Random(1), 0
+        self.durations = dict.fromkeys((("edge", "web"), ("web", "api"), ("api", "db"), ("cron", "mail")), 0.0)
+        self.run(60)
+
+    def run(self, steps, *slow):
+        for _ in range(steps):
+            self.steps += 1
+            observations = []
+            for caller, callee in self.durations:
+                self.durations[caller, callee] += self.random.uniform(2, 2.4) + 30 * (callee in slow)
+                report = ServiceReport(requests_per_s=10, requests=100 * self.steps, duration_s=self.durations[caller, callee])
+                observations.append(Observation(f"{caller}-1", 1, caller, {callee: report}, InsightsReport()))
+            self.analyzer.step(10.0 * self.steps, observations)
+        return [(one.causes[0].service, sorted(symptom.service for symptom in one.symptoms)) for one in self.analyzer.open]
+
+
+def test_related_symptoms_form_one_incident():
+    fleet = Fleet()
+    fleet.analyzer.changes += [Change(590, "api", "rollout"), Change(590, "mail", "unrelated"), Change(-9_000, "api", "old")]
+    assert fleet.run(5, "web", "api", "mail") == [("api", ["api", "web"]), ("mail", ["mail"])]
+    assert [change.description for change in fleet.analyzer.open[0].changes] == ["rollout"]
+
+
+def test_an_incident_resolves_and_is_detected_again():
+    fleet = Fleet()
+    for _ in range(2):
+        assert fleet.run(150, "web", "api", "db") == [("db", ["api", "db", "web"])]
+        assert fleet.run(10) == []
+
+
+def test_a_blip_is_no_incident_and_a_lasting_change_becomes_normal():
+    fleet = Fleet()
+    assert fleet.run(2, "db") == fleet.run(5) == fleet.run(500, "db") == []
+    assert len(fleet.analyzer.incidents) == 1
+
+
+def replicas(*reports):
+    return [Observation(str(index), 1, "api", {}, report) for index, report in enumerate(reports)]
+
+
+def test_the_busiest_replica_sizes_the_request():
+    small, medium, full = (InsightsReport(sizing={"cpu": Sizing(2.0, peak, 86_400)}) for peak in (0.1, 0.5, 1.9))
+    assert [one.apply for one in advise(replicas(small, medium))] == ["resources:\n  requests:\n    cpu: 650m\n"]
+    assert advise(replicas(small, full)) == []
+
+
+def test_a_saturated_service_needs_replicas():
+    assert [one.apply for one in advise(replicas(*[InsightsReport(utilization=0.95)] * 3))] == ["kubectl scale deployment api --replicas=5"]

@@ -1,0 +1,96 @@
+"""Failure prediction and the disruption budget."""
+
+from random import Random
+
+import pytest
+
+from agent.core.anomaly.observations import InsightsReport, Prediction
+from agent.core.failure.budget import Recovery, Replica, objection
+from agent.core.failure.config import RecoveryConfig
+from agent.core.failure.retry_storm import StormDetector
+from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
+from agent.core.modes.forest import Forest
+from agent.features.insights.predictions import Predictions
+from agent.features.insights.process import read_cgroup
+from agent.features.insights.sampler import Reading, Signal
+from loadtest.insights import signals
+from loadtest.insights.failures import predictor_alarms
+
+RAMP = [index / 300 for index in range(300)]
+
+
+@pytest.mark.parametrize("shape", signals.FAULTS)
+def test_faults_alarm_once_5_to_15_minutes_ahead(shape):
+    values = signals.fault(shape, Random(1))
+    (index,) = predictor_alarms(values)
+    assert 5 <= (len(values) - index) / 6 <= 15
+
+
+@pytest.mark.parametrize("shape", signals.HARMLESS)
+def test_look_alikes_stay_quiet(shape):
+    assert not list(predictor_alarms(signals.harmless(shape, Random(1))))
+
+
+def test_trends_are_labelled_by_their_outcome():
+    predictor = Predictor()
+    samples = [sample for index, value in enumerate(RAMP) for sample in predictor.observe(index, value)]
+    assert {sample.label for sample in samples} == {0, 1}
+    assert all(FAILURE_MODEL.accepts(sample) and sample.label == (297 - sample.at <= LEAD) for sample in samples)
+
+
+def test_an_active_model_decides():
+    never = Forest(len(FAILURE_MODEL.features), (-1,), (), (), (), (), (-1.0,))
+    assert list(predictor_alarms(RAMP[:280])) and not list(predictor_alarms(RAMP[:280], never))
+
+
+def test_a_prediction_has_the_time_left_and_ends_with_a_restart():
+    predictions = Predictions(10.0)
+    for index in range(270):
+        found = predictions.observe(index, Reading({"memory": Signal(index, 300)}, {}, None, False))
+    assert [(one.signal, one.seconds_left) for one in found] == [("memory", 310.0)]
+    assert predictions.observe(270, Reading({"memory": Signal(10, 300)}, {}, None, True)) == ()
+
+
+def test_cgroup_limits_and_working_set(tmp_path):
+    files = {"cpu.max": "50000 100000", "cpu.stat": "nr_periods 10\nnr_throttled 4", "memory.max": "1000", "memory.current": "900"}
+    for name, text in {**files, "memory.stat": "inactive_file 300\nactive_file 100"}.items():
+        (tmp_path / name).write_text(text)
+    assert read_cgroup(tmp_path) == {"cores": 0.5, "periods": 10, "throttled": 4, "memory_limit": 1000, "working_set": 500}
+    (tmp_path / "memory.max").write_text("max")
+    assert "memory_limit" not in read_cgroup(tmp_path)
+
+
+def replica(name, load=0.3, available=True, predictions=()):
+    return Replica(name, 1, available, InsightsReport(utilization=load, predictions=predictions))
+
+
+def past(phase, at=9_000):
+    return Recovery(agent="x", instance=2, service="s", region="r", started_at=at, replicas=3, signal="memory", evidence="", phase=phase)
+
+
+PAIR = [replica("a"), replica("b")]
+
+
+@pytest.mark.parametrize(
+    ("replicas", "history", "expected"),
+    [
+        (PAIR, [past("dry_run")] * 9 + [past("failed", at=0)], ""),
+        (PAIR[:1], [], "last available"),
+        ([replica(name, 0.6) for name in "abc"], [], "utilization_max"),
+        ([replica(name, None) for name in "abc"], [], "unknown"),
+        ([*PAIR, replica("c", available=False)], [], "unavailable_max"),
+        ([*PAIR, replica("c", predictions=(Prediction("queue", 1, 1, 1, ""),))], [], "saturate"),
+        (PAIR, [past("replacing")], "unavailable_max"),
+        (PAIR, [past("done")] * 6, "per_hour_max"),
+        (PAIR, [past("failed")], "failed"),
+    ],
+)
+def test_disruption_budget(replicas, history, expected):
+    reason = objection(replicas[0], replicas, history, RecoveryConfig(), 10_000)
+    assert expected in reason and bool(reason) == bool(expected)
+
+
+def test_only_futile_retries_are_a_storm():
+    detector = StormDetector()
+    counts = [(100, 5, 80), (200, 100, 280), (300, 200, 280), (400, 210, 280)]
+    assert [detector.observe(second, *count) for second, count in enumerate(counts)] == [False, True, True, False]
