@@ -18,9 +18,9 @@ RUN python -m venv /opt/pilotfish \
  && /opt/pilotfish/bin/pip install --no-cache-dir --constraint constraints.txt --build-constraint constraints.txt ".${EXTRAS}"
 
 FROM ${BASE} AS pilotfish
-# nft: for pods whose connections are redirected to their agent.
+# nft: for pods whose connections are redirected to their agent. libgomp1: for LightGBM in the ml extra.
 # hadolint ignore=DL3008
-RUN apt-get update && apt-get install --yes --no-install-recommends nftables && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install --yes --no-install-recommends nftables libgomp1 && rm -rf /var/lib/apt/lists/* \
  && install --directory --owner=15001 --group=15001 /var/lib/pilotfish
 COPY --from=build /opt/pilotfish /opt/pilotfish
 ENV PATH=/opt/pilotfish/bin:$PATH PYTHONDONTWRITEBYTECODE=1

@@ -123,8 +123,7 @@ coordinator:
     secretName: ""
   # What it needs to size what runs in the cluster.
   scaling:
-    # Where it may read and set the replicas of Deployments and StatefulSets. Where empty, it has no rights in the cluster
-    # at all.
+    # Where it may read and set the replicas of Deployments and StatefulSets.
     namespaces: []
     # Its recommendations for HorizontalPodAutoscalers, as `external.metrics.k8s.io`. A cluster can have one server of
     # them.
@@ -165,6 +164,10 @@ coordinator:
   priorityClassName: ""
   # Added to its pods.
   podAnnotations: {}
+  # Permissions for replacing pods that are predicted to fail.
+  recovery:
+    # Where it may read and evict pods. Also set `coordinator.recovery.mode: evict` in `config`.
+    namespaces: []
 # What agents and coordinators have in common, where there is a coordinator.
 fleet:
   # Whoever has another is not heard.

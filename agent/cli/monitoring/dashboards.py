@@ -270,6 +270,14 @@ COORDINATOR: Final = Dashboard(
             ),
         ),
         (
+            "Failures",
+            (
+                line("Open incidents", "max by (cause) (pilotfish_incidents_open)", "{{cause}}"),
+                line("Time to predicted failure", "pilotfish_predicted_failure_seconds", "{{instance}} {{signal}}", "s"),
+                line("Recoveries", rate("pilotfish_recoveries_total", "phase"), "{{phase}}", "ops"),
+            ),
+        ),
+        (
             "Decisions",
             (
                 line("Replicas", 'max by (service, which) (pilotfish_scaling_replicas{service=~"$service"})', "{{service}} {{which}}"),

@@ -17,6 +17,7 @@ from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.insights.reports import insights_of, service_of
 from agent.coordinator.insights.restart import RestartError, preflight, restart
 from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.record import AgentRecord
 from agent.coordinator.store.interfaces import Term
 from agent.core.anomaly.observations import Prediction
 from agent.core.failure.budget import HOUR_S, Phase, Recovery, Replica, objection
@@ -27,8 +28,12 @@ KEEP: Final = 200
 STEP_S: Final = 2.0
 RECONSIDER_STEPS: Final = 10
 """A dry run or a blocked recovery is reconsidered this rarely, which bounds audit records and calls to Kubernetes."""
-Group = tuple[str, str]
-"""(service, region)"""
+Group = tuple[str, str, str]
+"""(service, region, namespace): the replicas that can take over from each other."""
+
+
+def _group(record: AgentRecord) -> Group:
+    return service_of(record), record.region, insights_of(record).namespace
 
 
 def _key(recovery: Recovery) -> str:
@@ -64,7 +69,7 @@ class RecoveryPart(Part):
         self._considered_at = {key: at for key, at in self._considered_at.items() if now - at < RECONSIDER_STEPS * self._step_s}
         skipped = self._considered_at.keys() | {recovery.instance for recovery in self._recoveries.values() if recovery.running}
         found = [
-            (record.id, (service_of(record), record.region), prediction)
+            (record.id, _group(record), prediction)
             for record in self.context.fleet.agents.values()
             if record.state == "alive" and "insights" in record.sections and record.instance not in skipped
             for prediction in insights_of(record).predictions
@@ -77,7 +82,7 @@ class RecoveryPart(Part):
         replicas = []
         for record in self.context.fleet.agents.values():
             gone = record.state == "left" or (record.state == "dead" and self.context.now() - record.heard_at > self._config.timeout)
-            if not gone and (service_of(record), record.region) == group:
+            if not gone and service_of(record) == group[0] and _group(record) == group:
                 available = record.state == "alive" and not record.draining and bool(record.sections.get("state", {}).get("ready"))
                 replicas.append(Replica(record.id, record.instance, available, insights_of(record)))
         return replicas
@@ -116,7 +121,7 @@ class RecoveryPart(Part):
     def _objection(self, candidate: Replica, group: Group) -> str:
         if not group[0]:
             return "the agent belongs to no service; set control.service"
-        history = [recovery for recovery in self._recoveries.values() if (recovery.service, recovery.region) == group]
+        history = [recovery for recovery in self._recoveries.values() if recovery.group == group]
         return objection(candidate, self._replicas(group), history, self._config, self.context.wall())
 
     async def _advance(self, recovery: Recovery, term: Term) -> None:
@@ -144,7 +149,7 @@ class RecoveryPart(Part):
 
     def _replaced(self, recovery: Recovery) -> bool:
         """An agent that the kubelet restarted inside the evicted pod is not a replacement."""
-        ready = [one for one in self._replicas((recovery.service, recovery.region)) if one.available]
+        ready = [one for one in self._replicas(recovery.group) if one.available]
         agents = self.context.fleet.agents
         stale = sum(one.agent == recovery.agent and agents[one.agent].started_at < recovery.restarted_at for one in ready)
         return len(ready) - (stale if recovery.pod_uid else 0) >= recovery.replicas

@@ -1,7 +1,7 @@
 """Builds the service map from observed traffic and groups related symptoms into incidents. Runs for one agent or a whole fleet."""
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -60,7 +60,7 @@ class Analyzer:
     def open(self) -> list[Incident]:
         return [incident for incident in self.incidents if incident.ended_at is None]
 
-    def step(self, at: float, observations: Iterable[Observation]) -> list[Incident]:
+    def step(self, at: float, observations: Sequence[Observation]) -> list[Incident]:
         """Analyze one interval and return the incidents that it opened."""
         services, edges = self._meter.read(observations)
         self._map(at, edges)

@@ -1,6 +1,6 @@
 """The `insights` report section, and the per-service totals that the analysis derives from agent reports."""
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -83,17 +83,20 @@ class TrafficMeter:
     def __init__(self) -> None:
         self._previous: dict[tuple[str, int], dict[str, ServiceReport]] = {}
 
-    def read(self, observations: Iterable[Observation]) -> tuple[dict[str, Traffic], dict[tuple[str, str], Traffic]]:
+    def read(self, observations: Sequence[Observation]) -> tuple[dict[str, Traffic], dict[tuple[str, str], Traffic]]:
         """Callers' measurements win over a service's own ingress, because they include requests that never arrived."""
         inbound: dict[str, Traffic] = {}
         outbound: dict[str, Traffic] = {}
         edges: dict[tuple[str, str], Traffic] = {}
         previous, self._previous = self._previous, {}
+        # Kubernetes discovery names a callee `service.namespace:port`, and an injected agent is named `pod.namespace`.
+        aliases = {f"{one.service}.{one.agent.rpartition('.')[2]}": one.service for one in observations if one.service}
         for one in observations:
             self._previous[one.agent, one.instance] = one.calls
-            for callee, report in one.calls.items():
-                before = previous.get((one.agent, one.instance), {}).get(callee, report)
-                if report.requests and callee == INGRESS:
+            for called, report in one.calls.items():
+                callee = aliases.get(called.rpartition(":")[0], called)
+                before = previous.get((one.agent, one.instance), {}).get(called, report)
+                if report.requests and called == INGRESS:
                     inbound.setdefault(one.service or one.agent, Traffic()).add(report, before)
                 elif report.requests:
                     outbound.setdefault(callee, Traffic()).add(report, before)

@@ -39,6 +39,10 @@ class Recovery(Struct, frozen=True, kw_only=True):
     reason: str = ""
 
     @property
+    def group(self) -> tuple[str, str, str]:
+        return self.service, self.region, self.namespace
+
+    @property
     def running(self) -> bool:
         return self.phase in ("draining", "restarting", "replacing")
 

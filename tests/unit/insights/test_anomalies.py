@@ -86,6 +86,13 @@ def test_a_blip_is_no_incident_and_a_lasting_change_becomes_normal():
     assert len(fleet.analyzer.incidents) == 1
 
 
+def test_discovered_names_join_the_map():
+    analyzer, report = Analyzer(), ServiceReport(requests=1, requests_per_s=1)
+    calls = {"web": "api.shop:80", "api": "db.shop:80"}
+    analyzer.step(0, [Observation(f"{name}-1.shop", 1, name, {callee: report}, InsightsReport()) for name, callee in calls.items()])
+    assert analyzer.edges.keys() == {("web", "api"), ("api", "db.shop:80")}
+
+
 def replicas(*reports):
     return [Observation(str(index), 1, "api", {}, report) for index, report in enumerate(reports)]
 

@@ -38,7 +38,7 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ $name }}
-      automountServiceAccountToken: {{ not (empty $c.scaling.namespaces) }}
+      automountServiceAccountToken: {{ not (empty (or $c.scaling.namespaces ($c.recovery).namespaces)) }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
@@ -154,6 +154,28 @@ metadata:
   namespace: {{ . }}
   labels: {{- include "pilotfish.labels" $ | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-scaling }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }
+{{- end }}
+{{- range include "pilotfish.liveNamespaces" (list . ($c.recovery).namespaces) | fromJsonArray }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-recovery
+  namespace: {{ . }}
+  labels: {{- include "pilotfish.labels" $ | nindent 4 }}
+rules:
+  - { apiGroups: [""], resources: [pods], verbs: [get] }
+  - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-recovery
+  namespace: {{ . }}
+  labels: {{- include "pilotfish.labels" $ | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-recovery }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }
 {{- end }}
