@@ -136,7 +136,7 @@ class RecoveryPart(Part):
                 await self._save(recovery, "restarting", term)
             elif not record.draining:
                 with suppress(AgentCommandError):  # repeated at the next step
-                    await context.fleet.order(recovery.agent, "drain", {})
+                    await context.fleet.order(recovery.agent, "retire", {"delay": str(self._config.shift_delay)})
         elif recovery.phase == "restarting" and term.stands():
             try:
                 await restart(context.config, recovery, context.wall())

@@ -65,5 +65,7 @@ class RecoveryConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Recoveries of a service in one region per hour."""
     utilization_max: Share = 0.8
     """No replica is drained if the others would then average more than this share of their capacity."""
+    shift_delay: Duration = 10.0
+    """How long an instance keeps serving after it reports not ready, so that load balancers can stop sending to it."""
     timeout: Duration = 300.0
     """A recovery fails if no replacement is ready within this time. A failure stops the service's recoveries for an hour."""

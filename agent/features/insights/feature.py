@@ -54,8 +54,14 @@ class InsightsFeature(Feature):
             from agent.control.models import ModelClient
 
             self._predictions.client = ModelClient(control, FAILURE_MODEL)
+            control.orders["retire"] = self._retire
             control.report("insights", lambda: self._latest.insights)
         self.agent.tasks.append(self.agent.loop.create_task(self._run()))
+
+    def _retire(self, arguments: dict[str, str]) -> None:
+        """Stop attracting traffic now, and drain once callers have had time to notice. Safe to repeat."""
+        self.agent.loop.call_later(float(arguments["delay"]), self.agent.shutdown.set)
+        self.agent.withdraw()
 
     async def _run(self) -> None:
         loop = self.agent.loop

@@ -69,7 +69,7 @@ def test_eviction_honours_the_pod_budget_and_survives_a_new_term(tmp_path):
     with ExitStack() as stack:
         api = stack.enter_context(Upstream(kubernetes))
         scaling = {"kubernetes": {"server": f"http://{api.address}", "token_file": str(tmp_path / "token")}}
-        head = stack.enter_context(CoordinatorProcess({**FAST, "recovery": {"mode": "evict"}, "scaling": scaling}))
+        head = stack.enter_context(CoordinatorProcess({**FAST, "recovery": {"mode": "evict", "shift_delay": 0}, "scaling": scaling}))
         replica(stack, head, "b")
         failing = replica(stack, head, "a", pool=20)
         reaches(head, "blocked", "disruption budget")
@@ -90,7 +90,7 @@ def test_a_leaking_instance_is_replaced_without_a_failed_request(tmp_path):
     (tmp_path / "secret").write_bytes(secret)
     with ExitStack() as stack:
         hook = stack.enter_context(Upstream())
-        recovery = {"mode": "webhook", "webhook": f"http://{hook.address}/restart"}
+        recovery = {"mode": "webhook", "webhook": f"http://{hook.address}/restart", "shift_delay": "3s"}
         section = {"insights": FAST["insights"], "recovery": recovery, "scaling": {"webhook_secret_file": str(tmp_path / "secret")}}
         head = stack.enter_context(CoordinatorProcess(section))
         mesh = stack.push(Mesh("client", "b", "a", "c"))
@@ -105,7 +105,6 @@ def test_a_leaking_instance_is_replaced_without_a_failed_request(tmp_path):
                 "listen": {"ingress": ingress},
                 "application": {"endpoints": [f"127.0.0.1:{port}"]},
                 "announce": [{"service": "shop", "address": ingress, "health": {"interval": "500ms", "timeout": "10s"}}],
-                "drain": {"delay": "2s"},
                 "control": control(head),
                 "insights": {"interval": interval, "memory_limit": "80MiB", "metrics_url": f"http://127.0.0.1:{port}/metrics"},
             }
