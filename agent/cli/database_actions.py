@@ -1,0 +1,185 @@
+"""Runs the actions of `pilotfish database` and prints their results."""
+
+import sys
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from rich.filesize import decimal
+from rich.progress import Progress as ProgressBar
+
+from agent.core.sql import plan as kinds
+from agent.core.sql.errors import SqlError
+from agent.core.sql.planner import plan_statement
+from agent.core.sql.rewrite import cross_shard_read
+from agent.core.sql.shard_map import Move
+from agent.database.admin import layout, operations
+from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server
+from agent.database.admin.importer import import_database
+from agent.database.admin.moves import Progress
+from agent.database.admin.status import read_status
+from agent.database.config import DatabaseConfig
+from agent.database.transaction import multi_shard_write
+from agent.runtime.postgres.url import parse_url
+
+
+def run_action(config: DatabaseConfig, args: Namespace) -> int:
+    read_only = args.action in ("explain", "status")
+    cluster = Cluster(config, exclusive=not read_only, preempt=args.action == "abort")
+    started = False
+    try:
+        with cluster:
+            started = not read_only
+            return _dispatch(cluster, args)
+    except SqlError as error:
+        print(f"error {error.sqlstate}: {error.message}" + (f"\nhint: {error.hint}" if error.hint else ""), file=sys.stderr)
+    except FAILURES as error:
+        print(f"error: {error}", file=sys.stderr)
+    except KeyboardInterrupt:
+        print("interrupted", file=sys.stderr)
+    if started and cluster.map.step:
+        operations.recover_after_failure(config)
+        print("Continue with `pilotfish database resume`, or cancel with `pilotfish database abort`.", file=sys.stderr)
+    return 1
+
+
+def _dispatch(cluster: Cluster, args: Namespace) -> int:
+    match args.action:
+        case "status":
+            return _status(cluster, args.json)
+        case "explain":
+            _explain(cluster, args.sql, args.parameters)
+        case "init":
+            operations.init(cluster, _read_script(args.schema), args.buckets)
+            for name, table in cluster.map.schema.tables.items():
+                place = f"sharded by {table.key}" if table.key else "on every shard" if table.reference else f"on shard {cluster.map.home}"
+                print(f"{name}: {place}")
+            print(f"initialized {len(cluster.map.shards)} shard(s) with {len(cluster.map.owners)} buckets")
+        case "migrate":
+            for path, script in [(path, _read_script(path)) for path in args.files]:
+                print(f"{path}: {'applied' if operations.migrate(cluster, path.name, script) else 'already applied'}")
+        case "import":
+            _import(cluster, args.source)
+        case "resume":
+            with _progress_bar(cluster.map.moves) as progress:
+                operations.resume(cluster, progress)
+            print("nothing is pending")
+        case "abort":
+            operations.abort(cluster)
+            print("nothing is pending")
+        case "relink":
+            operations.recover(cluster)
+            operations.update_addresses(cluster)
+            print("updated the shards' addresses and credentials")
+        case _:
+            _move(cluster, args)
+    return 0
+
+
+def _read_script(path: Path) -> str:
+    try:
+        data = path.read_bytes()
+        return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig").replace("\r\n", "\n")
+    except (OSError, UnicodeDecodeError) as error:
+        raise AdminError(f"cannot read {path}: {error}") from None
+
+
+def _import(cluster: Cluster, source_url: str) -> None:
+    try:
+        url = parse_url(source_url)
+    except ValueError as error:
+        raise AdminError(f"source: {error}") from None
+    with closing(Server("the source", url)) as source:
+        import_database(cluster, source, lambda name, rows: print(f"{name}: {rows} rows verified", flush=True))
+    print("import complete")
+
+
+def _describe(move: Move) -> str:
+    return f"{move.source} -> {move.target}: buckets {', '.join(map(str, move.buckets))}"
+
+
+@contextmanager
+def _progress_bar(moves: Sequence[Move]) -> Iterator[Progress]:
+    with ProgressBar(transient=True, disable=not sys.stdout.isatty()) as bar:
+        task = bar.add_task("", total=sum(len(move.buckets) for move in moves))
+
+        def progress(move: Move, step: str) -> None:
+            bar.update(task, description=f"{move.source} -> {move.target}: {step}", advance=len(move.buckets) * (step == "done"))
+            if step == "done":
+                print(f"moved and verified {_describe(move)}", flush=True)
+
+        yield progress
+
+
+def _move(cluster: Cluster, args: Namespace) -> None:
+    operations.require_settled(cluster)
+    start = partial(operations.start_moves, cluster)
+    match args.action:
+        case "add":
+            moves, start = operations.plan_add(cluster, args.shard), partial(operations.start_add, cluster, args.shard)
+        case "drain":
+            moves, start = operations.plan_drain(cluster, args.shard), partial(operations.start_drain, cluster, args.shard)
+        case "move":
+            moves = operations.plan_move(cluster, args.buckets, args.to)
+        case _:
+            moves = read_status(cluster).proposed
+    print("plan:" if moves else "nothing to move")
+    for move in moves:
+        partitions = [layout.partition(table, bucket) for table in layout.sharded_tables(cluster.map) for bucket in move.buckets]
+        size = cluster[move.source].value("SELECT sum(pg_total_relation_size(name)) FROM unnest(%s::regclass[]) name", partitions)
+        print(f"  {_describe(move)} ({decimal(int(size or 0))})", flush=True)
+    if not args.apply if args.action == "rebalance" else args.dry_run:
+        print("dry run: nothing was moved")
+        return
+    start(moves)
+    with _progress_bar(moves) as progress:
+        operations.run_pending(cluster, progress)
+    if args.action == "drain":
+        print(f"shard {args.shard} {'keeps the unsharded tables' if args.shard == cluster.map.home else 'is no longer used'}")
+
+
+def _status(cluster: Cluster, as_json: bool) -> int:
+    status = read_status(cluster)
+    if as_json:
+        print(msgspec.json.encode(status).decode())
+    else:
+        print(f"{'SHARD':<16} {'STATE':<20} {'BUCKETS':>7} {'SIZE':>10} {'STATEMENTS/S':>13}")
+        for shard in status.shards:
+            state = ("up" if shard.up else "down") + ", home" * shard.home + ", draining" * shard.draining
+            size = decimal(shard.size_bytes) if shard.up else "-"
+            print(f"{shard.name:<16} {state:<20} {shard.buckets:>7} {size:>10} {shard.statements_per_s:>13}")
+        notes = [
+            *(f"hot bucket {bucket}: {rate}/s" for bucket, rate in status.hot_buckets.items()),
+            *(f"hot key {key!r}: {rate}/s" for key, rate in status.hot_keys.items()),
+            *(f"pending {_describe(move)}" for move in status.moves),
+            *(f"proposed {_describe(move)}" for move in status.proposed),
+            *([f"an operation is running or was interrupted (step: {status.step or 'none'})"] if status.unfinished else []),
+            *(["an import has not finished"] if cluster.map.importing else []),
+        ]
+        print("".join(f"{note}\n" for note in notes), end="")
+    return 0 if all(shard.up for shard in status.shards) else 1
+
+
+def _explain(cluster: Cluster, text: str, parameters: list[str]) -> None:
+    cluster.require_initialized()
+    shard_map, sql, arguments = cluster.map, text.encode(errors="surrogateescape"), kinds.Arguments()
+    arguments.values = [value.encode(errors="surrogateescape") for value in parameters]
+    plan = plan_statement(sql, shard_map)
+    shard = plan.route(arguments, shard_map.owners, shard_map.home)
+    if missing := sorted({key.index + 1 for key in plan.keys if key.index >= len(parameters) and not plan.all_buckets}):
+        print(f"route: chosen by {', '.join(f'${number}' for number in missing)}")
+    elif plan.kind == kinds.COPY_IN and plan.all_buckets:
+        print("route: the shard of the first row")
+    elif shard == kinds.ANY_SHARD:
+        print("route: any shard" if plan.kind <= kinds.DECLARE else "route: the shards of the transaction")
+    elif shard != kinds.MANY_SHARDS:
+        print(f"route: shard {shard}" + (f", bucket {arguments.bucket}" if len(set(plan.keys)) == 1 and arguments.bucket >= 0 else ""))
+    elif plan.writes:
+        raise multi_shard_write(plan)
+    else:
+        read = cross_shard_read(plan.replacement or sql, shard_map)
+        print(f"route: cross-shard read ({read.strategy})")
+        print(f"buckets: all {len(shard_map.owners)}. {plan.key_hint}" if plan.all_buckets else "buckets: those of the given keys")

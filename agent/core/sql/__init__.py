@@ -1,0 +1,1 @@
+"""Routing decisions for sharded PostgreSQL. PostgreSQL's own parser reads the SQL."""

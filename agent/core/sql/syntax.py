@@ -1,0 +1,130 @@
+"""Guards PostgreSQL's parser against oversized input, and reads its syntax trees."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+import postgast
+from google.protobuf.message import DecodeError, Message
+from postgast import pg_query_pb2 as pg
+
+from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
+
+STATEMENT_BYTES_MAX: Final = 1024 * 1024
+_CHAIN_MAX: Final = 1000
+T = TypeVar("T")
+
+
+def _too_complex() -> SqlError:
+    return SqlError("54001", "the statement is nested too deeply", "Keep expressions and joins within 40 levels.")
+
+
+@dataclass(slots=True)
+class _Bracket:
+    """An upper bound on the tree depth inside one pair of brackets."""
+
+    closer: bytes
+    joins: int = 0
+    run: int = 0
+    longest_run: int = 0
+    deepest_child: int = 0
+    in_between: bool = False
+
+    @property
+    def depth(self) -> int:
+        return self.joins + self.longest_run + self.deepest_child
+
+
+def _check_depth(sql: bytes) -> None:
+    """libpg_query overflows the C stack on long operator chains, so bound the depth from the tokens first."""
+    closers = {b"(": b")", b"[": b"]", b"case": b"end"}
+    stack = [_Bracket(b"")]
+    previous = b""
+    for token in postgast.scan(sql.decode()).tokens:
+        if token.token in (pg.SQL_COMMENT, pg.C_COMMENT):
+            continue
+        word = b"label" if token.keyword_kind and previous in (b".", b"as") else sql[token.start : token.end].lower()
+        previous, top = word, stack[-1]
+        if word in closers:
+            stack.append(_Bracket(closers[word]))
+        elif word == top.closer and len(stack) > 1:
+            stack.pop()
+            stack[-1].deepest_child = max(stack[-1].deepest_child, top.depth + 1)
+        elif word in (b"union", b"intersect", b"except", b"join"):
+            top.joins += 1
+        elif word in (b",", b";", b"or", b"when") or (word == b"and" and not top.in_between):
+            top.run = 0
+        else:
+            top.in_between = word == b"between" or (top.in_between and word != b"and")
+            top.run += 1
+            top.longest_run = max(top.longest_run, top.run)
+        if len(stack) > 100 or stack[-1].depth > _CHAIN_MAX:
+            raise _too_complex()
+
+
+def parse(sql: bytes) -> pg.ParseResult:
+    if len(sql) > STATEMENT_BYTES_MAX:
+        raise SqlError(LIMIT_EXCEEDED, "the SQL text exceeds 1 MiB", "Send large values as parameters or with COPY.")
+    if b"\0" in sql:
+        raise SqlError("22021", "the SQL text contains a NUL byte")
+    try:
+        if len(sql) > _CHAIN_MAX:
+            _check_depth(sql)
+        return postgast.parse(sql.decode())
+    except UnicodeDecodeError:
+        raise SqlError("22021", 'invalid byte sequence for encoding "UTF8"') from None
+    except postgast.PgQueryError as error:
+        raise SqlError("42601", error.message, fields={"P": str(error.cursorpos)}) from None
+    except DecodeError:
+        raise _too_complex() from None
+
+
+def split(sql: bytes) -> list[bytes]:
+    return [sql[raw.stmt_location : raw.stmt_location + raw.stmt_len if raw.stmt_len else None] for raw in parse(sql).stmts]
+
+
+def deparse(tree: pg.ParseResult) -> bytes:
+    """The SQL for a tree, verified by parsing it again. Clears the tree's source positions."""
+    sql = postgast.deparse(tree).encode()
+    again = parse(sql)
+    for node in (*walk(tree), *walk(again)):
+        for field, _ in node.ListFields():
+            if field.name.endswith(("location", "stmt_len", "list_start", "list_end")):
+                node.ClearField(field.name)
+    if tree != again:
+        raise unsupported("the router cannot rewrite this statement exactly", "Simplify its expressions.")
+    return sql
+
+
+def select(sql: str) -> pg.SelectStmt:
+    return parse(sql.encode()).stmts[0].stmt.select_stmt
+
+
+def expression(sql: str) -> pg.Node:
+    return select(f"SELECT {sql}").target_list[0].res_target.val
+
+
+def kind_of(node: pg.Node) -> str:
+    return node.WhichOneof("node") or ""
+
+
+def names(nodes: Iterable[pg.Node]) -> list[str]:
+    """The parts of a dotted name. A star is an empty string."""
+    return [node.string.sval for node in nodes]
+
+
+def children(node: Message, skip: tuple[str, ...] = ()) -> Iterator[Message]:
+    for field, value in node.ListFields():
+        if field.message_type is not None and field.name not in skip:
+            yield from (value,) if isinstance(value, Message) else value
+
+
+def walk(node: Message) -> Iterator[Message]:
+    stack = [node]
+    while stack:
+        yield (current := stack.pop())
+        stack.extend(children(current))
+
+
+def find(node: Message, kind: type[T]) -> list[T]:
+    return [found for found in walk(node) if isinstance(found, kind)]

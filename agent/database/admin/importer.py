@@ -1,0 +1,88 @@
+"""Copies an unsharded database into empty shards. Routers refuse statements until the copy is complete and verified."""
+
+from collections.abc import Callable
+
+from agent.core.sql.hashing import bucket_sql
+from agent.core.sql.quoting import identifier
+from agent.core.sql.shard_map import Table
+from agent.database.admin import layout
+from agent.database.admin.cluster import AdminError, Cluster, Server, transactions
+from agent.database.admin.fence import refresh_routers
+from agent.database.admin.inspection import USER_RELATIONS, read_tables
+from agent.database.admin.operations import recover, require_settled
+
+
+def import_database(cluster: Cluster, source: Server, imported: Callable[[str, int], None]) -> None:
+    """`imported` receives each verified table's name and row count."""
+    (recover if cluster.map.importing else require_settled)(cluster)
+    servers = cluster.servers()
+    tables = _matching_tables(cluster, source)
+    if not cluster.map.importing:
+        _require_empty(cluster, tables)
+        cluster.publish(importing=True)
+        refresh_routers(cluster)
+        try:
+            _require_empty(cluster, tables)  # a router may have written meanwhile
+        except AdminError:
+            cluster.publish(importing=False)
+            raise
+    else:
+        refresh_routers(cluster)
+    relations = ", ".join(identifier("public", name) for name in tables)
+    with transactions(servers, lock_timeout_s=60):
+        for server in servers:
+            server.run(f"SET LOCAL session_replication_role = replica; TRUNCATE {relations}")  # no triggers, and any table order
+            for name, table in tables.items():
+                if table.key:
+                    bucket = bucket_sql(identifier(table.key), table.family, len(cluster.map.owners))
+                    server.copy_from(source, name, table, f"{bucket} = ANY (ARRAY{cluster.map.buckets_of(server.name)}::int[])")
+                elif table.reference or server is servers[0]:
+                    server.copy_from(source, name, table)
+        for name, table in tables.items():
+            imported(name, _verify(servers, source, name, table))
+        _continue_sequences(cluster, source)
+    for server in servers:
+        server.run(f"ANALYZE {relations}")
+    cluster.publish(importing=False)
+
+
+def _matching_tables(cluster: Cluster, source: Server) -> dict[str, Table]:
+    if source.value("SELECT to_regnamespace('pilotfish_data')"):
+        raise AdminError("the source is itself a shard")
+    stored = f"SELECT nspname, relname FROM {USER_RELATIONS} WHERE relkind IN ('r', 'p') AND NOT relispartition"
+    own, theirs = set(cluster[cluster.map.home].run(stored)), set(source.run(stored))
+    tables = {name: table for name, table in cluster.map.schema.tables.items() if ("public", name) in own}
+    source_tables = read_tables(source, {})
+    different = [".".join(name) for name in own ^ theirs] or [name for name in tables if tables[name].columns != source_tables[name].columns]
+    different += layout.sequences(cluster[cluster.map.home]).keys() - layout.sequences(source).keys()
+    if different or not tables:
+        raise AdminError(f"the source and the shards need the same tables, columns and sequences: {', '.join(sorted(different))}")
+    return tables
+
+
+def _require_empty(cluster: Cluster, tables: dict[str, Table]) -> None:
+    for server in cluster.servers():
+        for name in tables:
+            if server.run(f"SELECT 1 FROM {identifier('public', name)} LIMIT 1"):
+                raise AdminError(f"table {name} already has rows on shard {server.name}; an import needs empty tables")
+
+
+def _verify(servers: list[Server], source: Server, name: str, table: Table) -> int:
+    relation = identifier("public", name)
+    expected = source.checksum(relation, table)
+    copies = [server.checksum(relation, table) for server in servers]
+    if not table.reference:
+        copies = [(sum(count for count, _ in copies), sum(total for _, total in copies))]
+    if any(copy != expected for copy in copies):
+        raise AdminError(f"table {name} differs from the source; stop writes to the source and import again")
+    return expected[0]
+
+
+def _continue_sequences(cluster: Cluster, source: Server) -> None:
+    for server in cluster.servers():
+        interleaved = layout.interleaved_sequences(server, cluster.map)
+        for sequence in layout.sequences(server):
+            if sequence in interleaved:
+                layout.restart_sequence(server, cluster.map, sequence, layout.next_value(source, sequence))
+            else:
+                server.run("SELECT setval(%s, %s, %s)", sequence, *source.run(f"SELECT last_value, is_called FROM {sequence}")[0])

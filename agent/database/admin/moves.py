@@ -1,0 +1,224 @@
+"""Moves buckets by logical replication.
+
+The commit point is one transaction on the source, which retires its partitions and stores the new map. Recovery never continues a
+half-finished move: `clean_up` removes whatever the map does not assign, and an uncommitted move starts again.
+"""
+
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+import psycopg
+from msgspec.structs import replace
+
+from agent.core.sql.quoting import identifier, literal
+from agent.core.sql.shard_map import DATA_SCHEMA, Move, ShardMap, partition_name
+from agent.database.admin import layout
+from agent.database.admin.cluster import AdminError, Cluster, Server, conninfo, with_short_locks
+from agent.database.admin.fence import run_fenced, wait_briefly
+
+Progress = Callable[[Move, str], None]
+"""Called before each step of a move, and with "done"."""
+_RETIRED_SCHEMA: Final = "pilotfish_retired"
+_STALL_S: Final = 60.0
+
+
+def _replication_name(shard_map: ShardMap) -> str:
+    """Of the publication, slot and subscription."""
+    return f"pilotfish_{shard_map.id}"
+
+
+def preflight(source: Server, target: Server) -> None:
+    def free(setting: str, used: str) -> str:
+        return f"current_setting('{setting}')::int - (SELECT count(*) FROM {used})"
+
+    checks = (
+        (source, "wal_level = logical", "current_setting('wal_level') = 'logical'"),
+        (source, "3 free replication slots", free("max_replication_slots", "pg_replication_slots") + " >= 3"),
+        (source, "3 free WAL senders", free("max_wal_senders", "pg_stat_replication") + " >= 3"),
+        (target, "2 free replication workers", free("max_logical_replication_workers", "pg_stat_subscription WHERE pid > 0") + " >= 2"),
+    )
+    if problems := [f"shard {server.name} needs {need}" for server, need, test in checks if not server.value(f"SELECT {test}")]:
+        raise AdminError("\n".join(problems))
+
+
+class Mover:
+    """Runs the first pending move."""
+
+    def __init__(self, cluster: Cluster, progress: Progress) -> None:
+        self._cluster = cluster
+        self._move = move = cluster.map.moves[0]
+        self._progress = partial(progress, move)
+        self._source, self._target = cluster[move.source], cluster[move.target]
+        self._name = _replication_name(cluster.map)
+        self._partitions = {
+            layout.partition(name, bucket): table
+            for name, table in cluster.map.schema.tables.items()
+            for bucket in move.buckets
+            if table.key
+        }
+
+    def run(self) -> None:
+        cluster = self._cluster
+        preflight(self._source, self._target)
+        self._begin_step("prepare")
+        self._subscribe()
+        self._begin_step("copy")
+        syncing = "SELECT 1 FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid WHERE subname = %s AND srsubstate <> 'r'"
+        self._await_replication(lambda: not self._target.run(syncing, self._name))
+        for name in self._partitions:
+            self._target.run(f"ANALYZE {name}")
+        self._begin_step("verify", fencing=True)
+        pause_s = self._verify()
+        self._begin_step("switch", fencing=True)
+        pause_s = max(pause_s, self._switch())
+        self._begin_step("clean up", last_pause_s=round(pause_s, 4))
+        clean_up(cluster)
+        self._progress("done")
+
+    def _begin_step(self, step: str, fencing: bool = False, **changes: object) -> None:
+        self._cluster.publish(step=step, fencing=fencing, **changes)
+        self._progress(step)
+
+    def _subscribe(self) -> None:
+        source, target, name = self._source, self._target, identifier(self._name)
+        for bucket in self._move.buckets:
+            with_short_locks([target], partial(layout.create_partitions, target, self._cluster.map, [bucket]))
+        source.run(f"CREATE PUBLICATION {name} FOR TABLE {', '.join(['pilotfish.markers', *self._partitions])}")
+        # Creating the slot inside CREATE SUBSCRIPTION would hang if both shards share a server.
+        source.run("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", self._name)
+        target.run(
+            f"CREATE SUBSCRIPTION {name} CONNECTION {literal(conninfo(source.url))} PUBLICATION {name} "
+            "WITH (create_slot = false, synchronous_commit = on, streaming = off, disable_on_error = true)"
+        )
+
+    def _await_replication(self, condition: Callable[[], object]) -> None:
+        state = "SELECT subenabled, EXISTS (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND pid > 0) FROM pg_subscription s"
+        running_at, delay_s = time.monotonic(), 0.002
+        while not condition():
+            self._send_marker()  # idle replication workers advance only once a second
+            [(enabled, running)] = self._target.run(f"{state} WHERE subname = %s", self._name) or [(False, False)]
+            running_at = time.monotonic() if running else running_at
+            if not enabled or time.monotonic() > running_at + _STALL_S:
+                raise AdminError(f"replication to shard {self._target.name} stopped; its server log has the reason")
+            time.sleep(delay_s := min(delay_s * 1.2, 0.5))
+
+    def _send_marker(self, source: Server | None = None) -> Callable[[], object]:
+        """Returns a test for whether the target has everything that the source has committed so far."""
+        marker = secrets.token_hex(16)
+        (source or self._source).run(f"SET LOCAL synchronous_commit = local; INSERT INTO pilotfish.markers VALUES ({literal(marker)})")
+        return lambda: self._target.run("SELECT 1 FROM pilotfish.markers WHERE id = %s", marker)
+
+    def _while_identical(self, work: Callable[[], None]) -> float:
+        """Run `work` during a pause in which the target has caught up. Returns the length of the pause."""
+        with closing(Server(self._source.name, self._source.url)) as outside_transaction:
+
+            def paused(wait_s: float) -> None:
+                if self._partitions:  # also exclude writers that bypass the routers
+                    self._source.run(f"LOCK {', '.join(self._partitions)} IN SHARE MODE")
+                wait_briefly(self._send_marker(outside_transaction), wait_s)
+                work()
+
+            return run_fenced(self._cluster, paused, self._source.name, lambda: self._await_replication(self._send_marker()))
+
+    def _verify(self) -> float:
+        """Take both snapshots during a pause, and compare them afterwards."""
+        source, target = self._source, self._target
+        with closing(Server(source.name, source.url)) as original, closing(Server(target.name, target.url)) as copy:
+
+            def take_snapshots() -> None:
+                for server in (original, copy):
+                    server.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+
+            pause_s = self._while_identical(take_snapshots)
+            self._cluster.publish(fencing=False)
+            for name, table in self._partitions.items():
+                if original.checksum(name, table) != copy.checksum(name, table):
+                    raise AdminError(f"verification failed: {name} differs between shards {source.name} and {target.name}")
+        return pause_s
+
+    def _switch(self) -> float:
+        cluster, move, old = self._cluster, self._move, self._cluster.map
+        switched = cluster.next_map(
+            owners=tuple(move.target if bucket in move.buckets else owner for bucket, owner in enumerate(old.owners)),
+            shards=old.shards | {move.target: replace(old.shards[move.target], min_version=old.version)},
+            moves=old.moves[1:],
+            buckets_moved=old.buckets_moved + len(move.buckets),
+        )
+
+        def commit() -> None:
+            self._source.run("".join(f"ALTER TABLE {name} SET SCHEMA {_RETIRED_SCHEMA};" for name in self._partitions))
+            for server in cluster.servers():
+                layout.point_at_owners(server, switched, move.buckets)
+                server.store_map(switched)
+            self._progress("commit")
+
+        pause_s = self._while_identical(commit)
+        cluster.map = switched
+        return pause_s
+
+
+def clean_up(cluster: Cluster) -> None:
+    """Remove all replication objects, and the partitions that a shard does not own."""
+    name = _replication_name(cluster.map)
+    for server in cluster.servers():
+        # The slots of the initial copy are named after the subscription's OID, so they must go first.
+        query = """SELECT format('^pg_%%s_sync_[0-9]+_%%s$', s.oid, system_identifier) FROM pg_control_system(), pg_subscription s
+            JOIN pg_database d ON d.oid = subdbid WHERE subname = %s AND datname = current_database()"""
+        for sync_slots in server.column(query, name):
+            server.run(f"ALTER SUBSCRIPTION {identifier(name)} DISABLE")
+            workers = "SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = %s AND pid > 0"
+            _repeat_while_rows(server, workers, name)
+            _drop_slots(cluster, sync_slots)
+            server.run(f"ALTER SUBSCRIPTION {identifier(name)} SET (slot_name = NONE)")
+            server.run(f"DROP SUBSCRIPTION {identifier(name)}")
+    _drop_slots(cluster, f"^{name}$")
+    for server in cluster.servers():
+        server.run(f"DROP PUBLICATION IF EXISTS {identifier(name)}; DELETE FROM pilotfish.markers")
+        _drop_unowned_partitions(server, cluster.map)
+    cluster.publish(step="", fencing=False)
+
+
+def _repeat_while_rows(server: Server, sql: str, parameter: str) -> None:
+    deadline = time.monotonic() + _STALL_S
+    while time.monotonic() < deadline:
+        with suppress(psycopg.errors.ObjectInUse, psycopg.errors.UndefinedObject):
+            if not server.run(sql, parameter):
+                return
+        time.sleep(0.01)
+    raise AdminError(f"replication on shard {server.name} does not stop")
+
+
+def _drop_slots(cluster: Cluster, pattern: str) -> None:
+    drop = """SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+        FROM pg_replication_slots WHERE slot_name ~ %s AND database = current_database()"""
+    for server in cluster.servers():
+        _repeat_while_rows(server, drop, pattern)
+
+
+def _drop_unowned_partitions(server: Server, shard_map: ShardMap) -> None:
+    schemas = dict(server.run("SELECT tablename, schemaname FROM pg_tables WHERE schemaname IN (%s, %s)", DATA_SCHEMA, _RETIRED_SCHEMA))
+    for bucket, owner in enumerate(shard_map.owners):
+        found = {table: schemas.get(partition_name(table, bucket)) for table in layout.sharded_tables(shard_map)}
+        partitions = {identifier("public", table): layout.partition(table, bucket, schema) for table, schema in found.items() if schema}
+        if partitions and owner != server.name:
+            with_short_locks([server], partial(_drop_partitions, server, partitions))
+
+
+def _drop_partitions(server: Server, partitions: dict[str, str]) -> None:
+    """Drop one bucket's partitions, given by parent. Foreign keys between them decide the order."""
+    server.run("LOCK pilotfish.map")  # waits, on replicas, for reads that started under an older map
+    remaining = dict(partitions)
+    while count := len(remaining):
+        for parent, name in list(remaining.items()):
+            with suppress(psycopg.errors.ForeignKeyViolation), server.connection.transaction():
+                server.run(f"ALTER TABLE {parent} DETACH PARTITION {name}; DROP TABLE {name}")
+                del remaining[parent]
+        if len(remaining) == count:  # the rows refer to each other
+            server.run("SET LOCAL session_replication_role = replica;" + "".join(f"DELETE FROM {name};" for name in remaining.values()))
+            for parent, name in remaining.items():
+                server.run(f"ALTER TABLE {parent} DETACH PARTITION {name}; DROP TABLE {name}")
+            return

@@ -1,0 +1,192 @@
+"""The operations behind `pilotfish database`. Each takes an exclusive `Cluster`, and can be repeated after a crash."""
+
+from contextlib import suppress
+from functools import partial
+from time import time
+
+from msgspec.structs import replace
+
+from agent.core.sql.placement import assign, moves_to
+from agent.core.sql.quoting import identifier
+from agent.core.sql.shard_map import Move, Shard, ShardMap
+from agent.database.admin import layout, migrations
+from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
+from agent.database.admin.fence import refresh_routers
+from agent.database.admin.inspection import check_new_shard
+from agent.database.admin.moves import Mover, Progress, clean_up, preflight
+from agent.database.config import DatabaseConfig
+
+
+def recover(cluster: Cluster) -> None:
+    """Finish interrupted commits, and remove the remains of an interrupted move."""
+    cluster.require_initialized()
+    cluster.stored |= {server.name: stored for server in cluster.servers() if (stored := server.stored_map()) is not None}
+    for server in cluster.servers():
+        migrations.catch_up(cluster, server)
+    if cluster.map.step:
+        clean_up(cluster)
+    elif cluster.map.fencing:
+        refresh_routers(cluster)
+
+
+def require_settled(cluster: Cluster) -> None:
+    recover(cluster)
+    if cluster.map.moves:
+        raise AdminError("moves are pending; run `pilotfish database resume` or `pilotfish database abort`")
+    if cluster.map.importing:
+        raise AdminError("an import has not finished; run `pilotfish database import` again")
+
+
+def init(cluster: Cluster, script: str, buckets: int) -> None:
+    if not cluster.map.id:
+        cluster.map = migrations.first_map(cluster, buckets)
+        migrations.migrate(cluster, "", script)
+    elif migrations.is_applied(cluster, "", script):
+        recover(cluster)
+    else:
+        raise AdminError("the shards already have a different schema; change it with `pilotfish database migrate`")
+
+
+def migrate(cluster: Cluster, name: str, script: str) -> bool:
+    """Returns False if a script with this name and text was applied before."""
+    require_settled(cluster)
+    if migrations.is_applied(cluster, name, script):
+        return False
+    migrations.migrate(cluster, name, script)
+    return True
+
+
+def _checked(cluster: Cluster, owners: tuple[str, ...]) -> tuple[Move, ...]:
+    moves = moves_to(cluster.map, owners)
+    for source, target in sorted({(move.source, move.target) for move in moves}):
+        preflight(cluster[source], cluster[target])
+    return moves
+
+
+def _is_provisioned(cluster: Cluster, shard: str) -> bool:
+    """Whether an interrupted `add` prepared the shard for the current map."""
+    stored, current = cluster.stored.get(shard), cluster.map
+    expected = (0, current.schema.version, current.owners, current.shards_created + 1)
+    return stored is not None and (stored.version, stored.schema.version, stored.owners, stored.shards_created) == expected
+
+
+def plan_add(cluster: Cluster, shard: str) -> tuple[Move, ...]:
+    if shard not in cluster.map.shards:
+        if cluster.map.shards_created >= layout.SEQUENCE_STRIDE:
+            raise AdminError(f"a database can have at most {layout.SEQUENCE_STRIDE} shards, including drained ones")
+        if not _is_provisioned(cluster, shard):
+            check_new_shard(cluster[shard], cluster[cluster.map.home])
+    shards = {*cluster.map.owners, shard}
+    if len(shards) > len(cluster.map.owners):
+        raise AdminError("there are more shards than buckets")
+    return _checked(cluster, assign(cluster.map.owners, shards))
+
+
+def start_add(cluster: Cluster, shard: str, moves: tuple[Move, ...]) -> None:
+    old = cluster.map
+    if shard in old.shards:
+        cluster.publish(moves=moves, shards=old.shards | {shard: replace(old.shards[shard], draining=False)})
+        return
+    added = Shard(old.shards_created + 1, cluster[shard].url.without_credentials())
+    # The new shard commits first, with version 0: it is not a member until another shard lists it.
+    prepared = replace(old, shards=old.shards | {shard: added}, shards_created=added.number, version=0)
+    if not _is_provisioned(cluster, shard):
+        with_short_locks([cluster[shard]], partial(migrations.provision, cluster, cluster[shard], prepared))
+    _change_members(cluster, replace(prepared, version=old.version + 1, moves=moves))
+
+
+def _change_members(cluster: Cluster, shard_map: ShardMap) -> None:
+    servers = cluster.servers(shard_map.shards)
+
+    def apply() -> None:
+        for server in servers:
+            layout.update_foreign_servers(server, cluster, shard_map)
+            server.store_map(shard_map)
+
+    with_short_locks(servers, apply)
+    cluster.map = shard_map
+
+
+def plan_drain(cluster: Cluster, shard: str) -> tuple[Move, ...]:
+    remaining = {name for name, member in cluster.map.shards.items() if name != shard and not member.draining}
+    if shard not in cluster.map.shards or not remaining:
+        raise AdminError(f"cannot drain {shard}: it must be a member, and another shard must remain")
+    return _checked(cluster, assign(cluster.map.owners, remaining))
+
+
+def start_drain(cluster: Cluster, shard: str, moves: tuple[Move, ...]) -> None:
+    cluster.publish(moves=moves, shards=cluster.map.shards | {shard: replace(cluster.map.shards[shard], draining=True)})
+
+
+def plan_move(cluster: Cluster, buckets: list[int], shard: str) -> tuple[Move, ...]:
+    owners = cluster.map.owners
+    if shard not in cluster.map.shards or cluster.map.shards[shard].draining:
+        raise AdminError(f"shard {shard} is not a member; run `pilotfish database add {shard}`")
+    if not all(0 <= bucket < len(owners) for bucket in buckets):
+        raise AdminError(f"buckets are numbered 0 to {len(owners) - 1}")
+    return _checked(cluster, tuple(shard if bucket in buckets else owner for bucket, owner in enumerate(owners)))
+
+
+def start_moves(cluster: Cluster, moves: tuple[Move, ...]) -> None:
+    for move in moves:
+        preflight(cluster[move.source], cluster[move.target])
+    cluster.publish(moves=moves, rebalanced_at=time())
+
+
+def run_pending(cluster: Cluster, progress: Progress) -> None:
+    """Run the pending moves, then remove the shards that they drained."""
+    while cluster.map.moves:
+        Mover(cluster, progress).run()
+    for name, shard in cluster.map.shards.items():
+        if shard.draining and name != cluster.map.home and name not in cluster.map.owners:
+            _remove(cluster, cluster[name])
+
+
+def _remove(cluster: Cluster, server: Server) -> None:
+    _change_members(cluster, cluster.next_map(shards={name: shard for name, shard in cluster.map.shards.items() if name != server.name}))
+    _uninstall(cluster, server)
+
+
+def _uninstall(cluster: Cluster, server: Server) -> None:
+    """Drop Pilotfish's objects and the empty or copied tables from a database that is not a member."""
+    stored = server.stored_map()
+    if stored is None or server.name in cluster.map.shards:
+        return
+    if server.run("SELECT 1 FROM pg_tables WHERE schemaname = 'pilotfish_data'") or server.name == stored.home:
+        raise AdminError(f"shard {server.name} is not in the map but holds data; check that the other shards are current")
+
+    def drop() -> None:
+        layout.update_foreign_servers(server, cluster, ShardMap())
+        server.run("DROP SCHEMA pilotfish, pilotfish_data, pilotfish_retired, pilotfish_query CASCADE")
+        views = server.column("SELECT viewname FROM pg_views WHERE schemaname = 'public'")
+        for name in stored.schema.tables:
+            server.run(f"DROP {'VIEW' if name in views else 'TABLE'} IF EXISTS {identifier('public', name)} CASCADE")
+
+    with_short_locks([server], drop)
+
+
+def resume(cluster: Cluster, progress: Progress) -> None:
+    recover(cluster)
+    run_pending(cluster, progress)
+    for name in cluster.stored:
+        if not _is_provisioned(cluster, name):
+            _uninstall(cluster, cluster[name])
+
+
+def update_addresses(cluster: Cluster) -> None:
+    """Store the configured addresses and credentials in the map and the foreign servers."""
+    shards = {name: replace(shard, url=cluster[name].url.without_credentials()) for name, shard in cluster.map.shards.items()}
+    _change_members(cluster, cluster.next_map(shards=shards))
+
+
+def abort(cluster: Cluster) -> None:
+    """Cancel the pending moves. Completed moves stay."""
+    recover(cluster)
+    shards = {name: replace(shard, draining=shard.draining and name not in cluster.map.owners) for name, shard in cluster.map.shards.items()}
+    cluster.publish(moves=(), shards=shards)
+
+
+def recover_after_failure(config: DatabaseConfig) -> None:
+    """Try not to leave a replication slot, which retains WAL. The map is reread, because a failed commit may have succeeded."""
+    with suppress(*FAILURES), Cluster(config) as cluster:
+        recover(cluster)

@@ -1,0 +1,193 @@
+"""Hands out server connections that hold the fence lock, and keeps the shard map current."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Final, NamedTuple, TypeVar
+
+from agent.core.sql.errors import NOT_READY, SqlError
+from agent.core.sql.quoting import literal
+from agent.core.sql.shard_map import decode_map
+from agent.database.addresses import shard_url
+from agent.database.config import DatabaseConfig
+from agent.database.plan_cache import PlanCache
+from agent.database.pool import Pool
+from agent.database.routing import RoutingTable
+from agent.runtime.postgres.connection import ServerConnection
+from agent.runtime.postgres.url import parse_url
+
+_AVOID_FAILED_S: Final = 30.0
+_RESET: Final = b"RESET ALL; RESET SESSION AUTHORIZATION; RESET ROLE; DEALLOCATE ALL;"
+T = TypeVar("T")
+
+
+@dataclass(eq=False)
+class Account:
+    """The pools that clients with the same credentials share."""
+
+    user: str
+    password: str = field(repr=False)
+    pools: dict[str, Pool] = field(default_factory=dict)
+    replica_pools: dict[str, Pool] = field(default_factory=dict)
+    clients: int = 0
+    login_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    verified_at: float = -1e9
+    parameters: dict[bytes, dict[bytes, bytes]] = field(default_factory=dict)
+    """The ParameterStatus values that recent logins received, by their settings."""
+
+    def all_pools(self) -> list[Pool]:
+        return [*self.pools.values(), *self.replica_pools.values()]
+
+
+class Lease(NamedTuple):
+    pool: Pool
+    server: ServerConnection
+
+    def release(self) -> None:
+        self.pool.put(self.server)
+
+    def discard(self) -> None:
+        self.server.close()
+        self.release()
+
+
+class Backends:
+    def __init__(self, config: DatabaseConfig, region: str, zone: str) -> None:
+        self.config = config
+        self.table = RoutingTable()
+        self.plans = PlanCache(self.table)
+        self.accounts: dict[tuple[str, str], Account] = {}
+        self._region = region
+        self._zone = zone
+        self._wal_positions: dict[str, tuple[float, str]] = {}
+
+    def pools(self) -> Iterator[Pool]:
+        return (pool for account in self.accounts.values() for pool in account.all_pools())
+
+    def adopt(self, document: bytes | None) -> None:
+        """Switch to a map if it is newer."""
+        table = self.table
+        if document is None or (shard_map := decode_map(document)).version <= table.map.version:
+            return
+        if shard_map.schema.version != table.schema_version:
+            self.plans.clear()
+        table.map, table.owners, table.home, table.schema_version = shard_map, shard_map.owners, shard_map.home, shard_map.schema.version
+        self.update_addresses()
+        for pool in self.pools():
+            pool.set_fencing(shard_map.fencing)
+
+    def update_addresses(self) -> None:
+        for account in self.accounts.values():
+            for shard in account.pools.keys() & self.shard_names():
+                url = shard_url(self.config, self.table.map, shard)._replace(user=account.user, password=account.password)
+                if (pool := account.pools[shard]).url != url:
+                    pool.url = url
+                    pool.sweep(close_all=True)
+
+    def shard_names(self) -> list[str]:
+        """The home shard first."""
+        return sorted(self.table.map.shards or self.config.shards, key=lambda name: name != self.table.home)
+
+    def pool(self, account: Account, shard: str) -> Pool:
+        if shard not in account.pools:
+            url = shard_url(self.config, self.table.map, shard)._replace(user=account.user, password=account.password)
+            account.pools[shard] = Pool(shard, url, self.config)
+            account.pools[shard].set_fencing(self.table.map.fencing)
+        return account.pools[shard]
+
+    async def on_any_shard(self, account: Account, attempt: Callable[[str], Awaitable[T]], first: str = "") -> T:
+        """Try the shards until one is reachable."""
+        errors = []
+        recently = monotonic() - _AVOID_FAILED_S
+        for shard in sorted(self.shard_names(), key=lambda name: (self.pool(account, name).failed_at > recently, name != first)):
+            try:
+                return await attempt(shard)
+            except SqlError as error:
+                if not error.sqlstate.startswith("08") and error.sqlstate != NOT_READY:
+                    raise
+                errors.append(error)
+        raise errors[0]
+
+    async def acquire(self, account: Account, shard: str, settings: bytes, urgent: bool = False, refresh: bool = False) -> Lease:
+        """A connection on which no bucket can move away. Acquiring it may update the map, so route again afterwards.
+
+        An `urgent` caller already holds a connection, which a move is waiting for.
+        """
+        pool = self.pool(account, shard)
+        lease = Lease(pool, await pool.take(settings, urgent))
+        try:
+            await _apply_settings(lease.server, settings)
+            if refresh or not lease.server.fenced:
+                await self._enter(lease.server, urgent or lease.server.fenced)
+        except BaseException:
+            lease.discard()
+            raise
+        return lease
+
+    async def _enter(self, server: ServerConnection, urgent: bool) -> None:
+        known = self.table.map
+        min_version = known.shards[server.shard].min_version if server.shard in known.shards else 0
+        call = f"pilotfish.enter({literal(known.id)}, {literal(server.shard)}, {known.version}, {min_version}, {urgent})"
+        try:
+            self.adopt(await server.query(f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {call}; COMMIT".encode()))
+        except SqlError as error:
+            if error.sqlstate == "3F000":
+                raise SqlError(NOT_READY, f'shard "{server.shard}" is not initialized', "Run `pilotfish database init`.") from None
+            raise
+        if self.table.map.importing:
+            raise SqlError(NOT_READY, "an import has not finished", "Wait for `pilotfish database import`, or run it again.")
+        server.fenced = True
+
+    async def acquire_replica(self, account: Account, shard: str, settings: bytes, max_lag_s: float) -> Lease | None:
+        """A nearby replica that has every commit older than `max_lag_s`, inside an implicit transaction that pins its map."""
+        nearby = [replica for replica in self.config.replicas.get(shard, ()) if replica.region in ("", self._region)]
+        for replica in sorted(nearby, key=lambda replica: replica.zone != self._zone):
+            if replica.url not in account.replica_pools:
+                url = parse_url(replica.url)._replace(user=account.user, password=account.password)
+                account.replica_pools[replica.url] = Pool(shard, url, self.config, standby=True)
+            pool = account.replica_pools[replica.url]
+            if pool.failed_at > monotonic() - _AVOID_FAILED_S:
+                continue
+            with suppress(SqlError):
+                position = await self._wal_position(account, shard, settings, max_lag_s)
+                lease = Lease(pool, await pool.take(settings, False))
+                known = self.table.map
+                call = f"pilotfish.replica_is_current({literal(known.id)}, {literal(shard)}, {known.version}, {literal(position)})"
+                try:
+                    await _apply_settings(lease.server, settings)
+                    if await lease.server.execute(f"SELECT {call}".encode()) == b"t" and known is self.table.map:
+                        return lease
+                    await lease.server.query(b"")
+                except BaseException:
+                    lease.discard()
+                    raise
+                lease.release()
+        return None
+
+    async def _wal_position(self, account: Account, shard: str, settings: bytes, max_age_s: float) -> str:
+        sampled_at, position = self._wal_positions.get(shard, (-1e9, ""))
+        if (now := monotonic()) - sampled_at > max_age_s:
+            lease = await self.acquire(account, shard, settings)
+            try:
+                position = (await lease.server.query(b"SELECT pg_current_wal_flush_lsn()") or b"").decode()
+            finally:
+                lease.release()
+            self._wal_positions[shard] = now, position
+        return position
+
+    def sweep(self) -> None:
+        for key, account in list(self.accounts.items()):
+            for pool in account.all_pools():
+                pool.sweep(close_all=pool.shard not in self.shard_names())
+            if not account.clients and not any(pool.idle or pool.busy for pool in account.all_pools()):
+                del self.accounts[key]
+
+
+async def _apply_settings(server: ServerConnection, settings: bytes) -> None:
+    if server.settings != settings:
+        # Prepared statements go too: their literals were read under the old time zone and date style.
+        server.prepared.clear()
+        await server.query(_RESET + settings)
+        server.settings = settings

@@ -1,0 +1,225 @@
+"""A client's connection. It relays repeated single-shard statements itself, without a task, and buffers all else for the session."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+from agent.core.sql import literals
+from agent.core.sql.errors import SqlError
+from agent.core.sql.plan import QUERY, Arguments, Plan
+from agent.database.pool import Pool
+from agent.database.routing import RoutingTable, Statement
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import Receiver, ServerConnection
+
+MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
+_BUFFER_BYTES: Final = 128 * 1024
+_FAST_QUERY_BYTES_MAX: Final = 4096
+_QUERY: Final = ord("Q")
+_PARSE: Final = ord("P")
+_BIND: Final = ord("B")
+_RUN_TO_END: Final = (wire.DESCRIBE_PORTAL + wire.EXECUTE_PORTAL + wire.SYNC, wire.EXECUTE_PORTAL + wire.SYNC)
+_FETCH_ONE: Final = wire.EXECUTE_PORTAL[:-1] + b"\1" + wire.SYNC
+
+
+class ClientConnection(Receiver):
+    """An asyncio protocol. `start` creates the session's task."""
+
+    def __init__(self, table: RoutingTable, start: "Callable[[ClientConnection], asyncio.Task[None]]") -> None:
+        self.transport: Any = None  # uvloop's transports do not inherit from asyncio's
+        self.buffer = bytearray()
+        self.status = wire.IDLE
+        self.pools: dict[str, Pool] = {}
+        self.settings = b""
+        self.statements: dict[bytes, Statement] = {}
+        self.may_relay = False
+        """The session is waiting for a new request, and allows the fast path."""
+        self.pinned: ServerConnection | None = None
+        """The only server in the open transaction."""
+        self.active: ServerConnection | None = None
+        """The server that is running a statement."""
+        self._table = table
+        self._start = start
+        self._task: asyncio.Task[None] | None = None
+        self._borrowed_from: Pool | None = None
+        self._relaying = False
+        self._output = bytearray()
+        self._changed = asyncio.Event()
+        self._wanted = 0
+        self._blocked = False
+        self._reading = True
+        self._closed = False
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+        self._task = self._start(self)
+
+    def eof_received(self) -> bool:
+        self._closed = True
+        return False
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        self._closed = True
+        if self.active is not None:
+            self.active.close()
+        if self._task is not None:
+            self._task.cancel()
+
+    def close(self) -> None:
+        self._closed = True
+        self.transport.close()
+
+    def pause_writing(self) -> None:
+        self._blocked = True
+        self._read_server(False)
+
+    def resume_writing(self) -> None:
+        self._blocked = False
+        self._read_server(True)
+        self._changed.set()
+
+    def _read_server(self, reading: bool) -> None:
+        server = self.active
+        if server is not None and not server.closed and not server.transport.is_closing():
+            if reading:
+                server.transport.resume_reading()
+            else:
+                server.transport.pause_reading()
+
+    def set_active(self, server: ServerConnection | None) -> None:
+        """A client that reads slowly pauses only its active server."""
+        if self._blocked:
+            self._read_server(True)
+        self.active = server
+        if self._blocked:
+            self._read_server(False)
+
+    def send(self, data: bytes) -> None:
+        """Queue a reply until the next write or wait."""
+        self._output += data
+
+    def write(self, data: bytes) -> None:
+        if not self._relaying and self._output:
+            data = bytes(self._output) + data
+            self._output.clear()
+        if not self._closed:
+            try:
+                self.transport.write(data)
+            except RuntimeError:  # uvloop has closed the socket, and connection_lost is pending
+                self._closed = True
+
+    def data_received(self, data: bytes) -> None:
+        if self.may_relay and not self._relaying and not self._blocked:
+            try:
+                if self._relay_query(data) if data[0] == _QUERY else self._relay_extended(data):
+                    return
+            except SqlError:
+                pass  # incomplete or malformed: the session decides
+        self.may_relay = False
+        self.buffer += data
+        if self._reading and len(self.buffer) >= max(self._wanted, _BUFFER_BYTES):
+            self._reading = False
+            self.transport.pause_reading()
+        self._changed.set()
+
+    def _relay_query(self, data: bytes) -> bool:
+        if len(data) > _FAST_QUERY_BYTES_MAX or wire.read_int32(data, 1) + 1 != len(data) or data[len(data) - 1] != 0:
+            return False
+        arguments = Arguments()
+        plan = self._table.plans_by_shape.get(literals.extract(data[5 : len(data) - 1], arguments.values))
+        return plan is not None and self._relay(plan, arguments, data, b"")
+
+    def _relay_extended(self, data: bytes) -> bool:
+        """Handle an optional unnamed Parse, Bind, an optional Describe, Execute and Sync."""
+        bind = wire.read_int32(data, 1) + 1 if data[0] == _PARSE else 0
+        end = bind + 1 + wire.read_int32(data, bind + 1)
+        ending = data[end:]
+        if not (ending == _RUN_TO_END[0] or ending == _RUN_TO_END[1] or (ending == _FETCH_ONE and self.status == wire.IDLE)):
+            return False
+        name, at = wire.read_string(data, bind + 6)
+        if data[bind] != _BIND or data[bind + 5] != 0 or at > end or (bind > 0) == (len(name) > 0):
+            return False
+        statement = self.statements.get(name) if name else self._table.unnamed_statements.get(data[:bind])
+        if statement is None or statement.schema_version != self._table.schema_version:
+            return False
+        arguments = wire.read_arguments(data, at)
+        arguments.types = statement.types
+        if not name:
+            self.statements[name] = statement
+            return self._relay(statement.plan, arguments, data, b"")
+        renamed = statement.server_name
+        request = b"".join([b"B", wire.int32(end - at + 6 + len(renamed)), b"\0", renamed, data[at - 1 :]])
+        return len(renamed) > 0 and self._relay(statement.plan, arguments, request, renamed)
+
+    def _relay(self, plan: Plan, arguments: Arguments, request: bytes, prepared: bytes) -> bool:
+        if plan.kind != QUERY or plan.replacement:
+            return False
+        table = self._table
+        shard = plan.route(arguments, table.owners, table.home)
+        pool: Pool | None = None
+        if self.status == wire.IDLE:
+            pool = self.pools.get(shard or table.home)
+            server = None if pool is None else pool.take_ready(self.settings)
+        else:
+            server = self.pinned
+            if server is None or server.closed or server.shard != shard or self.status == wire.FAILED:
+                return False
+        if server is None:
+            return False
+        if prepared and prepared not in server.prepared:
+            if pool is not None:
+                pool.put(server)
+            return False
+        server.has_read = True
+        server.has_written = server.has_written or plan.writes
+        table.stats.count_single_shard(plan, arguments)
+        self._borrowed_from = pool
+        self._relaying = True
+        self.active = server
+        server.relay(request, self)
+        return True
+
+    def relay_finished(self, server: ServerConnection) -> None:
+        self.set_active(None)
+        self._relaying = False
+        if server.closed and server.error is not None:
+            self._table.stats.unavailable += 1
+            self.status = wire.IDLE if self.status == wire.IDLE else wire.FAILED
+            self.write(wire.error_response(server.error) + wire.ready(self.status))
+        else:
+            self.status = server.status
+        if self._borrowed_from is not None:
+            self._borrowed_from.put(server)
+        if not self.may_relay:
+            self._changed.set()
+
+    async def read(self, size: int) -> bytes:
+        self._wanted = size
+        while len(self.buffer) < size or self._relaying or self._blocked:
+            if self._output:
+                self.write(b"")
+            if not self._reading and len(self.buffer) < size and not self._closed:
+                self._reading = True
+                self.transport.resume_reading()
+            self._changed.clear()
+            await self._changed.wait()
+        self._wanted = 0
+        data = bytes(self.buffer[:size])
+        del self.buffer[:size]
+        return data
+
+    async def read_message(self, bytes_max: int = MESSAGE_BYTES_MAX) -> tuple[bytes, bytes]:
+        header = await self.read(5)
+        size = wire.read_int32(header, 1)
+        if not 4 <= size <= bytes_max:
+            raise wire.malformed(f"found a length of {size} bytes, expected 4 to {bytes_max}")
+        return header[:1], await self.read(size - 4)
+
+    def take(self, prefix: bytes, extra: int = 0) -> bytes:
+        """Consume `prefix` and `extra` more bytes if they are next in the buffer."""
+        size = len(prefix) + extra
+        if len(self.buffer) < size or not self.buffer.startswith(prefix):
+            return b""
+        data = bytes(self.buffer[:size])
+        del self.buffer[:size]
+        return data

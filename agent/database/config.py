@@ -1,0 +1,75 @@
+"""The `database` section."""
+
+from msgspec import Struct
+
+from agent.core.units import Duration, Positive, Share
+
+
+class DatabaseTable(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """How a table is distributed. It is fixed when the table is created."""
+
+    key: str = ""
+    """The shard key: an integer, text or UUID column of the primary key."""
+    reference: bool = False
+    """Keep a full copy on every shard."""
+
+
+class DatabaseReplica(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A streaming replica of a shard. The router follows it if it is promoted."""
+
+    url: str
+    region: str = ""
+    """Only agents in this region read from it; all agents if empty."""
+    zone: str = ""
+    """Agents in this zone prefer it."""
+
+
+class DatabaseTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Requires TLS from clients. Renewed files apply to new connections."""
+
+    certificate: str
+    """Path of the PEM certificate chain."""
+    key: str
+    """Path of the PEM private key."""
+
+
+class DatabaseRebalance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Automatic moves away from busy shards."""
+
+    apply: bool = False
+    """If false, moves are only proposed."""
+    interval: Duration = 3600.0
+    """Minimum time between rounds."""
+    buckets_max: Positive = 4
+    """Buckets that one round may move."""
+    tolerance: Share = 0.25
+    """How far a shard's load may exceed the mean."""
+    rate_min: Positive = 100
+    """Statements per second, over all routers, below which nothing moves."""
+
+
+class DatabaseConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A PostgreSQL endpoint that routes statements to shards."""
+
+    listen: str = "127.0.0.1:15432"
+    """An address other than loopback needs `tls`."""
+    shards: dict[str, str]
+    """Shard name to `postgresql://` URL. At `init`, the first becomes the home shard, which holds the unsharded tables."""
+    password: str = ""
+    """For URLs without one. The default is `PGPASSWORD`."""
+    tables: dict[str, DatabaseTable] = {}
+    """Tables not listed are unsharded."""
+    replicas: dict[str, tuple[DatabaseReplica, ...]] = {}
+    """By shard. A session reads from them after `SET pilotfish.max_lag`."""
+    tls: DatabaseTls | None = None
+    pool_size: Positive = 10
+    """Transactions that may start concurrently, per shard and user."""
+    clients_max: Positive = 1000
+    """Client connections."""
+    connect_timeout: Duration = 3.0
+    """Per host of a shard."""
+    queue_timeout: Duration = 30.0
+    """How long a statement waits for a pooled connection."""
+    fence_timeout: Duration = 30.0
+    """How long a move waits for an open transaction or an unresponsive router before it ends their server connections."""
+    rebalance: DatabaseRebalance = DatabaseRebalance()

@@ -1,0 +1,210 @@
+"""Accepts clients: TLS, authentication and cancel requests."""
+
+import asyncio
+import os
+import ssl
+from collections.abc import Callable
+from functools import lru_cache
+from time import monotonic
+from typing import Final, cast
+
+from agent.core.sql.errors import INVALID_PASSWORD, TOO_MANY_CONNECTIONS, SqlError, unsupported
+from agent.database.addresses import configured_url
+from agent.database.backends import Account, Backends
+from agent.database.client import ClientConnection
+from agent.database.config import DatabaseTls
+from agent.database.session import Session
+from agent.database.session_settings import SessionSettings
+from agent.runtime.log import Logger
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.scram import MECHANISM, ScramServer
+
+_LOGIN_BYTES_MAX: Final = 10_000
+_LOGIN_TIMEOUT_S: Final = 60.0
+_VERIFIED_FOR_S: Final = 10.0
+"""How long a password that a shard accepted is trusted for further logins."""
+
+
+@lru_cache(maxsize=1)
+def _load_tls(files: DatabaseTls, modified: tuple[float, float]) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+    return context
+
+
+def _tls_context(files: DatabaseTls) -> ssl.SSLContext:
+    return _load_tls(files, (os.path.getmtime(files.certificate), os.path.getmtime(files.key)))
+
+
+def _authentication(code: int, data: bytes = b"") -> bytes:
+    return wire.message(b"R", wire.int32(code) + data)
+
+
+class Listener:
+    def __init__(self, backends: Backends, log: Logger) -> None:
+        self.sessions: dict[bytes, Session] = {}
+        """By cancel key."""
+        self._backends = backends
+        self._log = log
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._server: asyncio.Server | None = None
+
+    async def start(self, host: str, port: int) -> int:
+        """Returns the bound port. Raises OSError."""
+        if self._backends.config.tls is not None:
+            _tls_context(self._backends.config.tls)
+        factory = cast(Callable[[], asyncio.Protocol], lambda: ClientConnection(self._backends.table, self._accept))
+        self._server = await asyncio.get_running_loop().create_server(factory, host, port, backlog=1024)
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def drain(self, deadline: float) -> None:
+        """Stop accepting, and close each client once it is between transactions."""
+        if self._server is not None:
+            self._server.close()
+        while self.sessions and asyncio.get_running_loop().time() < deadline:
+            for session in list(self.sessions.values()):
+                if session.is_idle():
+                    session.client.write(wire.error_response(SqlError("57P01", "the shard router is shutting down"), "FATAL"))
+                    session.client.close()
+            await asyncio.sleep(0.01)
+
+    async def stop(self) -> None:
+        await self.drain(0)
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _accept(self, client: ClientConnection) -> asyncio.Task[None]:
+        task = asyncio.create_task(self._serve(client))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _serve(self, client: ClientConnection) -> None:
+        try:
+            self._check_capacity(len(self._tasks) // 4)  # leaves room for logins and cancel requests
+            async with asyncio.timeout(_LOGIN_TIMEOUT_S):
+                startup = await self._read_startup(client)
+                if startup is None:
+                    return
+                password = await self._read_password(client, startup["user"])
+            await self._run_session(client, startup, password)
+        except SqlError as error:
+            client.write(wire.error_response(error, "FATAL"))
+        except OSError as error:
+            self._log.info("database_login_failed", error=str(error) or "timed out")
+        except Exception as error:
+            self._log.error("database_session_failed", error=repr(error))
+            client.write(wire.error_response(SqlError("XX000", "internal error in the shard router"), "FATAL"))
+        finally:
+            client.close()
+
+    def _check_capacity(self, clients: int) -> None:
+        if clients >= self._backends.config.clients_max:
+            raise SqlError(TOO_MANY_CONNECTIONS, "too many clients", "Raise database.clients_max.")
+
+    async def _read_startup(self, client: ClientConnection) -> dict[str, str] | None:
+        """The startup parameters, or None after a cancel request."""
+        tls = self._backends.config.tls
+        requests = {wire.SSL_REQUEST, wire.GSS_REQUEST}
+        while True:
+            size = wire.read_int32(await client.read(4), 0)
+            if not 8 <= size <= _LOGIN_BYTES_MAX:
+                raise wire.malformed("the startup packet has an invalid length")
+            body = await client.read(size - 4)
+            code = wire.read_int32(body, 0)
+            if code not in requests:
+                break
+            requests.remove(code)
+            if code == wire.GSS_REQUEST or tls is None:
+                client.write(b"N")
+            elif client.buffer:
+                raise wire.malformed("unencrypted data follows the TLS request")
+            else:
+                client.write(b"S")
+                loop, protocol = asyncio.get_running_loop(), cast(asyncio.Protocol, client)
+                client.transport = await loop.start_tls(client.transport, protocol, _tls_context(tls), server_side=True)
+        if code == wire.CANCEL_REQUEST:
+            if body[4:] in self.sessions:
+                await asyncio.shield(self.sessions[body[4:]].cancel())
+            return None
+        if tls is not None and wire.SSL_REQUEST in requests:
+            raise SqlError("28000", "the shard router requires TLS", "Connect with sslmode=require.")
+        return _startup_parameters(client, code, body[4:])
+
+    async def _read_password(self, client: ClientConnection, user: str) -> str:
+        """The router logs in to every shard as the client, so it can offer SCRAM only if it already knows the password."""
+
+        async def request(code: int, data: bytes = b"") -> bytes:
+            client.send(_authentication(code, data))
+            kind, body = await client.read_message(_LOGIN_BYTES_MAX)
+            if kind != b"p":
+                raise wire.malformed("expected a password")
+            return body
+
+        known = configured_url(self._backends.config)
+        try:
+            if user != known.user or not known.password:
+                return wire.read_string(await request(wire.AUTH_CLEARTEXT), 0)[0].decode()
+            first = await request(wire.AUTH_SASL, MECHANISM + b"\0\0")
+            scram = ScramServer(known.password.encode(), first[len(MECHANISM) + 5 :])
+        except ValueError:
+            raise wire.malformed("unreadable password or SCRAM message") from None
+        if not scram.accepts(await request(wire.AUTH_SASL_CONTINUE, scram.challenge)):
+            raise SqlError(INVALID_PASSWORD, f'password authentication failed for user "{user}"')
+        client.send(_authentication(wire.AUTH_SASL_FINAL, scram.final))
+        return known.password
+
+    async def _run_session(self, client: ClientConnection, startup: dict[str, str], password: str) -> None:
+        self._check_capacity(len(self.sessions))
+        settings = SessionSettings(startup)
+        account = self._backends.accounts.setdefault((startup["user"], password), Account(startup["user"], password))
+        key = b"\x7f" + os.urandom(7)  # the first half looks like a positive process id that no server has
+        session = self.sessions[key] = Session(client, self._backends, account, settings)
+        account.clients += 1
+        try:
+            parameters = await self._verify(account, session)
+            self._check_database(startup.get("database") or startup["user"])
+            client.send(_authentication(wire.AUTH_OK))
+            session.transaction.report(parameters)
+            client.send(wire.message(b"K", key))
+            await session.run()
+        finally:
+            session.transaction.release()
+            account.clients -= 1
+            del self.sessions[key]
+
+    def _check_database(self, name: str) -> None:
+        config = self._backends.config
+        if name not in (configured_url(config, shard).database for shard in config.shards):
+            raise SqlError("3D000", f'database "{name}" does not exist', f'This router serves "{configured_url(config).database}".')
+
+    async def _verify(self, account: Account, session: Session) -> dict[bytes, bytes]:
+        """Have a shard check the credentials and settings, and return its ParameterStatus values. This never waits for the pool."""
+        backends, settings = self._backends, session.client.settings
+        async with account.login_lock:
+            if monotonic() > account.verified_at + _VERIFIED_FOR_S:
+                (await backends.on_any_shard(account, lambda shard: backends.pool(account, shard).connect())).close()
+                account.verified_at = monotonic()
+                account.parameters.clear()
+            if settings not in account.parameters:
+                lease = await backends.on_any_shard(account, lambda shard: backends.acquire(account, shard, settings, urgent=True))
+                account.parameters[settings] = dict(lease.server.parameters)
+                lease.release()
+            return account.parameters[settings]
+
+
+def _startup_parameters(client: ClientConnection, version: int, body: bytes) -> dict[str, str]:
+    if version >> 16 != 3:
+        raise unsupported(f"protocol version {version >> 16} is not supported", "Use version 3.")
+    words = body.decode("utf-8", "replace").split("\0")
+    if len(words) % 2 or words[-2:] != ["", ""] or "user" not in words[::2]:
+        raise wire.malformed("the startup packet needs name-value pairs that include a user")
+    parameters = dict(zip(words[:-2:2], words[1:-2:2], strict=True))
+    if "replication" in parameters:
+        raise unsupported("replication connections are not supported", "Connect to a shard directly.")
+    extensions = [name for name in parameters if name.startswith("_pq_.")]
+    if extensions or version != wire.VERSION:
+        declined = "".join(f"{name}\0" for name in extensions).encode()
+        client.send(wire.message(b"v", wire.int32(wire.VERSION) + wire.int32(len(extensions)) + declined))
+    return {name: value for name, value in parameters.items() if name not in extensions}

@@ -1,0 +1,37 @@
+"""The load that routers report, and the status that operators see."""
+
+from msgspec import Struct
+
+from agent.core.sql.shard_map import Move
+
+
+class LoadReport(Struct, frozen=True):
+    """Statements per second."""
+
+    buckets: list[float]
+    keys: dict[str, float]
+
+
+class ShardStatus(Struct, frozen=True):
+    name: str
+    up: bool
+    home: bool
+    draining: bool
+    buckets: int
+    size_bytes: int
+    statements_per_s: float
+
+
+class DatabaseStatus(Struct, frozen=True):
+    version: int = 0
+    shards: list[ShardStatus] = []
+    hot_buckets: dict[str, float] = {}
+    hot_keys: dict[str, float] = {}
+    moves: tuple[Move, ...] = ()
+    step: str = ""
+    proposed: tuple[Move, ...] = ()
+    unfinished: bool = False
+    """An operation is running or was interrupted."""
+    buckets_moved: int = 0
+    last_pause_s: float = 0.0
+    error: str = ""

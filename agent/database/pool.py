@@ -1,0 +1,132 @@
+"""The connections of one user to one server."""
+
+import asyncio
+from collections import deque
+from time import monotonic
+from typing import Final
+
+from agent.core.sql.errors import CANNOT_CONNECT, TOO_MANY_CONNECTIONS, SqlError
+from agent.database.config import DatabaseConfig
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connect import connect
+from agent.runtime.postgres.connection import ServerConnection
+from agent.runtime.postgres.url import ServerUrl
+
+_FAIL_FAST_S: Final = 1.0
+_IDLE_SWEEPS_MAX: Final = 60
+_PREPARED_MAX: Final = 500
+
+
+class Pool:
+    def __init__(self, shard: str, url: ServerUrl, config: DatabaseConfig, standby: bool = False) -> None:
+        self.shard = shard
+        self.url = url
+        self.idle: list[ServerConnection] = []
+        self.busy = 0
+        self.waiters: deque[asyncio.Future[None]] = deque()
+        self.fencing = False
+        self.failed_at = -1e9
+        self._failure = ""
+        self._config = config
+        self._size = config.pool_size
+        self._standby = standby
+        self._last_address = url.hosts[0]
+
+    def take_ready(self, settings: bytes) -> ServerConnection | None:
+        """An idle connection that can run a statement without any preparation."""
+        if self.busy < self._size:
+            for index in range(len(self.idle) - 1, -1, -1):
+                server = self.idle[index]
+                if server.fenced and not server.closed and server.settings == settings:
+                    self.busy += 1
+                    return self.idle.pop(index)
+        return None
+
+    async def take(self, settings: bytes, urgent: bool) -> ServerConnection:
+        """An `urgent` caller already holds another connection. It skips the queue, where it could deadlock."""
+        if self.busy >= self._size and not urgent:
+            await self._wait()
+        else:
+            self.busy += 1
+        self.idle = [server for server in self.idle if not server.closed]
+        for index in range(len(self.idle) - 1, -1, -1):
+            if index == 0 or self.idle[index].settings == settings:
+                return self.idle.pop(index)
+        try:
+            return await self.connect()
+        except BaseException:
+            self._free_slot()
+            raise
+
+    async def _wait(self) -> None:
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.waiters.append(waiter)
+        try:
+            await asyncio.wait([waiter], timeout=self._config.queue_timeout)
+            if not waiter.done():
+                hint = "Shorten transactions, or raise database.pool_size."
+                raise SqlError(TOO_MANY_CONNECTIONS, f'timed out waiting for a connection to shard "{self.shard}"', hint)
+        except BaseException:
+            if waiter.done():
+                self._free_slot()
+            else:
+                self.waiters.remove(waiter)
+            raise
+
+    async def connect(self) -> ServerConnection:
+        if monotonic() < self.failed_at + _FAIL_FAST_S:
+            raise SqlError(CANNOT_CONNECT, self._failure, "The statement was not run. Retry it.")
+        try:
+            server = await connect(self.shard, self.url, self._config.connect_timeout, self._standby, self._last_address)
+        except SqlError as error:
+            if error.sqlstate == CANNOT_CONNECT:
+                self.failed_at, self._failure = monotonic(), error.message
+            raise
+        self.failed_at = -1e9
+        self._last_address = server.address
+        return server
+
+    def put(self, server: ServerConnection) -> None:
+        if server.closed or not server.reusable or not server.synced or server.status != wire.IDLE:
+            server.close()
+        elif self.fencing and server.fenced:
+            server.fenced = False
+            server.send(wire.query(b"SELECT pg_advisory_unlock_all()")).add_done_callback(lambda _: self._unlocked(server))
+            return
+        else:
+            server.has_read = server.has_written = False
+            server.idle_sweeps = 0
+            if len(server.prepared) > _PREPARED_MAX:
+                server.settings = None  # the next user resets the session
+            self.idle.append(server)
+        self._free_slot()
+
+    def _unlocked(self, server: ServerConnection) -> None:
+        try:
+            server.result()
+        except SqlError:
+            server.close()
+        self.put(server)
+
+    def _free_slot(self) -> None:
+        if self.busy <= self._size and self.waiters:
+            self.waiters.popleft().set_result(None)
+        else:
+            self.busy -= 1
+
+    def set_fencing(self, fencing: bool) -> None:
+        """While fencing, idle connections must not hold the fence lock."""
+        self.fencing = fencing
+        if fencing:
+            idle, self.idle = self.idle, []
+            self.busy += len(idle)
+            for server in idle:
+                self.put(server)
+
+    def sweep(self, close_all: bool = False) -> None:
+        """Close connections that have been idle for a minute. Call it once a second."""
+        for server in self.idle:
+            server.idle_sweeps += 1
+            if close_all or server.idle_sweeps > _IDLE_SWEEPS_MAX:
+                server.close()
+        self.idle = [server for server in self.idle if not server.closed]

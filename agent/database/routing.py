@@ -1,0 +1,33 @@
+"""The state that the fast path reads: the current map, and the plans made for it."""
+
+from agent.core.sql.plan import Plan
+from agent.core.sql.shard_map import ShardMap
+from agent.database.stats import RouterStats
+
+
+class Statement:
+    """A client's prepared statement."""
+
+    def __init__(self, sql: bytes, types: tuple[int, ...], plan: Plan, schema_version: int) -> None:
+        self.sql = sql
+        self.declared_types = types
+        self.types = types
+        """Includes the types that the server inferred, once the statement has been described."""
+        self.plan = plan
+        self.schema_version = schema_version
+        self.server_name = b""
+        """Its name on the servers, once it has run on a single shard."""
+        self.columns: list[tuple[bytes, int]] | None = None
+
+
+class RoutingTable:
+    def __init__(self) -> None:
+        self.map = ShardMap()
+        # Copies of map fields, which compiled code reads directly.
+        self.owners: tuple[str, ...] = ()
+        self.home = ""
+        self.schema_version = -1
+        self.plans_by_shape: dict[bytes, Plan] = {}
+        self.unnamed_statements: dict[bytes, Statement] = {}
+        """By Parse message."""
+        self.stats = RouterStats()

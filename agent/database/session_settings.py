@@ -1,0 +1,73 @@
+"""A session's settings, kept as SQL that can establish them on any pooled connection."""
+
+import re
+from typing import Final
+
+from agent.core.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
+from agent.core.sql.plan import SET, Plan
+from agent.core.sql.planner import check_setting
+from agent.core.sql.quoting import literal
+from agent.core.units import quantity
+
+MAX_LAG: Final = "pilotfish.max_lag"
+_BYTES_MAX: Final = 64 * 1024
+_KEPT_BY_RESET_ALL: Final = ("role", "session_authorization")
+
+
+def parse_max_lag(text: str) -> float:
+    seconds = 0 if text in ("", "0") else quantity(text, "duration")
+    if seconds is None:
+        raise SqlError("22023", f'invalid value for {MAX_LAG}: "{text}"', "Use a duration such as '500ms', or 0 for the primary.")
+    return seconds
+
+
+def _command_line_settings(options: str) -> dict[str, str]:
+    settings = {}
+    for word in re.findall(r"(?:\\.|\S)+", options):
+        name, equals, value = re.sub(r"\\(.)", r"\1", word).removeprefix("-c").removeprefix("--").partition("=")
+        if equals:
+            settings[name.replace("-", "_")] = value
+        elif name:
+            raise unsupported(f'the startup option "{word}" is not supported', "Use -c name=value.")
+    return settings
+
+
+class SessionSettings:
+    def __init__(self, startup: dict[str, str]) -> None:
+        given = _command_line_settings(startup.get("options", "")) | startup
+        values = {name.lower(): value for name, value in given.items() if name not in ("user", "database", "options")}
+        for name, value in values.items():
+            check_setting(name, value)
+        self._startup = {name: f"SELECT set_config({literal(name)}, {literal(value)}, " for name, value in sorted(values.items())}
+        self._changed: dict[str, bytes] = {}
+        self._startup_lag_s = self.max_lag_s = parse_max_lag(values.get(MAX_LAG, ""))
+
+    def sql(self) -> bytes:
+        # The line break ends any trailing comment.
+        return b"".join(statement + b"\n;" for statement in (*self.restore(""), *self._changed.values()))
+
+    def restore(self, name: str, local: bool = False) -> list[bytes]:
+        """The statements that bring back the startup value of one setting, or of all."""
+        return [f"{call}{local})".encode() for setting, call in self._startup.items() if name in ("", setting)]
+
+    def check(self, plan: Plan, sql: bytes) -> None:
+        if plan.kind == SET and len(sql) + sum(len(old) for name, old in self._changed.items() if name != plan.name) > _BYTES_MAX:
+            raise SqlError(LIMIT_EXCEEDED, "the session's settings exceed 64 KiB", "RESET those that you no longer need.")
+        if plan.name == MAX_LAG:
+            parse_max_lag(plan.value)
+
+    def commit(self, plan: Plan, sql: bytes) -> None:
+        """Record a SET or RESET whose transaction has committed."""
+        self._changed.pop(plan.name, None)
+        if plan.name == "session_authorization":
+            self._changed.pop("role", None)
+        if plan.kind == SET:
+            self._changed[plan.name] = sql
+        elif not plan.name:
+            self._changed = {name: old for name, old in self._changed.items() if name in _KEPT_BY_RESET_ALL}
+        if plan.name in ("", MAX_LAG):
+            self.max_lag_s = parse_max_lag(plan.value) if plan.kind == SET else self._startup_lag_s
+
+    def discard(self) -> None:
+        self._changed.clear()
+        self.max_lag_s = self._startup_lag_s

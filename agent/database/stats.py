@@ -1,0 +1,52 @@
+"""A router's counters, and the load report that it derives from them."""
+
+from time import monotonic
+from typing import Final
+
+from agent.core.hot.spacesaving import SpaceSaving
+from agent.core.sql.hashing import UUID
+from agent.core.sql.plan import Arguments, Plan
+
+BUCKETS_MAX: Final = 1024
+_HALF_LIFE_S: Final = 30.0
+_SAMPLE_EVERY: Final = 61
+_KEY_BYTES_MAX: Final = 100
+
+
+class RouterStats:
+    def __init__(self) -> None:
+        self.single_shard = 0
+        self.cross_shard = 0
+        self.replica = 0
+        self.refused = 0
+        self.unavailable = 0
+        self._counts = [0] * BUCKETS_MAX
+        self._rates = [0.0] * BUCKETS_MAX
+        self._rated_at = monotonic()
+        self._keys = SpaceSaving(128, _HALF_LIFE_S, monotonic())
+        self._until_sample = _SAMPLE_EVERY
+
+    def count_single_shard(self, plan: Plan, arguments: Arguments) -> None:
+        self.single_shard += 1
+        if arguments.bucket >= 0:
+            self._counts[arguments.bucket] += 1
+            self._until_sample -= 1
+            if self._until_sample == 0:
+                self._until_sample = _SAMPLE_EVERY
+                key = arguments.key
+                text = str(key).encode() if isinstance(key, int) else key.hex().encode() if plan.keys[-1].family == UUID else key
+                self._keys.add(text[:_KEY_BYTES_MAX], monotonic(), float(_SAMPLE_EVERY))
+
+    def bucket_rates(self, buckets: int) -> list[float]:
+        """Smoothed statements per second."""
+        elapsed_s = max(monotonic() - self._rated_at, 0.001)
+        self._rated_at += elapsed_s
+        kept = 0.5 ** (elapsed_s / _HALF_LIFE_S)
+        for bucket in range(buckets):
+            self._rates[bucket] = self._rates[bucket] * kept + self._counts[bucket] / elapsed_s * (1 - kept)
+            self._counts[bucket] = 0
+        return [round(rate, 3) for rate in self._rates[:buckets]]
+
+    def key_rates(self) -> dict[str, float]:
+        hottest = self._keys.top(10, monotonic())
+        return {hot.key.decode("utf-8", "replace").replace("\0", ""): round(hot.rate - hot.error, 3) for hot in hottest}

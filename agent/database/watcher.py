@@ -1,0 +1,62 @@
+"""Follows the shard map and reports this router's load, over one connection.
+
+Correctness does not depend on it: a router that misses a change only delays a move until the fence timeout.
+"""
+
+import asyncio
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+import msgspec
+
+from agent.core.sql.errors import SqlError
+from agent.core.sql.quoting import literal
+from agent.database.addresses import shard_url
+from agent.database.backends import Backends
+from agent.database.messages import LoadReport
+from agent.runtime.log import Logger
+from agent.runtime.postgres.connect import connect
+from agent.runtime.postgres.connection import ServerConnection
+
+_INTERVAL_S: Final = 2.0
+_TIMEOUT_S: Final = 15.0
+
+
+async def watch_map(backends: Backends, router_id: str, log: Logger) -> None:
+    logged: dict[str, str] = {}
+    while True:
+        for shard in backends.shard_names():
+            if shard not in backends.shard_names():
+                continue  # drained meanwhile
+            try:
+                server = await connect(shard, shard_url(backends.config, backends.table.map, shard), backends.config.connect_timeout)
+                try:
+                    await _follow(server, backends, router_id)
+                finally:
+                    server.close()
+            except (SqlError, TimeoutError) as error:
+                if logged.get(shard) != str(error):
+                    log.warning("database_watch_failed", shard=shard, error=str(error) or "timed out")
+                    logged[shard] = str(error)
+        await asyncio.sleep(_INTERVAL_S)
+
+
+async def _follow(server: ServerConnection, backends: Backends, router_id: str) -> None:
+    table, changed = backends.table, asyncio.Event()
+    server.on_notification = changed.set
+    reported_at = monotonic()
+    while True:
+        changed.clear()
+        async with asyncio.timeout(_TIMEOUT_S):
+            newer = f"version > {table.map.version} AND {literal(table.map.id)} IN ('', id)"
+            backends.adopt(await server.query(f"LISTEN pilotfish_map; SELECT document FROM pilotfish.map WHERE {newer}".encode()))
+            if monotonic() >= reported_at + _INTERVAL_S / 2:
+                reported_at = monotonic()
+                report = LoadReport(table.stats.bucket_rates(len(table.owners)), table.stats.key_rates())
+                if any(report.buckets):
+                    document = msgspec.json.encode(report).decode()
+                    await server.query(f"SELECT pilotfish.report_load({literal(router_id)}, {literal(document)})".encode())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_INTERVAL_S):
+                await changed.wait()

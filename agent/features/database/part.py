@@ -1,0 +1,61 @@
+"""Runs the database supervisor on the leading coordinator, and serves its status."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import msgspec
+from aiohttp import web
+
+from agent.coordinator.part import Context, Part, Route
+from agent.coordinator.store.interfaces import Term
+from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Schema, array, fields, mapping, operation
+from agent.database.messages import DatabaseStatus
+
+if TYPE_CHECKING:
+    from agent.database.admin.supervisor import Supervisor
+
+
+class DatabasePart(Part):
+    name = "database"
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._supervisor: Supervisor | None = None
+        self._attached = asyncio.Event()
+
+    def attach(self, supervisor: "Supervisor") -> None:
+        """Called if the coordinator's configuration has a `database` section."""
+        self._supervisor = supervisor
+        self._attached.set()
+
+    async def lead(self, term: Term) -> None:
+        # The shards' operator lock, not the term, fences a former leader.
+        await self._attached.wait()
+        assert self._supervisor is not None
+        await self._supervisor.run()
+
+    def routes(self) -> Iterable[Route]:
+        summary = "PostgreSQL shards: sizes, load, hot keys and moves"
+        return [Route("GET", "/v1/database", "viewer", self._show, operation(summary, {200: "DatabaseStatus"}))]
+
+    async def _show(self, request: web.Request) -> web.StreamResponse:
+        return web.json_response(msgspec.to_builtins(self._supervisor.status if self._supervisor else DatabaseStatus()))
+
+    def components(self) -> dict[str, Schema]:
+        moves = array(fields(buckets=array(COUNT), source=TEXT, target=TEXT))
+        shard = fields(name=TEXT, up=FLAG, home=FLAG, draining=FLAG, buckets=COUNT, size_bytes=COUNT, statements_per_s=NUMBER)
+        status = fields(
+            version=COUNT,
+            shards=array(shard),
+            hot_buckets=mapping(NUMBER),
+            hot_keys=mapping(NUMBER),
+            moves=moves,
+            step=TEXT,
+            proposed=moves,
+            unfinished=FLAG,
+            buckets_moved=COUNT,
+            last_pause_s=NUMBER,
+            error=TEXT,
+        )
+        return {"DatabaseStatus": status}

@@ -1,0 +1,18 @@
+"""Registers the `database` feature."""
+
+from agent.framework.spec import FeatureSpec, StopPhase
+
+SPEC = FeatureSpec(
+    name="database",
+    enabled=lambda settings: settings.database is not None,
+    factory="agent.features.database.feature:DatabaseFeature",
+    stop_phase=StopPhase.LISTENERS,
+    validate="agent.features.database.validation:validate",
+    sections=("database",),
+    reloadable=tuple(f"database.{name}" for name in ("shards", "password", "tables", "replicas", "rebalance", "fence_timeout")),
+    env={"PILOTFISH_DATABASE_PASSWORD": ("database", "password")},
+    secrets=("database.password", "database.shards.*", "database.replicas.*.*.url"),
+    metrics="agent.features.database.metrics:METRICS",
+    commands={"database": ("agent.cli.commands.database", "manage sharded PostgreSQL: init, migrate, explain, status, add, drain, import")},
+    coordinator_parts=("agent.features.database.part:DatabasePart",),
+)

@@ -1,0 +1,133 @@
+"""Opens server connections: TLS, authentication, finding the primary, and cancel requests."""
+
+import asyncio
+import socket
+import ssl
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final, cast
+
+from agent.core.sql.errors import CANNOT_CONNECT, SqlError
+from agent.runtime.postgres import wire
+from agent.runtime.postgres.connection import ServerConnection
+from agent.runtime.postgres.scram import MECHANISM, ScramClient
+from agent.runtime.postgres.url import ServerUrl
+
+_STARTUP: Final = {
+    "client_encoding": "UTF8",
+    "standard_conforming_strings": "on",
+    "enable_partitionwise_aggregate": "on",
+    "enable_partitionwise_join": "on",
+}
+_TCP_OPTIONS: Final = {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 5, "TCP_USER_TIMEOUT": 10_000}
+
+
+class _FirstReply(asyncio.Protocol):
+    """Waits for a server's first bytes, or for it to close."""
+
+    def __init__(self) -> None:
+        self.reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    def data_received(self, data: bytes) -> None:
+        if not self.reply.done():
+            self.reply.set_result(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.data_received(b"")
+
+
+@lru_cache(maxsize=64)
+def _tls_context(mode: str, authority: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = mode == "verify-full"
+    if authority and authority != "system":
+        context.load_verify_locations(authority)
+    elif authority or mode.startswith("verify"):
+        context.load_default_certs()
+    else:
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+async def _open(server: ServerConnection, url: ServerUrl) -> None:
+    loop = asyncio.get_running_loop()
+    transport, negotiation = await loop.create_connection(_FirstReply, *server.address)
+    server.transport = transport
+    sock = transport.get_extra_info("socket")
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _TCP_OPTIONS.items():
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    reply = b"N"
+    if url.sslmode != "disable":
+        transport.write(wire.message(b"", wire.int32(wire.SSL_REQUEST)))
+        reply = await negotiation.reply
+    protocol = cast(asyncio.Protocol, server)
+    if transport.is_closing():
+        raise OSError("the server closed the connection")
+    if reply == b"S":
+        context = _tls_context(url.sslmode, url.sslrootcert)
+        server.transport = await loop.start_tls(transport, protocol, context, server_hostname=server.address[0])
+    elif reply == b"N" and url.sslmode in ("disable", "prefer"):
+        transport.set_protocol(protocol)
+    else:
+        raise OSError("the server does not offer TLS")
+
+
+async def _log_in(server: ServerConnection, url: ServerUrl) -> None:
+    options = {"user": url.user, "database": url.database, **_STARTUP}
+    startup = "".join(f"{name}\0{value}\0" for name, value in options.items()).encode()
+    messages = await server.exchange(wire.message(b"", wire.int32(wire.VERSION) + startup + b"\0"), 1)
+    method = wire.read_int32(dict(messages).get(b"R", b""), 0)
+    if method == wire.AUTH_SASL:
+        scram = ScramClient(url.password.encode())
+        messages = await server.exchange(wire.message(b"p", MECHANISM + b"\0" + wire.int32(len(scram.first)) + scram.first), 1)
+        response = await asyncio.to_thread(scram.respond, dict(messages).get(b"R", b"")[4:])
+        messages = await server.exchange(wire.message(b"p", response))
+        if (b"R", wire.int32(wire.AUTH_SASL_FINAL) + scram.expected_final) not in messages:
+            raise ValueError("the server's SCRAM signature is wrong")
+    elif method == wire.AUTH_CLEARTEXT:
+        messages = await server.exchange(wire.message(b"p", url.password.encode() + b"\0"))
+    elif method != wire.AUTH_OK:
+        raise ValueError("the server's authentication method is not supported; use scram-sha-256")
+    elif not server.synced:
+        messages += await server.exchange(b"")
+    server.cancel_key = dict(messages).get(b"K", bytes(8))
+
+
+async def connect(shard: str, url: ServerUrl, timeout_s: float, standby: bool = False, first: object = None) -> ServerConnection:
+    """Connect to the first host that has the wanted role, trying the address `first` before the others."""
+    reasons = []
+    for address in sorted(url.hosts, key=lambda address: address != first):
+        server = ServerConnection(shard, address)
+        accepted = False
+        try:
+            async with asyncio.timeout(timeout_s):
+                await _open(server, url)
+                await _log_in(server, url)
+            accepted = (server.parameters.get(b"in_hot_standby") == b"on") == standby
+            if accepted:
+                return server
+            reason = "is a primary" if standby else "is a standby"
+        except (OSError, ValueError, SqlError) as error:
+            if isinstance(error, SqlError) and not error.sqlstate.startswith(("08", "57")):
+                raise
+            reason = str(error) or "timed out"
+        finally:
+            if not accepted:
+                server.close()
+        reasons.append(f"{address[0]}:{address[1]}: {reason}")
+    raise SqlError(CANNOT_CONNECT, f'shard "{shard}" is unavailable ({"; ".join(reasons)})', "The statement was not run. Retry it.")
+
+
+async def cancel(server: ServerConnection, timeout_s: float) -> None:
+    """Cancel the running statement. The request could hit a later one, so no other client gets this connection."""
+    server.reusable = False
+    with suppress(OSError):
+        async with asyncio.timeout(timeout_s):
+            transport, protocol = await asyncio.get_running_loop().create_connection(_FirstReply, *server.address)
+            try:
+                transport.write(wire.message(b"", wire.int32(wire.CANCEL_REQUEST) + server.cancel_key))
+                await protocol.reply
+            finally:
+                transport.close()

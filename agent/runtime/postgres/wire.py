@@ -1,0 +1,133 @@
+"""Encodes and decodes protocol messages. Decoders raise SqlError on malformed input."""
+
+from typing import Final
+
+from agent.core.sql.errors import PROTOCOL_VIOLATION, SqlError
+from agent.core.sql.plan import Arguments
+
+VERSION: Final = 3 << 16
+CANCEL_REQUEST: Final = 80877102
+SSL_REQUEST: Final = 80877103
+GSS_REQUEST: Final = 80877104
+
+AUTH_OK: Final = 0
+AUTH_CLEARTEXT: Final = 3
+AUTH_SASL: Final = 10
+AUTH_SASL_CONTINUE: Final = 11
+AUTH_SASL_FINAL: Final = 12
+
+# The transaction status in ReadyForQuery.
+IDLE: Final = ord("I")
+IN_TRANSACTION: Final = ord("T")
+FAILED: Final = ord("E")
+
+SYNC: Final = b"S\0\0\0\4"
+FLUSH: Final = b"H\0\0\0\4"
+DESCRIBE_PORTAL: Final = b"D\0\0\0\6P\0"
+EXECUTE_PORTAL: Final = b"E\0\0\0\x09\0\0\0\0\0"
+
+
+def malformed(detail: str) -> SqlError:
+    return SqlError(PROTOCOL_VIOLATION, f"invalid message: {detail}")
+
+
+def int32(value: int) -> bytes:
+    return value.to_bytes(4, "big")
+
+
+def read_int32(data: bytes, at: int) -> int:
+    """Unsigned."""
+    if at + 4 > len(data):
+        raise malformed("truncated")
+    return data[at] << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
+
+
+def read_int16(data: bytes, at: int) -> int:
+    if at + 2 > len(data):
+        raise malformed("truncated")
+    return data[at] << 8 | data[at + 1]
+
+
+def read_string(data: bytes, at: int) -> tuple[bytes, int]:
+    """A NUL-terminated string, and the position after it."""
+    end = data.find(b"\0", at)
+    if end < 0:
+        raise malformed("unterminated string")
+    return data[at:end], end + 1
+
+
+def read_values(data: bytes, at: int, values: list[bytes | None]) -> None:
+    """Append the values of a DataRow or Bind message."""
+    count = read_int16(data, at)
+    at += 2
+    for _ in range(count):
+        size = read_int32(data, at)
+        at += 4
+        if size == 0xFFFFFFFF:
+            values.append(None)
+        else:
+            values.append(data[at : at + size])
+            at += size
+    if at > len(data):
+        raise malformed("truncated value")
+
+
+def read_arguments(data: bytes, at: int) -> Arguments:
+    """The parameters of a Bind message, which follow its two names."""
+    arguments = Arguments()
+    formats = read_int16(data, at)
+    arguments.formats = data[at + 2 : at + 2 + 2 * formats]
+    read_values(data, at + 2 + 2 * formats, arguments.values)
+    if formats > 1 and formats != len(arguments.values):
+        raise malformed("the numbers of parameters and formats differ")
+    return arguments
+
+
+def read_types(data: bytes, at: int) -> tuple[int, ...]:
+    return tuple([read_int32(data, at + 2 + 4 * index) for index in range(read_int16(data, at))])
+
+
+def read_columns(row_description: bytes) -> list[tuple[bytes, int]]:
+    """Each column's name and type."""
+    columns = []
+    at = 2
+    for _ in range(read_int16(row_description, 0)):
+        name, at = read_string(row_description, at)
+        columns.append((name, read_int32(row_description, at + 6)))
+        at += 18
+    return columns
+
+
+def read_error(body: bytes) -> SqlError:
+    fields = {field[0]: field[1:] for field in body.decode("utf-8", "replace").split("\0") if field}
+    return SqlError(fields.get("C", "XX000"), fields.get("M", ""), fields.get("H", ""), fields)
+
+
+def message(kind: bytes, body: bytes = b"") -> bytes:
+    return kind + int32(len(body) + 4) + body
+
+
+def error_response(error: SqlError, severity: str = "ERROR") -> bytes:
+    fields = {**error.fields, "S": severity, "V": severity, "C": error.sqlstate, "M": error.message, "H": error.hint}
+    return message(b"E", "".join([code + text.replace("\0", "") + "\0" for code, text in fields.items() if text]).encode() + b"\0")
+
+
+def ready(status: int) -> bytes:
+    return message(b"Z", bytes([status]))
+
+
+def query(sql: bytes) -> bytes:
+    return message(b"Q", sql + b"\0")
+
+
+def parse(name: bytes, sql: bytes, types: tuple[int, ...] = ()) -> bytes:
+    """Close and Parse, which replace any statement of that name."""
+    oids = len(types).to_bytes(2, "big") + b"".join([int32(oid) for oid in types])
+    return message(b"C", b"S" + name + b"\0") + message(b"P", name + b"\0" + sql + b"\0" + oids)
+
+
+def execute(sql: bytes) -> bytes:
+    """Run a statement without ending an implicit transaction or replacing the client's unnamed portal. Yields three replies."""
+    portal = b"pilotfish\0"
+    bind = message(b"C", b"P" + portal) + message(b"B", portal + portal + bytes(6))
+    return parse(portal[:-1], sql) + bind + message(b"D", b"P" + portal) + message(b"E", portal + bytes(4))
