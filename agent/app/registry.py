@@ -25,6 +25,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "control",
         "shards",
         "insights",
+        "database",
         "injector",
         "routing",
     )

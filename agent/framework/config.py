@@ -16,6 +16,7 @@ from agent.core.identity.config import IdentityConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.routing.config import Service
 from agent.core.units import Duration, Positive
+from agent.database.config import DatabaseConfig
 from agent.documents.config import DocumentsConfig
 from agent.injector.config import InjectorConfig
 from agent.proxy.config import AccessLog, Announcement, Egress, Listen
@@ -96,6 +97,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Geo-replicated documents and personas. Absent: disabled."""
     rooms: RoomsConfig | None = None
     """Limits of collaboration rooms, and their listener for browsers. Rooms need only `documents`."""
+    database: DatabaseConfig | None = None
+    """Absent: the PostgreSQL shard router is not loaded."""
     injector: InjectorConfig | None = None
     """For `pilotfish injector` alone: what it puts into pods."""
     tiers: TiersConfig = TiersConfig()

@@ -92,7 +92,7 @@ class Server:
 
     def checksum(self, relation: str, table: Table) -> tuple[int, int]:
         """The row count and an order-independent sum of row hashes."""
-        row = f"ROW({', '.join(map(identifier, table.columns))})::text COLLATE \"C\""
+        row = f'ROW({", ".join(map(identifier, table.columns))})::text COLLATE "C"'
         [(count, total)] = self.run(f"SELECT count(*), coalesce(sum(hashtextextended({row}, 0)), 0) FROM {relation}")
         return count, int(total)
 

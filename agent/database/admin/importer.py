@@ -53,7 +53,9 @@ def _matching_tables(cluster: Cluster, source: Server) -> dict[str, Table]:
     own, theirs = set(cluster[cluster.map.home].run(stored)), set(source.run(stored))
     tables = {name: table for name, table in cluster.map.schema.tables.items() if ("public", name) in own}
     source_tables = read_tables(source, {})
-    different = [".".join(name) for name in own ^ theirs] or [name for name in tables if tables[name].columns != source_tables[name].columns]
+    different = [".".join(name) for name in own ^ theirs] or [
+        name for name in tables if tables[name].columns != source_tables[name].columns
+    ]
     different += layout.sequences(cluster[cluster.map.home]).keys() - layout.sequences(source).keys()
     if different or not tables:
         raise AdminError(f"the source and the shards need the same tables, columns and sequences: {', '.join(sorted(different))}")

@@ -107,7 +107,8 @@ def _foreign_key_problems(server: Server, tables: dict[str, Table]) -> Iterator[
     rows = server.run(
         f"""SELECT conname, c.relname, target.relname, ARRAY(
             SELECT ARRAY[a.attname, b.attname]::text[] FROM unnest(conkey, confkey) AS pair (own, other)
-            JOIN pg_attribute a ON (a.attrelid, a.attnum) = (conrelid, own) JOIN pg_attribute b ON (b.attrelid, b.attnum) = (confrelid, other))
+            JOIN pg_attribute a ON (a.attrelid, a.attnum) = (conrelid, own)
+            JOIN pg_attribute b ON (b.attrelid, b.attnum) = (confrelid, other))
         FROM {USER_RELATIONS} JOIN pg_constraint ON conrelid = c.oid JOIN pg_class target ON target.oid = confrelid
         WHERE contype = 'f' AND conparentid = 0"""
     )

@@ -182,7 +182,9 @@ def update_addresses(cluster: Cluster) -> None:
 def abort(cluster: Cluster) -> None:
     """Cancel the pending moves. Completed moves stay."""
     recover(cluster)
-    shards = {name: replace(shard, draining=shard.draining and name not in cluster.map.owners) for name, shard in cluster.map.shards.items()}
+    shards = {
+        name: replace(shard, draining=shard.draining and name not in cluster.map.owners) for name, shard in cluster.map.shards.items()
+    }
     cluster.publish(moves=(), shards=shards)
 
 

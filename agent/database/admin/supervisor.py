@@ -72,7 +72,9 @@ class Supervisor:
 
     def _may_rebalance(self, cluster: Cluster, status: DatabaseStatus) -> bool:
         policy = self.config.rebalance
-        return policy.apply and bool(status.proposed) and not cluster.map.importing and time() >= cluster.map.rebalanced_at + policy.interval
+        return (
+            policy.apply and bool(status.proposed) and not cluster.map.importing and time() >= cluster.map.rebalanced_at + policy.interval
+        )
 
     async def _act(self, due: asyncio.Event) -> None:
         loop, backoff_s = asyncio.get_running_loop(), _INTERVAL_S
