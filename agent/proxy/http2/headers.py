@@ -9,15 +9,16 @@ from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.config import HttpLimits
 from agent.core.http.errors import BadMessage
-from agent.core.http.fields import Field, LinePredictor, make_field, parse_line
+from agent.core.http.fields import Field, make_field, parse_line
 from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head, response_head
 from agent.proxy.error_responses import phrase
-from agent.runtime.http2.session import Headers, Received
+from agent.runtime.http2.session import Headers, Received, append_unindexed
 
 MEMO_MAX: Final = 256
 MEMO_BYTES_MAX: Final = 2048
 _COLON: Final = 58
+_REQUEST_ID: Final = b"X-Request-Id: "
 _CHUNKED: Final = b"transfer-encoding: chunked\r\n"
 _CONNECTION_SPECIFIC: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING
 _UNIQUE: Final = f.REQUEST_ID | f.TRACEPARENT | f.DEADLINE
@@ -135,7 +136,6 @@ class RequestEncoder:
         self._scheme = scheme
         self._prefix = b""
         self._headers: Headers = []
-        self._predictor = LinePredictor()
 
     def encode(self, wire: bytes, prefix: bytes) -> Headers:
         """`wire` begins as `request_prefix` writes it, with Host first. `prefix` is a hint: whole lines that it may begin with."""
@@ -144,13 +144,17 @@ class RequestEncoder:
         if prefix != self._prefix:
             self._headers = self._convert(prefix)
             self._prefix = prefix
+        if len(wire) <= len(prefix) + 4:
+            return self._headers
         headers = self._headers.copy()
         for line in wire[len(prefix) : -4].split(b"\r\n"):
-            if len(line) > 0:
-                field = self._predictor.parse(line)
-                if field.flags & _CONNECTION_SPECIFIC:
-                    return self._convert(wire)
-                headers.append((field.name, field.value))
+            if line.startswith(_REQUEST_ID):
+                append_unindexed(headers, b"x-request-id", line[len(_REQUEST_ID) :])  # or it would evict the fields that repeat
+                continue
+            field = parse_line(line)
+            if field.flags & _CONNECTION_SPECIFIC:
+                return self._convert(wire)
+            headers.append((field.name, field.value))
         return headers
 
     def _convert(self, wire: bytes) -> Headers:

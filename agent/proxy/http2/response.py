@@ -40,8 +40,9 @@ class StreamTransport:
             if data.startswith(b"HTTP/1.1 1"):
                 self.session.send_informational(self.stream_id, self.encoder.encode(data))
                 return
-            head, _, data = data.partition(b"\r\n\r\n")
-            self.write_head(head)
+            end = data.find(b"\r\n\r\n") + 4
+            self.write_head(data[:end])
+            data = data[end:]
         if len(data) > 0:
             self.flush()
             self.session.send_data(self.stream_id, data)

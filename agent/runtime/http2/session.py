@@ -5,6 +5,7 @@ operations are ignored here: `on_stream_closed` or `on_finished` follows.
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Final
 
 import ngh2
@@ -38,6 +39,13 @@ _REQUEST: Final[object] = ngh2.RequestReceived
 _RESPONSE: Final[object] = ngh2.ResponseReceived
 _STREAM_CLOSED: Final[object] = ngh2.StreamClosed
 _TRAILERS: Final[object] = ngh2.TrailersReceived
+_NEVER_INDEXED: Final[object] = ngh2.NeverIndexedHeader
+_NEW_TUPLE: Final[Callable[..., object]] = tuple.__new__
+
+
+def append_unindexed(headers: list[Any], name: bytes, value: bytes) -> None:
+    """Add a field that stays out of the HPACK table."""
+    headers.append(_NEW_TUPLE(_NEVER_INDEXED, (name, value)))  # skips the named tuple's interpreted constructor
 
 
 def _new_engine(server: bool, limits: HttpLimits) -> ngh2.Connection:
@@ -68,6 +76,11 @@ class Session:
         self.transport = transport
         self.finished = False
         self._engine = _new_engine(server, limits)
+        # Bound once, because they are called for every request.
+        self._send_data: Callable[[int, bytes], object] = self._engine.send_data
+        self._end_stream: Callable[[int], object] = self._engine.end_stream
+        self._acknowledge: Callable[[int, int], object] = self._engine.acknowledge_received_data
+        self._queued: Callable[[int], int] = self._engine.queued_body_size
         self._buffer_bytes_max: int = limits.buffer_bytes_max
         self._scheduled = False
         self._backlog = 0
@@ -239,10 +252,10 @@ class Session:
     def send_data(self, stream_id: int, data: bytes) -> None:
         self.schedule_flush()
         try:
-            self._engine.send_data(stream_id, data)
+            self._send_data(stream_id, data)
         except ngh2.NGH2Error:
             return
-        if self._engine.queued_body_size(stream_id) > self._buffer_bytes_max and stream_id not in self._blocked:
+        if self._queued(stream_id) > self._buffer_bytes_max and stream_id not in self._blocked:
             self._blocked.add(stream_id)
             self._recheck = True
             self.on_backpressure(stream_id, True)
@@ -253,7 +266,7 @@ class Session:
             if trailers:
                 self._engine.send_trailers(stream_id, trailers)
             else:
-                self._engine.end_stream(stream_id)
+                self._end_stream(stream_id)
         except ngh2.NGH2Error:
             return
 
@@ -261,7 +274,7 @@ class Session:
         """Return flow-control credit. Outside `on_data`, follow it with `schedule_flush`."""
         try:
             if size:
-                self._engine.acknowledge_received_data(size, stream_id)
+                self._acknowledge(size, stream_id)
         except ngh2.NGH2Error:
             return
 
