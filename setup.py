@@ -20,6 +20,7 @@ REQUESTS = (
     "agent/core/cache/*.py",
     "agent/core/cache/eviction/*.py",
     "agent/core/routing/*.py",
+    "agent/core/routing/predictive/*.py",
     "agent/core/objects/item.py",  # a class that inherits from a compiled one
     "agent/core/swim/lzw.py",
     "agent/core/placement/slots.py",
@@ -88,7 +89,7 @@ CONSENSUS = (
     *(f"agent/runtime/peers/{name}.py" for name in ("handshake", "link", "transport")),
 )
 # Structures that msgspec builds need their interpreted annotations.
-INTERPRETED = {"config.py", "messages.py", "__init__.py"}
+INTERPRETED = {"config.py", "decision.py", "messages.py", "__init__.py"}
 # Warnings about generated C are not actionable, and GCC's indentation check is very slow on files of this size.
 NO_WARNINGS = ("-w", "-Wno-all", "-Wno-misleading-indentation")
 # Call functions directly instead of through the dynamic linker's jump table.

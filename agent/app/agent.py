@@ -14,6 +14,7 @@ from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
+from agent.core.routing.predictive.cluster import make_cluster
 from agent.core.routing.table import RouteTable
 from agent.core.security import on_loopback
 from agent.framework.addresses import endpoint_specs, listen_addresses, parse_address
@@ -189,7 +190,7 @@ class Agent(AgentContext):
         if old is not None and old.service == service:
             return old
         identity = self.settings.agent
-        cluster = Cluster(name, service, identity.zone, self.path.random_u32(), identity.region)
+        cluster = make_cluster(name, service, identity.zone, self.path.random_u32(), identity.region)
         specs = endpoint_specs(service)
         ready = [spec for spec in specs if spec.port == 0 or not is_name(spec.host)]
         before = self.sources.get(name)

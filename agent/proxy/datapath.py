@@ -22,6 +22,7 @@ from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Retries
 from agent.core.routing.endpoint import Endpoint
+from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
 from agent.proxy.plugins.host import PluginHost
@@ -87,7 +88,8 @@ class RoutePolicy:
         self.hedge_enabled = bool(settings.hedge.enabled)
         self.shards: ShardUse | None = None
         """The service's part in a shard set, where it has one."""
-        self.hash_on = cluster.service.balance.hash_on if cluster.service.balance.policy in ("ring_hash", "maglev") else ""
+        self.hash_on = cluster.service.balance.hash_on if cluster.service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""
+        self.predictive = cluster if isinstance(cluster, PredictiveCluster) else None
         concurrency = cluster.service.concurrency
         self.priority_header = concurrency.priority_header.lower().encode("latin-1")
         self.priority_from = concurrency.limit_min // 2 if concurrency.enabled else 1 << 60

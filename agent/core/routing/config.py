@@ -39,10 +39,11 @@ class UpstreamTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 class Balance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Which endpoint a request goes to."""
 
-    policy: Literal["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev"] = "p2c_ewma"
+    policy: Literal["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev", "ml_optimized"] = "p2c_ewma"
     hash_on: str = ""
     """For ring_hash and maglev: ``header:NAME``, ``cookie:NAME``, ``path`` or ``client`` (its address; callers on the agent's own machine
-    count as one, which is another for each agent). A request without it is random."""
+    count as one, which is another for each agent). A request without it is random. Optional for ml_optimized, which then keeps a key on
+    one endpoint unless that endpoint is overloaded."""
     ewma_decay: Duration = 10.0
     """Time constant of the peak-EWMA latency (linkerd's default)."""
     ewma_initial: Duration = 0.030

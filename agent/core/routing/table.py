@@ -265,7 +265,7 @@ def conflicts(services: Mapping[str, Service], at: str = "services") -> list[tup
             if lowered in claimed and claimed[lowered] != name:
                 found.append((f"{path}.hosts[{index}]", f"{pattern!r} is claimed by service {claimed[lowered]!r} too"))
             claimed.setdefault(lowered, name)
-        if service.balance.policy in ("ring_hash", "maglev"):
+        if service.balance.policy in ("ring_hash", "maglev") or (service.balance.policy == "ml_optimized" and service.balance.hash_on):
             found.extend(_hash_conflicts(service.balance.hash_on, f"{path}.balance.hash_on"))
         found.extend(text_conflicts(service, path))
         found.extend(_limit_conflicts(service.rate_limits, path))

@@ -1,1 +1,1 @@
-"""Load-balancing decisions for applications that connect to endpoints themselves."""
+"""Routing decisions for applications that connect to endpoints themselves, and the learned balancing model."""

@@ -18,6 +18,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
         policy=TEXT,
         confidence=NUMBER,
         predicted_latency_ms=or_null(NUMBER),
+        predicted_completion_ms=or_null(NUMBER),
         unused=array(TEXT),
     ),
 }

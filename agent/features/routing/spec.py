@@ -4,8 +4,10 @@ from agent.framework.spec import FeatureSpec
 
 SPEC = FeatureSpec(
     name="routing",
-    enabled=lambda settings: False,  # it has only an admin route, which loads on first use
+    enabled=lambda settings: settings.control is not None,  # the admin route works regardless
+    factory="agent.features.routing.feature:RoutingFeature",
     admin="agent.features.routing.admin:RoutingApi",
     routes={"POST /route": "route"},
     openapi="agent.features.routing.openapi",
+    coordinator_parts=("agent.features.routing.coordinator:BalancingPart",),
 )

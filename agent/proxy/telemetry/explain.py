@@ -29,6 +29,7 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "queued": ("ahead",),
     "refused": ("flag", "detail"),
     "try": ("number", "endpoint", "hedge", "compared"),
+    "prediction": ("endpoint", "chosen_by", "first_byte_ms", "completion_ms", "confidence", "model_version"),
     "no endpoint": ("flag", "detail", "compared"),
     "response": ("endpoint", "status", "try"),
     "response discarded": ("endpoint", "status"),

@@ -7,6 +7,8 @@ from agent.core.http.head import ResponseHead
 from agent.core.routing import endpoint as outcome
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
+from agent.core.routing.predictive.estimator import Prediction
+from agent.core.routing.predictive.load_report import HEADER, parse_report
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
 from agent.proxy.sink import ResponseSink
@@ -81,6 +83,7 @@ class Attempt(Try):
         self.answered = False
         """Its response is the request's, and a good one."""
         self.over = False
+        self.prediction: Prediction | None = None
 
     def finish(self, now: float, code: int) -> None:
         """Tell the endpoint how it went, once."""
@@ -88,6 +91,8 @@ class Attempt(Try):
             self.over = True
             latency = self.head_latency_s if self.head_latency_s >= 0.0 else now - self.started
             self.endpoint.finish(now, latency, code, self.retry_after_s, self.answered, self.forward.policy.breaker is not None)
+            if self.prediction is not None:
+                self.prediction.finish(now, code)
 
     def answer(self, cluster: Cluster, now: float) -> None:
         """Its response head is what the client gets."""
@@ -109,6 +114,8 @@ class Attempt(Try):
             pool.forget(self)
             if self.multiplexer is not None:
                 self.multiplexer.forget(self)
+        if self.prediction is not None:
+            self.prediction.first_byte(now, outcome.CANCELLED)
         self.finish(now, outcome.CANCELLED if self.head_latency_s < 0.0 else self.code)
 
     # -- Try
@@ -143,11 +150,25 @@ class Attempt(Try):
         self.forward.on_informational(self, head)
 
     def on_head(self, head: ResponseHead) -> None:
+        if self.prediction is not None:
+            self._observe_head(self.prediction, head)
         self.forward.on_head(self, head)
+
+    def _observe_head(self, prediction: Prediction, head: ResponseHead) -> None:
+        now = self.forward.path.clock()
+        report = head.get(HEADER)
+        if report is not None:
+            prediction.stats.set_report(parse_report(report), now, True)
+        if head.status == 101:
+            prediction.first_byte(now, outcome.OK)
+        elif head.status >= 400:
+            prediction.first_byte(now, outcome.LOCAL)  # a rejection's speed says nothing about the request's cost
 
     def on_body(self, piece: bytes) -> None:
         forward = self.forward
         if forward.winner is self:
+            if self.prediction is not None and self.prediction.waiting:
+                self.prediction.first_byte(forward.path.clock(), self.code)
             forward.sink.on_body(piece)
 
     def on_flush(self) -> None:

@@ -12,6 +12,8 @@ from agent.core.routing import endpoint as outcome
 from agent.core.routing.breaker import STATE_NAMES, CircuitBreaker
 from agent.core.routing.cluster import ADMITTED, BREAKER_OPEN, Cluster, reason_text
 from agent.core.routing.endpoint import Endpoint
+from agent.core.routing.predictive.cluster import PredictiveCluster
+from agent.core.routing.predictive.estimator import Prediction
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord, note_admission, note_answer, note_try, wire_of_try
@@ -188,7 +190,25 @@ class Forward(Contest):
     # -- tries
 
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
+        predictive = self.policy.predictive
+        if predictive is not None:
+            return predictive.pick_for(now, predictive.estimator.costs.classify_head(self.head), self.hash_key, avoid)
         return self.cluster.pick(now, self.hash_key, avoid)
+
+    def _predict(self, cluster: PredictiveCluster, attempt: Attempt, now: float) -> None:
+        if self.is_tunnel or self.policy.shards is not None:
+            return
+        prediction = attempt.prediction = Prediction(cluster.estimator, attempt.endpoint, cluster.request)
+        prediction.begin(now)
+        self._note(
+            "prediction",
+            attempt.endpoint.address,
+            cluster.reason,
+            prediction.first_byte_s * 1000 if prediction.measured else None,
+            prediction.completion_s * 1000 if prediction.measured else None,
+            prediction.confidence,
+            prediction.stats.model_version,
+        )
 
     def _has_alternative(self, endpoint: Endpoint, now: float) -> bool:
         """Whether a retry would go to a different endpoint."""
@@ -214,6 +234,8 @@ class Forward(Contest):
             self.attempt = attempt
         if self.story is not None:
             note_try(self.story, self.cluster, endpoint, self.tries, now, hedge)
+        if self.policy.predictive is not None:
+            self._predict(self.policy.predictive, attempt, now)
         endpoint.begin(now)
         pool = endpoint.pool or self.path.make_pool(self.cluster, endpoint)
         assert isinstance(pool, Pool)

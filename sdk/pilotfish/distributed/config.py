@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from pilotfish.distributed.overview import TARGETS
 
-POLICIES: Final = ("p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev")
+POLICIES: Final = ("p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev", "ml_optimized")
 MEBIBYTE: Final = 1024 * 1024
 _SECTIONS: Final = ("sidecar", "performance_targets", "consensus", "caching", "load_balancing")
 _TEXT_KEYS: Final = ("manager_id", "region", "data_dir", "sidecar.api", "sidecar.admin", "load_balancing.cluster_id")

@@ -64,7 +64,7 @@ def test_examples_run_on_a_private_agent(caplog):
         assert (manager.is_private, manager.region, names["routing_decision"].service) == (True, "us-east-1", "production-cluster")
         assert set(names["overview"]["system_metrics"].values()) == {None}
         unused = {"consensus.cluster_name", "consensus.nodes", "caching.l2_max_size_mb", "caching.l3_max_size_mb"}
-        assert set(manager.unused_config) == unused | {"load_balancing.default_strategy"}
+        assert set(manager.unused_config) == unused
         assert all(key in caplog.text for key in unused)
     assert not psutil.pid_exists(int(re.search(r"private agent was started \(pid (\d+)", caplog.text)[1]))
 

@@ -1,0 +1,1 @@
+"""The `ml_optimized` balancing policy."""

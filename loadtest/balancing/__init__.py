@@ -1,0 +1,1 @@
+"""Compares balancing policies by time to first token on a trace of LLM requests."""

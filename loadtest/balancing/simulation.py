@@ -1,0 +1,68 @@
+"""Runs the agents' real balancers against modelled backends in virtual time."""
+
+from collections.abc import Callable
+from functools import partial
+from heapq import heappop, heappush
+from random import Random
+from statistics import fmean
+from typing import NamedTuple
+
+import msgspec
+
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.config import Service
+from agent.core.routing.endpoint import OK, EndpointSpec
+from agent.core.routing.predictive.cluster import PredictiveCluster, make_cluster
+from agent.core.routing.predictive.estimator import TOLERANCE, Prediction
+from loadtest.balancing.workload import AGENTS, BYTES_PER_TOKEN, WARM_UP, Backend, Request
+
+
+class Result(NamedTuple):
+    first_token_s: list[float]
+    predictions: list[Prediction]
+
+    def calibration(self) -> list[tuple[int, float, float]]:
+        """For each tenth of the confidence range: requests, their mean confidence, and the share that was on time."""
+        bins: dict[int, list[Prediction]] = {}
+        for one in self.predictions[int(WARM_UP * len(self.predictions)) :]:
+            if one.observed_s:
+                bins.setdefault(int(10 * one.confidence), []).append(one)
+        return [
+            (len(group), fmean(one.confidence for one in group), fmean(one.observed_s <= TOLERANCE * one.first_byte_s for one in group))
+            for _, group in sorted(bins.items())
+        ]
+
+
+def cluster_of(policy: str, endpoints: int, seed: int) -> Cluster:
+    cluster = make_cluster("llm", msgspec.convert({"balance": {"policy": policy}}, Service), "", seed)
+    cluster.update([EndpointSpec("127.0.0.1", port + 1) for port in range(endpoints)], 0.0)
+    return cluster
+
+
+def simulate(policy: str, requests: list[Request], backends: list[Backend], seed: int) -> Result:
+    random = Random(seed)
+    clusters = [cluster_of(policy, len(backends), random.getrandbits(64)) for _ in range(AGENTS)]
+    events: list[tuple[float, int, int, Callable[[], None]]] = []
+    result = Result([], [])
+    for number, (now, prompt, generated) in enumerate(requests):
+        while events and events[0][0] <= now:
+            heappop(events)[3]()
+        cluster = random.choice(clusters)
+        cluster.tick(now)
+        if isinstance(cluster, PredictiveCluster):
+            request = cluster.estimator.costs.classify(b"chat", prompt * BYTES_PER_TOKEN, -1.0)
+            endpoint = cluster.pick_for(now, request, -1, None)
+        else:
+            endpoint = cluster.pick(now)
+        assert endpoint is not None
+        first, last = backends[endpoint.port - 1].serve(now, prompt, generated)
+        if isinstance(cluster, PredictiveCluster):
+            prediction = Prediction(cluster.estimator, endpoint, request)
+            prediction.begin(now)
+            result.predictions.append(prediction)
+            heappush(events, (first, number, 0, partial(prediction.first_byte, first, OK)))
+            heappush(events, (last, number, 1, partial(prediction.finish, last, OK)))
+        endpoint.begin(now)
+        heappush(events, (last, number, 2, partial(endpoint.finish, last, first - now, OK)))
+        result.first_token_s.append(first - now)
+    return result
