@@ -51,7 +51,7 @@ def test_paths_cross_the_expected_agents(deployment):
     for path in deployment.paths:
         with httpx_client(path) as client:
             hops.append(client.get("/").headers["x-seen-via"].count("pilotfish"))
-    assert hops == [0, 1, 1, 1, 2]
+    assert hops == [0, 1, 1, 1, 2, 2]
 
 
 @pytest.mark.parametrize(("client", "server"), PAIRS)

@@ -43,7 +43,7 @@ def test_unary_call_with_metadata(compare, size):
     def scenario(stub):
         response, done = stub.unary_unary("/t.Test/Echo").with_call(b"m" * size, metadata=metadata)
         initial = [item for item in done.initial_metadata() if item.key.startswith("echo-")]
-        return response == b"m" * size, initial, list(done.trailing_metadata())
+        return response == b"m" * size, initial, [item for item in done.trailing_metadata() if item.key != "x-pilotfish-identity"]
 
     assert compare(scenario) == (True, metadata, [*metadata, ("retry-after", "3")])
 

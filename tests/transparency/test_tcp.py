@@ -34,9 +34,9 @@ class Paths:
         self.agent, self.client, self.server = agent, client, server
 
     @contextlib.contextmanager
-    def intercepted(self, address):
+    def intercepted(self, address, exempt=AGENT_GROUP):
         port = split(self.agent.addresses["transparent"][0])[1]
-        rule = f"meta skgid != {AGENT_GROUP} tcp dport {split(address)[1]} redirect to :{port}"
+        rule = f"meta skgid != {exempt} tcp dport {split(address)[1]} redirect to :{port}"
         run("nft", "-f", "-", stdin=f"table ip t {{\nchain out {{\ntype nat hook output priority -100;\n{rule}\n}}\n}}\n")
         try:
             yield
@@ -191,3 +191,23 @@ def test_http_after_silence_is_still_proxied(paths):
         assert connected.wait(BOUND_S)
         connection.sendall(b"GET / HTTP/1.0\r\nHost: slow\r\n\r\n")
         assert b"Via: 1.0 pilotfish" in read_all(connection)
+
+
+def test_redirect_loop_is_refused(paths):
+    with tcp_server(echo) as address, paths.intercepted(address, exempt=AGENT_GROUP + 1):
+        assert not exchange(address, b"\0")
+    wait_until(lambda: any("came back" in event.get("reason", "") for event in paths.agent.events), "the reason in the log")
+
+
+def test_tcp_service_claims_an_intercepted_address(paths):
+    request = b"GET / HTTP/1.0\r\n\r\n"
+    with tcp_server(read_all) as claimed, tcp_server(echo) as endpoint, paths.intercepted(claimed):
+        config = paths.agent.config
+        service = {"hosts": [claimed], "protocol": "tcp", "endpoints": [endpoint]}
+        paths.agent.write({**config, "services": {**config["services"], "claimed": service}})
+        paths.agent.post("/reload")
+        try:
+            assert exchange(claimed, request) == request
+        finally:
+            paths.agent.write(config)
+            paths.agent.post("/reload")

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from tests.harness.agent import AgentProcess
+from tests.harness.proxy.sidecars import sidecars
 from tests.transparency.servers import serve
 
 
@@ -51,7 +52,7 @@ def deploy_at(address, proxy, **service_settings):
     """Start the agent of a running server."""
     service = {"endpoints": [address], **service_settings}
     config = {"listen": {"ingress": "127.0.0.1:0"}, "application": service, "services": {"app": {"hosts": ["*"], **service}}}
-    with AgentProcess(config) as agent:
+    with AgentProcess(config) as agent, sidecars(address, **service_settings) as (mtls, _):
         ingress = agent.addresses["ingress"][0]
         yield Deployment(
             [
@@ -60,5 +61,6 @@ def deploy_at(address, proxy, **service_settings):
                 Path("service", agent.addresses["egress"][0]),
                 Path("ingress", ingress),
                 Path("passthrough+ingress", ingress, proxy),
+                Path("mtls", mtls.addresses["egress"][0]),
             ]
         )

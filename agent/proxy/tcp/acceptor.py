@@ -45,6 +45,8 @@ class ConnectionLayer:
         """TCP services by the addresses in their `hosts`."""
         self.stats: defaultdict[str, TcpStats] = defaultdict(TcpStats)
         self.handshakes = {"ok": 0, "failed": 0}
+        self.outgoing: set[tuple[object, object]] = set()
+        """Source and destination of each relay's upstream connection, to recognize one that comes back to the agent."""
         self._unrouted: ListenerContext | None = None
 
     def unrouted(self, ingress: ListenerContext) -> ListenerContext:
@@ -79,6 +81,7 @@ class Acceptor:
         self._relay: Relay | None = None
         self._client: PipeEnd | None = None
         self._linked = False
+        self._outgoing: tuple[object, object] | None = None
 
     # -- transport, timer and drain callbacks
 
@@ -340,6 +343,10 @@ class Acceptor:
 
     def _open_relay(self) -> None:
         path, client = self.path, self._address.encode()
+        source, local = _addresses(self.transport, "peername", "sockname")
+        if self._address and self.gate.kind != INGRESS and (source, self._destination or local) in self.layer.outgoing:
+            self._refuse("the agent's own connection came back to it; check the endpoints, and exempt the agent from the redirect")
+            return
         cluster: Cluster | None = path.clusters.get(self._service)
         if self._destination is not None and (cluster is None or not cluster.endpoints):
             cluster = path.passthrough.policy(*self._destination, b"", self.gate.kind == INGRESS).cluster
@@ -351,6 +358,9 @@ class Acceptor:
 
     def _drop_relay(self) -> None:
         relay, self._relay = self._relay, None
+        if self._outgoing is not None:
+            self.layer.outgoing.discard(self._outgoing)
+            self._outgoing = None
         if relay is not None:
             relay.stats.open -= self._linked
             relay.close(self._linked)
@@ -375,6 +385,9 @@ class Acceptor:
         if relay is None:
             return
         server = relay.server
+        if server is not None and self._outgoing is None and self.gate.kind != INGRESS:
+            self._outgoing = _addresses(server.transport, "sockname", "peername")
+            self.layer.outgoing.add(self._outgoing)
         if client is None:
             if self.state == IDLE:
                 self._server_went_first(relay)
@@ -404,3 +417,7 @@ class Acceptor:
             self._drop_relay()
         elif server is not None and server.early:
             self._serve_tcp()
+
+
+def _addresses(transport: asyncio.BaseTransport, source: str, destination: str) -> tuple[object, object]:
+    return (transport.get_extra_info(source) or ())[:2], (transport.get_extra_info(destination) or ())[:2]
