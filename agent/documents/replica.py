@@ -58,6 +58,9 @@ class Replica:
         }
         self.is_open = False
         self.id = ""
+        self.id_verified = database.shared
+        """No peer holds writes under `id` that this store lacks, as one would after the volume was rolled back."""
+        self._committed_verified = self.id_verified
         self.lineage = ""
         """The store's first ID, which survives a restore."""
         self.created = 0.0
@@ -88,6 +91,7 @@ class Replica:
         ((self.lineage, region, previous, self.created),) = database.query("SELECT lineage, region, location, created FROM replica")
         if previous != location:
             database.execute("UPDATE replica SET id = ?, location = ?, region = ?", self._new_id(), location, self.region)
+            self.id_verified = True
         elif database.shared and region != self.region:
             raise StorageError(f"the database belongs to region {region!r}, not {self.region!r}; each region needs its own")
         self.id = ""
@@ -112,11 +116,13 @@ class Replica:
             self.database.execute("UPDATE replica SET revision = ?, stamp = ?", self.revision, self.stamp)
         self.database.commit()
         self._unsaved_clocks.clear()
+        self._committed_verified = self.id_verified
         self._writing = False
 
     def abort(self) -> None:
         self.database.abort()
         self._unsaved_clocks.clear()
+        self.id_verified = self._committed_verified
         self._writing = self.is_open = False
 
     @contextmanager
@@ -148,7 +154,7 @@ class Replica:
 
     def change_identity(self) -> None:
         self.begin()
-        self.id = self._new_id()
+        self.id, self.id_verified = self._new_id(), True
         self.database.execute("UPDATE replica SET id = ?", self.id)
 
     # -- reads
@@ -182,6 +188,8 @@ class Replica:
             return earlier
         if collection not in self.clocks and len(self.clocks) >= COLLECTIONS_MAX and not collection.startswith("_"):
             raise EditError("full", f"the limit of {COLLECTIONS_MAX} collections is reached")
+        if not self.id_verified:
+            self.change_identity()
         document, clock, now = self.document(key), self.clock(collection), self.wall_time()
         sequence = clock.seen.get(self.id, 0) + 1
         stamp = max(self.stamp + 1, make(int(now * 1000)))

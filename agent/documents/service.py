@@ -1,6 +1,7 @@
 """The event loop's interface to the local replica. Failures raise ApiError."""
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -32,6 +33,9 @@ from agent.runtime.log import Logger
 T = TypeVar("T")
 BROADCAST_BYTES_MAX: Final = 64 * 1024
 ERROR_SHOWN_S: Final = 5.0
+VERIFY_ID_S: Final = 2.0
+"""After a restart, writes wait this long for peers to verify the replica's ID, which avoids taking a new one."""
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
 class Versioned(NamedTuple, Generic[T]):
@@ -40,8 +44,8 @@ class Versioned(NamedTuple, Generic[T]):
 
 
 def check_name(what: str, name: str) -> str:
-    if not 0 < len(name) <= NAME_LENGTH_MAX or not name.isprintable():
-        raise bad(what, name, f"1 to {NAME_LENGTH_MAX} printable characters")
+    if not 0 < len(name) <= NAME_LENGTH_MAX or _CONTROL.search(name):
+        raise bad(what, name, f"1 to {NAME_LENGTH_MAX} characters, without control characters")
     return name
 
 
@@ -79,6 +83,7 @@ class DocumentService:
         """The other replicas."""
         self._log = log
         self._loop = asyncio.get_running_loop()
+        self._verify_deadline = self._loop.time() + VERIFY_ID_S
         self._error = ""
         self._error_at = -ERROR_SHOWN_S
         self._rendered: DocumentCache[Versioned[queries.Rendered]] = DocumentCache(config.cache // 4)
@@ -125,7 +130,12 @@ class DocumentService:
 
     async def write(self, key: DocumentKey, write: Write) -> Change:
         """Returns once the change is durable."""
-        return await self.worker.submit(partial(self.replica.write, key, write), writes=True)
+        return await self._submit_write(partial(self.replica.write, key, write))
+
+    async def _submit_write(self, run: Callable[[], T]) -> T:
+        if not self.replica.id_verified:
+            await self.wait_for(lambda: self.replica.id_verified, self._verify_deadline)
+        return await self.worker.submit(run, writes=True)
 
     async def refresh(self) -> None:
         """Catch up with the other agents that share the database."""
@@ -181,7 +191,7 @@ class DocumentService:
             if tracker is not None:
                 tracker.mark_own(change.adds[-1])
 
-        await self.worker.submit(append, writes=True)
+        await self._submit_write(append)
 
     def subscribe_updates(self, collection: str, name: str, callback: Callable[[bytes | None], None]) -> Callable[[], None]:
         """Deliver other agents' updates at least once, and None for a deletion. Subscribe before loading. Returns a cancel function."""

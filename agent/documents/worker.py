@@ -118,7 +118,7 @@ class StorageWorker:
             messages = self._replicator.flush()
             outcome = Committed(dict(replica.clocks), self._replicator.roster.active(), replica.changed, messages)
             replica.changed = set()
-        except Exception as error:  # the thread must survive, and memory may no longer match the database
+        except BaseException as error:  # includes pycrdt panics: the thread must survive, and reload its state
             replica.abort()
             self._replicator.reset()
             self._stats.storage_errors += 1

@@ -74,13 +74,16 @@ class Editor:
     def discard(self, path: FieldPath, value: object) -> None:
         self.drop(self._field(path, Kind.SET).entries(Kind.SET, encode_value(value).decode()))
 
-    def append(self, path: FieldPath, value: object, event_id: str = "", keep: int = 0) -> None:
-        """Append an event unless the log has one with this ID, then drop all but the last `keep` events."""
+    def append(self, path: FieldPath, value: object, event_id: str = "") -> None:
+        """Append an event unless the log has one with this ID."""
         key = event_id or f"{self._origin}.{self._sequence}.{self._count}"
         if not self._field(path, Kind.LOG).entries(Kind.LOG, key):
             self._insert(Kind.LOG, path, key, encode_value(value))
+
+    def trim(self, path: FieldPath, keep: int) -> None:
+        """Drop all but the last `keep` events."""
         field = self.document.field(path)
-        if keep and len(field.slots[Kind.LOG]) > keep:
+        if len(field.slots.get(Kind.LOG, ())) > keep:
             for old in events(field)[:-keep]:
                 self.drop(field.entries(Kind.LOG, old.key))
 

@@ -10,6 +10,8 @@ from agent.core.units import Count
 
 PATH_DEPTH_MAX: Final = 16
 NAME_LENGTH_MAX: Final = 512
+SPLICES_MAX: Final = 64
+"""Each splice loads its whole field."""
 Number = Annotated[int, Meta(ge=-(2**53), le=2**53)] | Annotated[float, Meta(ge=-(2**53), le=2**53)]
 
 
@@ -63,7 +65,7 @@ class Append(FieldOperation, frozen=True, tag="append"):
     keep: Count = 0
 
     def apply(self, editor: Editor) -> None:
-        editor.append(self.names(), self.value, self.id, self.keep)
+        editor.append(self.names(), self.value, self.id)
 
 
 class SpliceText(FieldOperation, frozen=True, tag="splice_text"):
@@ -99,5 +101,12 @@ class DocumentUpdate(Struct, frozen=True, forbid_unknown_fields=True):
     subject: str = ""
 
     def apply(self, editor: Editor) -> None:
+        if sum(isinstance(operation, SpliceText | SpliceList) for operation in self.operations) > SPLICES_MAX:
+            raise EditError("too_large", f"an update may have at most {SPLICES_MAX} text and list edits")
+        limits = {}
         for operation in self.operations:
             operation.apply(editor)
+            if isinstance(operation, Append) and operation.keep:
+                limits[operation.names()] = operation.keep
+        for path, keep in limits.items():
+            editor.trim(path, keep)

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from agent.core.crdt.entries import Change, Entry, EntryId
+from agent.core.crdt.entries import Entry, EntryId
 from agent.core.replication.clock import CausalClock
 
 Beat = tuple[int, float]
@@ -39,7 +39,8 @@ class Subscribe(Struct, frozen=True, array_like=True, tag=1):
 class Changes(Struct, frozen=True, array_like=True, tag=2):
     stream: int
     number: int
-    changes: list[Change]
+    data: bytes
+    """A list of `Change`, as the next piece of the stream's zlib output. Sharing a dictionary makes even single changes compress well."""
 
 
 class DocumentState(Struct, frozen=True, array_like=True):
@@ -70,6 +71,8 @@ class Heartbeat(Struct, frozen=True, array_like=True, tag=5):
 
     sent: tuple[int, int]
     received: tuple[int, int]
+    requested: int
+    """The stream that the other side's latest heartbeat expected."""
     progress: list[Progress]
 
 

@@ -146,7 +146,8 @@ def add_message(editor: Editor, message_id: str, new: NewMessage, config: Person
     if new.reply_to is not None and not editor.document.field(MESSAGES).entries(Kind.LOG, new.reply_to):
         raise EditError("unknown_cause", f"reply_to: message {new.reply_to} is not in this conversation, or has not arrived here yet")
     message = {"id": message_id, "author": new.author, "content": new.content, "reply_to": new.reply_to, "time": now}
-    editor.append(MESSAGES, message, message_id, config.messages_max)
+    editor.append(MESSAGES, message, message_id)
+    editor.trim(MESSAGES, config.messages_max)
 
 
 def history(document: Document, limit: int) -> list[msgspec.Raw]:

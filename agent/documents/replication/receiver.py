@@ -1,17 +1,22 @@
 """Applies the stream from one peer. A snapshot is staged on disk and merged in one transaction, so readers never see part of it."""
 
+import zlib
 from collections.abc import Iterator
 from itertools import groupby
 
+from msgspec import MsgspecError
 from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.vector import descends
+from agent.core.crdt.entries import Change
 from agent.core.replication.clock import is_next
 from agent.core.replication.messages import Changes, DocumentState, SnapshotChunk, SnapshotEnd, StreamMessage, Subscribe
 from agent.documents.erasure import ERASURES, carry_out, scrub_log
 from agent.documents.replica import Replica
 from agent.documents.stats import DocumentStats
+from agent.runtime.peers.wire import RECORD_BYTES_MAX
 
+_decode_changes = Decoder(list[Change]).decode
 _decode_states = Decoder(list[DocumentState]).decode
 
 
@@ -20,10 +25,13 @@ class Receiver:
         """`write_times` collects the time at which each applied change was made."""
         self.stream = replica.random.getrandbits(62) + 1
         self.number = 0
+        self.delivered: dict[str, dict[str, int]] = {}
+        """What the last message shows the peer to hold, by collection."""
         self._replica = replica
         self._stats = stats
         self._write_times = write_times
         self._staged: list[int] = []
+        self._inflate = zlib.decompressobj()
 
     def subscription(self) -> Subscribe:
         replica = self._replica
@@ -34,7 +42,7 @@ class Receiver:
         """False if something is missing before this message. The stream must then be replaced."""
         if message.number != self.number + 1:
             return False
-        self.number = message.number
+        self.number, self.delivered = message.number, {}
         if isinstance(message, Changes):
             return self._apply(message)
         self._replica.begin()
@@ -54,8 +62,13 @@ class Receiver:
 
     def _apply(self, message: Changes) -> bool:
         replica = self._replica
+        try:
+            changes = _decode_changes(self._inflate.decompress(message.data, RECORD_BYTES_MAX))
+        except (zlib.error, MsgspecError, ValueError):
+            return False
         replica.begin()
-        for change in message.changes:
+        for change in changes:
+            self.delivered.setdefault(change.collection, {})[change.origin] = change.sequence
             seen = replica.clock(change.collection).seen
             if change.sequence <= seen.get(change.origin, 0):
                 continue  # it has already arrived by another route
@@ -84,6 +97,7 @@ class Receiver:
         for subject in erased:
             scrub_log(replica, subject)
         self.discard_staged()
+        self.delivered = {collection: clock.seen for collection, clock in end.clocks.items()}
         self._stats.snapshots += 1
         return True
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.msgpack import Decoder, encode
 
-from agent.core.replication.messages import Changes, Heartbeat, Message, Progress, SnapshotEnd, StreamMessage, Subscribe
+from agent.core.replication.messages import Heartbeat, Message, Progress, StreamMessage, Subscribe
 from agent.core.replication.roster import KnownReplica, Roster
 from agent.documents.erasure import ERASURES
 from agent.documents.replica import Replica
@@ -29,6 +29,7 @@ _decode_roster = Decoder(dict[str, KnownReplica]).decode
 class Peer:
     receiver: Receiver
     sender: Sender | None = None
+    requested: int = 0
     subscribe_due: bool = True
     heartbeat_due: bool = False
     relayed: dict[str, Progress] = field(default_factory=dict)
@@ -53,6 +54,7 @@ class Replicator:
         self._stats = stats
         self._holder = f"{agent}.{replica.random.getrandbits(32)}"
         self._term = 0
+        self._announced: Progress | None = None
         self._peers: dict[str, Peer] = {}
         self._saved_members: set[str] = set()
         self._write_times: list[float] = []
@@ -90,7 +92,12 @@ class Replicator:
         for name in names:
             self._peer(name).heartbeat_due = True
         self._update_roster()
+        replica.id_verified = replica.id_verified or all(map(self._has_synced, self.roster.active()))
         replica.trim_log()
+
+    def _has_synced(self, known: KnownReplica) -> bool:
+        allows, region = self._replica.config.allows, self._replica.region
+        return known.synced_at > 0 and all(at > 0 for name, at in known.behind.items() if allows(name, region))
 
     def retire(self, replica_id: str) -> None:
         """Queue the request in the database, because another agent may hold the lease."""
@@ -179,10 +186,10 @@ class Replicator:
         replica, receiver = self._replica, peer.receiver
         if peer.sender is not None and heartbeat.received[0] == peer.sender.stream:
             peer.sender.acknowledge(heartbeat.received[1])
-        if heartbeat.sent[0] != receiver.stream and not receiver.number:
-            peer.subscribe_due = True  # lost, or still in flight
-        elif heartbeat.sent != (receiver.stream, receiver.number):
+        # Until the peer has seen one of our later heartbeats, the subscription may still be in flight.
+        if heartbeat.sent != (receiver.stream, receiver.number) and (receiver.number or heartbeat.requested == receiver.stream):
             self._resubscribe(peer)
+        peer.requested = heartbeat.received[0]
         for progress in heartbeat.progress:
             self.roster.observe(progress, replica.id, self._term, replica.clocks, replica.database.now())
             peer.relayed[progress.replica] = progress
@@ -190,12 +197,9 @@ class Replicator:
     def _on_stream(self, peer: Peer, message: StreamMessage) -> None:
         if not peer.receiver.receive(message):
             self._resubscribe(peer)
-        elif peer.sender is not None and isinstance(message, Changes):
-            for change in message.changes:
-                peer.sender.peer_has(change.collection, {change.origin: change.sequence})
-        elif peer.sender is not None and isinstance(message, SnapshotEnd):
-            for collection, clock in message.clocks.items():
-                peer.sender.peer_has(collection, clock.seen)
+        elif peer.sender is not None:
+            for collection, version in peer.receiver.delivered.items():
+                peer.sender.peer_has(collection, version)
 
     def flush(self) -> list[tuple[str, bytes]]:
         """The messages to send, by peer. Call again while `has_work`."""
@@ -215,7 +219,7 @@ class Replicator:
                 news = [item for item in progress if peer.relayed.get(item.replica) != item]
                 peer.relayed = {item.replica: item for item in progress}
                 sent = (sender.stream, sender.number) if sender is not None else (0, 0)
-                messages.append((name, encode(Heartbeat(sent, (receiver.stream, receiver.number), news))))
+                messages.append((name, encode(Heartbeat(sent, (receiver.stream, receiver.number), peer.requested, news))))
             peer.subscribe_due = peer.heartbeat_due = False
         return messages
 
@@ -235,4 +239,8 @@ class Replicator:
                 counts={name: sum(clock.seen.values()) for name, clock in replica.clocks.items()},
                 erasures=replica.clock(ERASURES).seen,
             )
+        previous, self._announced = self._announced, own
+        if previous is not None and previous.replica != own.replica:
+            self.roster.observe(previous, own.replica, self._term, replica.clocks, own.beat[1])
+            self.roster.retire(previous.replica, own.beat[1])
         return [own, *(known.progress for known in self.roster.replicas.values())]

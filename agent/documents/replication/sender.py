@@ -1,10 +1,12 @@
 """Serves one peer's subscription: from the change log if it reaches back far enough, otherwise from a snapshot."""
 
+import zlib
 from collections import deque
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Final
 
+from msgspec import Raw
 from msgspec.msgpack import encode
 
 from agent.core.clocks.vector import Vector, descends, merge
@@ -33,6 +35,7 @@ class Sender:
         self._snapshot: Generator[StreamMessage, None, None] | None = None
         self._in_flight: deque[tuple[int, int]] = deque()
         self._in_flight_bytes = 0
+        self._deflate = zlib.compressobj(3)
 
     @property
     def has_work(self) -> bool:
@@ -104,10 +107,12 @@ class Sender:
             seen = self._seen.setdefault(change.collection, {})
             if self._allows(change.collection) and is_next(seen, change):
                 seen[change.origin] = change.sequence
-                changes.append(change)
+                changes.append(Raw(data))
             size += len(data)
             self._cursor = revision
-        return Changes(self.stream, self.number + 1, changes) if changes else None
+        if not changes:
+            return None
+        return Changes(self.stream, self.number + 1, self._deflate.compress(encode(changes)) + self._deflate.flush(zlib.Z_SYNC_FLUSH))
 
     def _snapshot_messages(self) -> Generator[StreamMessage, None, None]:
         with closing(self._replica.database.reader()) as reader:

@@ -30,7 +30,7 @@ class ConsensusRegisters:
                 raise LevelUnavailable(f"the consensus group responded with status {response.status}")
             item = json.loads(response.body)
             return item.get("value", ""), item.get("mod_revision", 0)
-        await _call(lambda done: service.read("linearizable", done, TIMEOUT_S))
+        _index: int = await _call(lambda done: service.read("linearizable", done, TIMEOUT_S))
         if service.machine is None:
             raise LevelUnavailable("this agent left the consensus group")
         record = service.machine.kv.records.get(key)

@@ -1,0 +1,1 @@
+"""Benchmarks of document storage and replication."""
