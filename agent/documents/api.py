@@ -42,7 +42,7 @@ class DocumentApi:
         return self._service.key(collection, name)
 
     async def status(self, call: Call) -> Response:
-        return self._service.status()
+        return dict(self._service.status())
 
     async def get(self, call: Call) -> Response:
         if b"/" not in call.plan.name:

@@ -23,7 +23,7 @@ from agent.documents.erasure import ERASURES
 from agent.documents.replica import Replica, Write
 from agent.documents.replication.network import Broadcast, Network
 from agent.documents.replication.replicator import HEARTBEAT_S, Replicator
-from agent.documents.stats import DocumentStats
+from agent.documents.stats import DocumentStats, ReplicaStatus
 from agent.documents.storage import sqlite
 from agent.documents.storage.database import Database
 from agent.documents.worker import Committed, StorageWorker
@@ -306,7 +306,7 @@ class DocumentService:
     def is_reachable(self, known: KnownReplica) -> bool:
         return known.heard_at > known.known_since and self.now() - known.heard_at < REACHABLE_S
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> ReplicaStatus:
         return {
             "replica": self.replica.id,
             "region": self.region,

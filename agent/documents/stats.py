@@ -1,12 +1,34 @@
-"""Counters behind the document metrics."""
+"""Counters behind the document metrics, and the status report."""
 
 from collections import Counter, deque
-from typing import Final
+from typing import Final, TypedDict
 
 from agent.core.histogram import Histogram
 
 LAG_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0)
 RECENT_S: Final = 60.0
+
+
+class PeerStatus(TypedDict):
+    id: str
+    name: str
+    region: str
+    reachable: bool
+    staleness_s: float
+    backlog: int
+
+
+class ReplicaStatus(TypedDict):
+    replica: str
+    region: str
+    storage: str
+    error: str
+    replicating: bool
+    collections: list[str]
+    lag_ms: float | None
+    backlog: int
+    conflicts: int
+    replicas: list[PeerStatus]
 
 
 class DocumentStats:

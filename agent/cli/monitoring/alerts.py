@@ -60,6 +60,7 @@ def chapters(objective: Objective) -> tuple[Chapter, ...]:
         Chapter("slo", "Objectives", (*_burns(objective), *_SLO)),
         Chapter("failures", "Failures", _FAILURES),
         Chapter("capacity", "Capacity", _CAPACITY),
+        Chapter("documents", "Documents", _DOCUMENTS),
         Chapter("security", "Security", _SECURITY),
         Chapter("anomalies", "Anomalies", _ANOMALIES),
     )
@@ -239,6 +240,53 @@ _CAPACITY: Final = (
         "{{ $labels.instance }} holds writes that {{ $labels.tier }} does not take",
         "What was written behind waits for Redis; an agent that is killed now loses it.",
         ("`pilotfish redis check` for the tier's nodes.", "Do not restart these agents before it is gone."),
+    ),
+)
+_DOCUMENTS: Final = (
+    Alert(
+        "PilotfishDocumentsStale",
+        "max by (peer_region) (pilotfish_documents_staleness_seconds) > 30",
+        "{5m}",
+        "page",
+        "Documents have not synced with {{ $labels.peer_region }} for {{ $value | humanizeDuration }}",
+        "A replica is down, partitioned or far behind. Bounded requests fail and erasures stay pending.",
+        ("`pilotfish documents status` names the replica.", "If it is gone for good, run `pilotfish documents retire ID`."),
+    ),
+    Alert(
+        "PilotfishDocumentsLagging",
+        "histogram_quantile(0.99, sum by (instance, le) (rate(pilotfish_documents_replication_lag_seconds_bucket[{5m}]))) > 1",
+        "{10m}",
+        "ticket",
+        "Document changes take {{ $value | humanizeDuration }} to reach {{ $labels.instance }}",
+        "The link, disk or agent is overloaded, or the hosts' clocks differ.",
+        ("Check time synchronization, then the agent's CPU and disk latency.",),
+    ),
+    Alert(
+        "PilotfishDocumentsBacklog",
+        "max by (peer_region) (pilotfish_documents_backlog_changes) > 10000",
+        "{10m}",
+        "ticket",
+        "{{ $labels.peer_region }} has not confirmed {{ $value | humanize }} document changes",
+        "These writes may exist in only one region.",
+        ("`pilotfish documents status` shows whether the replica is unreachable or slow.",),
+    ),
+    Alert(
+        "PilotfishDocumentsStorageFailing",
+        "rate(pilotfish_documents_storage_errors_total[{5m}]) > 0",
+        "{10m}",
+        "page",
+        "Document storage is failing on {{ $labels.instance }}",
+        "The disk is full or PostgreSQL is unavailable. Writes are refused and replication pauses.",
+        ("`pilotfish documents status` shows the error. The agent recovers without a restart.",),
+    ),
+    Alert(
+        "PilotfishDocumentsConflicts",
+        "max(pilotfish_documents_conflicts) > 0",
+        "{1h}",
+        "ticket",
+        "{{ $value }} documents have unresolved conflicts",
+        "Fields hold concurrent values that neither the application nor a resolver has merged.",
+        ("`pilotfish documents list COLLECTION --conflicts` shows them. Write the fields again, or configure a resolver.",),
     ),
 )
 _SECURITY: Final = (

@@ -22,5 +22,6 @@ SPEC = FeatureSpec(
     status={"documents": None},
     openapi="agent.features.documents.openapi",
     metrics="agent.features.documents.metrics:METRICS",
+    coordinator_parts=("agent.features.documents.console:ReplicationPart",),
     commands={"documents": ("agent.cli.commands.documents", "use replicated documents: status, get, update, watch, export, erase, …")},
 )

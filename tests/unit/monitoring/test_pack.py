@@ -116,6 +116,14 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     (["PilotfishIncidentOpen"], {'pilotfish_incidents_open{cause="db",instance="a"}': "1x240"}),
     (["PilotfishRetryStorm"], {'pilotfish_retries_suspended{service="db",instance="a"}': "1x240"}),
     (["PilotfishRecoveryFailed"], {'pilotfish_recoveries_total{phase="failed",instance="a"}': "0+1x240"}),
+    (["PilotfishDocumentsStale"], {'pilotfish_documents_staleness_seconds{peer_region="us",instance="a"}': "60x240"}),
+    (["PilotfishDocumentsBacklog"], {'pilotfish_documents_backlog_changes{peer_region="us",instance="a"}': "20000x240"}),
+    (["PilotfishDocumentsStorageFailing"], {'pilotfish_documents_storage_errors_total{instance="a"}': "0+60x240"}),
+    (["PilotfishDocumentsConflicts"], {'pilotfish_documents_conflicts{instance="a"}': "1x240"}),
+    (
+        ["PilotfishDocumentsLagging"],
+        {f'pilotfish_documents_replication_lag_seconds_bucket{{instance="a",le="{bound}"}}': "0+60x240" for bound in ("5.0", "+Inf")},
+    ),
     (["PilotfishTierDown"], {'pilotfish_tier_available{tier="l2",instance="a"}': "0x240"}),
     (["PilotfishAgentApart"], {'pilotfish_cluster_trouble{instance="a"}': "1x240"}),
     (

@@ -189,6 +189,48 @@ groups:
     annotations:
       summary: '{{ $labels.instance }} holds writes that {{ $labels.tier }} does not take'
       description: What was written behind waits for Redis; an agent that is killed now loses it. `pilotfish redis check` for the tier's nodes.
+- name: pilotfish-documents
+  rules:
+  - alert: PilotfishDocumentsStale
+    expr: max by (peer_region) (pilotfish_documents_staleness_seconds) > 30
+    for: 5m
+    labels:
+      severity: page
+    annotations:
+      summary: Documents have not synced with {{ $labels.peer_region }} for {{ $value | humanizeDuration }}
+      description: A replica is down, partitioned or far behind. Bounded requests fail and erasures stay pending. `pilotfish documents status` names the replica.
+  - alert: PilotfishDocumentsLagging
+    expr: histogram_quantile(0.99, sum by (instance, le) (rate(pilotfish_documents_replication_lag_seconds_bucket[5m]))) > 1
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Document changes take {{ $value | humanizeDuration }} to reach {{ $labels.instance }}
+      description: The link, disk or agent is overloaded, or the hosts' clocks differ. Check time synchronization, then the agent's CPU and disk latency.
+  - alert: PilotfishDocumentsBacklog
+    expr: max by (peer_region) (pilotfish_documents_backlog_changes) > 10000
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $labels.peer_region }} has not confirmed {{ $value | humanize }} document changes'
+      description: These writes may exist in only one region. `pilotfish documents status` shows whether the replica is unreachable or slow.
+  - alert: PilotfishDocumentsStorageFailing
+    expr: rate(pilotfish_documents_storage_errors_total[5m]) > 0
+    for: 10m
+    labels:
+      severity: page
+    annotations:
+      summary: Document storage is failing on {{ $labels.instance }}
+      description: The disk is full or PostgreSQL is unavailable. Writes are refused and replication pauses. `pilotfish documents status` shows the error. The agent recovers without a restart.
+  - alert: PilotfishDocumentsConflicts
+    expr: max(pilotfish_documents_conflicts) > 0
+    for: 1h
+    labels:
+      severity: ticket
+    annotations:
+      summary: '{{ $value }} documents have unresolved conflicts'
+      description: Fields hold concurrent values that neither the application nor a resolver has merged. `pilotfish documents list COLLECTION --conflicts` shows them. Write the fields again, or configure a resolver.
 - name: pilotfish-security
   rules:
   - alert: PilotfishPeersRefused

@@ -1,0 +1,82 @@
+"""Configuration, strong consistency within one region, similarity recall, and the manual's examples."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from agent.cli.main import main
+from pilotfish import Sidecar, Unavailable, Update
+from tests.harness.agent import AgentProcess
+from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions
+
+GUIDES = Path(__file__).parents[3] / "docs" / "guides"
+
+
+def standalone(directory, **settings):
+    return AgentProcess({"api": {"listen": "127.0.0.1:0"}, "documents": {"data": str(directory), **settings}})
+
+
+@pytest.mark.parametrize(
+    ("section", "message"),
+    [
+        ("{}", "expected one of `data` and `postgres`"),
+        ("{postgres: 'hunter2 nonsense'}", "expected a connection string"),
+        ("{data: d, bind: '127.0.0.1:7000'}", "needs `cluster`"),
+        ("{data: d, collections: {a/b: {}}}", "letters, digits"),
+        ("{data: d, collections: {a: {fallback: strong}}}", "no stronger than causal"),
+        ("{data: d, collections: {a: {resolvers: {f: 'missing:resolve'}}}}", "No module named"),
+    ],
+)
+def test_invalid_settings_are_explained(tmp_path, capsys, section, message):
+    (tmp_path / "agent.yaml").write_text(f"documents: {section}\n")
+    assert main(["check", "--config", str(tmp_path / "agent.yaml")]) != 0
+    output = "".join(capsys.readouterr())
+    assert message in output and "hunter2" not in output
+
+
+def test_guide_examples_run(tmp_path, monkeypatch):
+    with standalone(tmp_path) as agent:
+        monkeypatch.setenv("PILOTFISH_API", agent.addresses["api"][0])
+        for page in ("documents.md", "personas.md"):
+            examples = re.findall(r"```python\n(.*?)```", (GUIDES / page).read_text(encoding="utf-8"), re.DOTALL)
+            assert examples
+            exec("\n".join(examples), {})
+
+
+class ConsensusRegion(DocumentRegions):
+    def config(self, name):
+        member = {"bootstrap": ["eu"], "voters": 1, "memory": True} if name == "eu" else {"role": "client"}
+        return super().config(name) | {"consensus": {"bind": f"{self.hosts[name]}:{CONSENSUS_PORT}", **member}}
+
+
+def test_strong_read_waits_for_the_latest_write(tmp_path):
+    with ConsensusRegion(tmp_path, "eu", "eu-2") as region:
+
+        def document(agent, timeout_s=30.0, **options):
+            return region.client(agent, timeout_s).documents.document("c", "d", consistency="strong", **options)
+
+        document("eu-2").update(Update().set("n", 1))
+        assert document("eu").get().value == {"n": 1}
+        region.cut()
+        document("eu").update(Update().set("n", 2))
+        with pytest.raises(Unavailable, match="strong cannot be met"):
+            document("eu-2", 0.5).get()
+        stale = document("eu-2", 2.0, fallback="eventual").get()
+        assert stale.degraded and stale.value == {"n": 1}
+        region.heal()
+        assert document("eu-2").get().value == {"n": 2}
+
+
+@pytest.mark.slow
+def test_similarity_recall(tmp_path):
+    with standalone(tmp_path, personas={"qdrant": "local"}) as agent, Sidecar(agent.addresses["api"][0], timeout_s=30) as sidecar:
+        persona = sidecar.persona("mira")
+        sidecar.persona("other").remember("foreign", embedding=[1, 0])
+        for name, embedding in (("east", [1, 0]), ("between", [3, 4]), ("north", [0, 1]), ("longer", [1, 0, 0]), ("plain", None)):
+            persona.remember(name, id=name, embedding=embedding, user=name)
+        assert [(memory.id, round(memory.score, 3)) for memory in persona.recall(2, embedding=[2, 0])] == [("east", 1), ("between", 0.6)]
+        persona.remember("moved", id="between", embedding=[-1, 0])
+        sidecar.documents.erase("east")
+        assert [memory.content for memory in persona.recall(embedding=[2, 0])] == ["north", "moved"]
+        assert persona.recall(embedding=[1]) == []

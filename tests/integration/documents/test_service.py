@@ -1,0 +1,95 @@
+"""The in-process service: Yjs updates between agents that share PostgreSQL, failover, and the similarity index."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+from pycrdt import Doc, Text
+
+from agent.core.crdt.editor import Editor
+from agent.documents.config import DocumentsConfig, PersonasConfig
+from agent.documents.personas import model
+from agent.documents.replica import Write
+from agent.documents.service import DocumentService
+from agent.documents.storage.postgres import PostgresDatabase
+from agent.documents.storage.sqlite import SqliteDatabase
+from agent.runtime.api.errors import ApiError
+from tests.harness.postgres.server import PostgresServer
+from tests.harness.wait import until
+
+pytestmark = pytest.mark.slow
+
+
+@asynccontextmanager
+async def running(database, region="eu", **settings):
+    service = DocumentService(DocumentsConfig(**settings), database, "agent", region, Mock(), None)
+    try:
+        await service.tick()
+        yield service
+    finally:
+        await service.worker.stop()
+
+
+@pytest.fixture(scope="module")
+def server():
+    with PostgresServer() as server:
+        server.query("CREATE ROLE app LOGIN PASSWORD 'secret'")
+        server.query("CREATE SCHEMA pilotfish_documents AUTHORIZATION app")
+        yield server
+
+
+def unprivileged(server):
+    return PostgresDatabase(server.url(user="app"))
+
+
+def test_subscribers_get_other_agents_updates(server):
+    async def scenario():
+        async with running(unprivileged(server)) as writer, running(unprivileged(server)) as reader:
+            own, received, update = [], [], Doc({"text": Text("hello")}).get_update()
+            writer.subscribe_updates("rooms", "r", own.append)
+            reader.subscribe_updates("rooms", "r", received.append)
+            assert await reader.load_updates("rooms", "r") == []
+            await writer.append_update("rooms", "r", update)
+            assert await reader.load_updates("rooms", "r") == [update]
+            await until(lambda: received)
+            await writer.write(("rooms", "r"), Write(Editor.delete))
+            await reader.refresh()
+            await until(lambda: (own, received) == ([None], [update, None]))
+
+    asyncio.run(scenario())
+
+
+def test_database_has_one_region_and_failover_changes_its_id(server):
+    async def identity(server, region="eu"):
+        async with running(unprivileged(server), region) as service:
+            return service.replica.id
+
+    original = asyncio.run(identity(server))
+    assert asyncio.run(identity(server)) == original
+    with pytest.raises(ApiError, match="belongs to region 'eu'"):
+        asyncio.run(identity(server, "us"))
+    with PostgresServer(primary=server) as standby:
+        standby.query("SELECT pg_promote()")
+        assert asyncio.run(identity(standby)) != original
+
+
+def test_index_drops_vectors_of_removed_memories(tmp_path):
+    from agent.documents.personas.similarity import SimilarityIndex
+
+    async def scenario():
+        config, key = PersonasConfig(qdrant="local"), (model.COLLECTION, "mira/memories")
+        async with running(SqliteDatabase(tmp_path, "agent"), personas=config) as service, asyncio.timeout(60):
+            index = SimilarityIndex(service)
+            pruning = asyncio.create_task(index.run())
+            for name in "ab":
+                memory = model.NewMemory(name, embedding=[1.0])
+                await service.write(key, Write(partial(model.remember, memory_id=name, new=memory, config=config, now=0)))
+            assert len(await index.search(key[1], (await service.inspect(key, model.embeddings)).value, [1.0], 5)) == 2
+            for name, remaining in (("a", 1), ("b", 0)):
+                await service.write(key, Write(partial(model.forget, memory_id=name)))
+                await until(lambda remaining=remaining: index._client.count(f"{index._prefix}1").count == remaining)
+            pruning.cancel()
+
+    asyncio.run(scenario())
