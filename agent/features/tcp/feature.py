@@ -1,13 +1,12 @@
 """Puts the connection layer in front of every listener except egress."""
 
-from functools import partial
-
 from agent.features.tcp.spec import CONNECTIONS
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.proxy.listener_context import EGRESS
-from agent.proxy.tcp.acceptor import Acceptor, ConnectionLayer
+from agent.proxy.listener_context import EGRESS, INGRESS, TRANSPARENT
+from agent.proxy.tcp.acceptor import ConnectionLayer
+from agent.proxy.tcp.shortcut import HttpShortcut
 from agent.runtime.tls.contexts import HTTP_ALPN, ServerTls
 from agent.runtime.transport.tls import TlsFiles
 
@@ -23,15 +22,24 @@ class TcpFeature(Feature):
             except OSError as error:
                 raise OSError(f"listen.tls: cannot load {tls.certificate}: {error}") from error
             agent.tasks.append(agent.loop.create_task(layer.tls.watch(agent.log)))
-        for gate in agent.gates:
-            if gate.kind != EGRESS:
-                gate.acceptor = partial(Acceptor, layer, gate)
+        self._shortcuts = [HttpShortcut(layer, gate) for gate in agent.gates if gate.kind != EGRESS]
+        for shortcut in self._shortcuts:
+            shortcut.gate.acceptor = shortcut.protocol
 
     def reconfigure(self, settings: Settings) -> None:
         layer = self._layer
         layer.by_address = {host: name for name, one in settings.services.items() if one.protocol == "tcp" for host in one.hosts}
         for name in layer.stats.keys() - {"passthrough", *self.agent.path.clusters}:
             del layer.stats[name]
+        application = settings.application
+        plain_ingress = not settings.identity and not layer.tls and application is not None and application.protocol != "tcp"
+        for shortcut in self._shortcuts:
+            shortcut.enabled = {INGRESS: plain_ingress, TRANSPARENT: not layer.by_address}.get(shortcut.gate.kind, False)
+
+    def withdraw(self) -> float:
+        for shortcut in self._shortcuts:
+            shortcut.flush()  # so that the drain waits for these connections
+        return 0.0
 
     def collect(self, families: Families) -> None:
         for name, stats in self._layer.stats.items():

@@ -1,0 +1,65 @@
+"""Spares plain HTTP the cost of an `Acceptor` when the request arrives right after the connection, as it usually does."""
+
+from typing import Any, Final
+
+from agent.core.http.detection import is_http
+from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.listener_context import TRANSPARENT, ListenerContext
+from agent.proxy.tcp.acceptor import Acceptor, ConnectionLayer
+
+WAIT_S: Final = 0.003
+
+
+class HttpShortcut:
+    """The protocol factory of one listener. Its new connections share one timer."""
+
+    def __init__(self, layer: ConnectionLayer, gate: ListenerContext) -> None:
+        self.layer = layer
+        self.gate = gate
+        self.enabled = False
+        """Whether the configuration sends everything that looks like HTTP to the HTTP proxy."""
+        self.waiting: list[_FirstBytes] = []
+
+    def protocol(self) -> object:
+        gate = self.gate
+        if not self.enabled or gate.path.draining or (gate.kind == TRANSPARENT and gate.path.connector.resolve is not None):
+            return Acceptor(self.layer, gate)
+        return _FirstBytes(self)
+
+    def flush(self) -> None:
+        """Give every connection that is still silent to an `Acceptor`."""
+        waiting, self.waiting = self.waiting, []
+        for connection in waiting:
+            if connection.transport is not None:
+                connection.hand_over(False)
+
+
+class _FirstBytes:
+    __slots__ = ("shortcut", "transport")
+
+    def __init__(self, shortcut: HttpShortcut) -> None:
+        self.shortcut = shortcut
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+        shortcut = self.shortcut
+        if not shortcut.waiting:
+            shortcut.gate.path.loop.call_later(WAIT_S, shortcut.flush)
+        shortcut.waiting.append(self)
+
+    def data_received(self, data: bytes) -> None:
+        self.hand_over(self.shortcut.enabled and bool(is_http(data))).data_received(data)
+
+    def eof_received(self) -> bool:
+        return self.hand_over(False).eof_received()
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        self.transport = None
+
+    def hand_over(self, http: bool) -> Acceptor | ClientConnection:
+        transport, self.transport = self.transport, None
+        gate = self.shortcut.gate
+        protocol = ClientConnection(gate) if http else Acceptor(self.shortcut.layer, gate)
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+        return protocol if http else transport.get_protocol()  # the acceptor may have handed over already
