@@ -1,6 +1,7 @@
 """Sends a room's edits and presence to its clients, in batches while the room is busy."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 from agent.core.yjs.awareness import State, encode_states
@@ -11,7 +12,7 @@ from agent.rooms.saver import merge
 
 PAUSE_PER_CLIENT_S: Final = 0.001
 """Socket writes dominate the cost, so larger rooms pause longer between broadcasts. An edit in a quiet room is sent at once."""
-PAUSE_MAX_S: Final = 1 / 30
+PAUSE_MAX_S: Final = 0.04
 
 
 class Broadcaster:
@@ -20,6 +21,7 @@ class Broadcaster:
         self._loop = asyncio.get_running_loop()
         self._updates: list[bytes] = []
         self._states: dict[int, State] = {}
+        self._paused_writers: list[Callable[[], None]] = []
         self._scheduled = False
         self._next_at = 0.0
 
@@ -32,18 +34,39 @@ class Broadcaster:
             self._states.update((state.client, state) for state in states)
             self._schedule()
 
+    @property
+    def pause_s(self) -> float:
+        return min(PAUSE_PER_CLIENT_S * len(self.clients), PAUSE_MAX_S)
+
+    def before_next(self, resume: Callable[[], None]) -> None:
+        """Resume a paused writer just in time for its edits to make the next broadcast."""
+        self._paused_writers.append(resume)
+        self._schedule()
+
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_at(self._next_at, self._flush)
+            self._loop.call_at(self._next_at, self._on_due)
+
+    def _on_due(self) -> None:
+        writers, self._paused_writers = self._paused_writers, []
+        if writers:
+            self._loop.call_soon(self._loop.call_soon, self._flush)  # two iterations, so that their sockets are polled first
+        else:
+            self._flush()
+        for resume in writers:
+            resume()
 
     def _flush(self) -> None:
         updates, self._updates = self._updates, []
         states, self._states = self._states, {}
         self._scheduled = False
-        self._next_at = self._loop.time() + min(PAUSE_PER_CLIENT_S * len(self.clients), PAUSE_MAX_S)
         frames = frame(Kind.UPDATE, merge(updates)) if updates else b""
         if states:
             frames += frame(Kind.AWARENESS, encode_states(states.values()))
-        for client in tuple(self.clients):
-            client.write(frames)
+        if frames:
+            self._next_at = self._loop.time() + self.pause_s
+            for client in tuple(self.clients):
+                client.write(frames)
+        if self._paused_writers:
+            self._schedule()

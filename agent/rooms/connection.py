@@ -47,6 +47,8 @@ class RoomConnection(WebSocket):
         self._backlog: int | None = None
         self._missed_heartbeats = 0
         self._syncs = 0
+        self._edits = 0
+        self._edited_at = 0.0
         self._awaiting_sync = False
         self._next_flush: bytes | None = None
         self._flushing = False
@@ -149,7 +151,18 @@ class RoomConnection(WebSocket):
         self._yield_at = time.monotonic() + TIME_SLICE_S
         if self._backlog is not None:
             self._add_backlog(len(data))  # it may be pings, whose replies queue up too
+        edits = self._edits
         super().on_data(data)
+        if self._edits != edits and not (self.paused or self.over):
+            self._read_in_batches(self._edits - edits)
+
+    def _read_in_batches(self, edits: int) -> None:
+        """A fast writer's edits wait for the next broadcast anyway. Leaving them in the socket until then saves a wake-up for each."""
+        now = self._hub.loop.time()
+        interval, self._edited_at = (now - self._edited_at) / edits, now
+        if interval < 2 * self._room.broadcaster.pause_s:
+            self.transport.pause_reading()
+            self._room.broadcaster.before_next(self.transport.resume_reading)
 
     def on_text(self, text: str) -> None:
         self.close(CloseCode.MALFORMED, "expected binary y-websocket messages")
@@ -223,6 +236,7 @@ class RoomConnection(WebSocket):
         self.write(frame(Kind.SYNC_RESPONSE, self._room.replica.diff(state_vector)))
 
     def _edit(self, kind: Kind, update: Update) -> None:
+        self._edits += 1
         if self._grant.access == "read":
             # Readers also send what they already have, when they sync or load an offline copy.
             if kind is Kind.UPDATE and (not update.blocks or update.inserts_after(self._room.replica.clocks)):

@@ -123,6 +123,9 @@ def fanout(rounds: int, seconds: int) -> bool:
             for name, samples in zip(("agent", "Node"), zip(*pairs, strict=True), strict=True):
                 cpu_us, achieved, delay_ms = map(median, zip(*samples, strict=True))
                 print(f"  {name:5} {cpu_us:6.0f} µs per update, {achieved:.0f} updates/s, median delay {delay_ms:.1f} ms", flush=True)
+        before = cpu_s(agent.process.pid)
+        time.sleep(seconds)
+        print(f"included above: the agent's idle load, {(cpu_s(agent.process.pid) - before) / seconds * 1e6:.0f} µs per second")
         print(f"resident memory: agent {memory(agent.process.pid).rss >> 10} MiB, Node {memory(node.process.pid).rss >> 10} MiB")
     return met
 

@@ -83,9 +83,14 @@ class Replica:
         if self._surrogates or update.surrogates:
             update = self._replace_split_surrogates(update)
         blocks = self._index.admit(update)
-        complete = not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
-        change = self._integrate(update.data if complete and blocks == update.blocks else update.select(blocks, self.clocks))
-        self._surrogates.update(position for position in update.surrogates if position[1] < self.clocks.get(position[0], 0))
+        if blocks and blocks == update.blocks and not update.deletions:  # typing: all of the update is new
+            self._doc.apply_update(update.data)
+            change, complete = update.data, True
+        else:
+            complete = not (update.inserts_after(self.clocks) or update.deletes_after(self.clocks))
+            change = self._integrate(update.select(blocks, self.clocks))
+        if update.surrogates:
+            self._surrogates.update(position for position in update.surrogates if position[1] < self.clocks.get(position[0], 0))
         return Applied(b"" if change == EMPTY else change, complete)
 
     def _integrate(self, update: bytes) -> bytes:

@@ -280,3 +280,16 @@ def test_silent_client_stays_connected(yjs, api, name):
     yjs.join(api, name, "a")
     yjs.run("a.awareness.setLocalState(null); joined = Date.now()")
     yjs.expect("[a.provider.wsLastMessageReceived > joined + 10000, a.closes]", [True, []])
+
+
+def test_fast_writers_converge_while_connections_drop(yjs, api, name):
+    yjs.value(f"""(async () => {{
+        clients = Array.from({{length: 12}}, () => join('{api}', '{name}'));
+        for (let step = 0; step < 600; step++) {{
+            const client = clients[step % 3];
+            client.text.insert(step % (client.text.length + 1), String(step % 10));
+            if (step % 100 === 99) client.provider.ws?.terminate();
+            await new Promise((resolve) => setTimeout(resolve, 1));
+        }}
+    }})()""")
+    yjs.expect("[...new Set(clients.map((client) => client.text.toString()))].map((text) => text.length)", [600])
