@@ -72,7 +72,7 @@ def _words(path: Path) -> list[str]:
 def _cgroup_of(pid: int) -> Path:
     """Another container's cgroup lies outside the agent's namespace, and is visible only through that container's root."""
     group = next((word[3:] for word in _words(Path(f"/proc/{pid}/cgroup")) if word.startswith("0::")), "..")
-    return Path(f"/proc/{pid}/root/sys/fs/cgroup") if ".." in group else CGROUPS / group.strip("/")
+    return Path("/proc", str(pid), "root", CGROUPS.relative_to("/")) if ".." in group else CGROUPS / group.strip("/")
 
 
 def read_cgroup(group: Path) -> dict[str, float]:

@@ -78,3 +78,11 @@ def test_a_full_connection_pool_is_a_bottleneck():
             stack.enter_context(RawClient(agent.egress)).send(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n")
         found = wait_until(lambda: advice(agent, "bottleneck"), "advice")
         assert yaml.safe_load(found["apply"]) == {"services": {"db": {"limits": {"connections_max": 2}}}}
+
+
+def test_ingress_errors_feed_the_error_signal():
+    with Upstream(response(status=500)) as app:
+        config = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [app.address]}, "insights": {"interval": "200ms"}}
+        with AgentProcess(config) as agent, RawClient(("127.0.0.1", int(agent.addresses["ingress"][0].rpartition(":")[2]))) as client:
+            wait_until(lambda: client.get() and agent.event("failure predicted"), "a prediction")
+            assert agent.event("failure predicted").items() >= {"signal": "errors", "seconds_left": 0}.items()
