@@ -15,7 +15,7 @@ NODE_IP = "10.77.0.1"
 API_CLUSTER_IP = "10.96.0.1"
 PROGRAMS = ROOT / ".cache" / "kubernetes" / "bin"
 HELM_3 = ROOT / ".cache" / "helm3" / "bin" / "helm"
-WAIT_S = 300
+WAIT_S = 180
 
 
 class ControlPlane(contextlib.ExitStack):

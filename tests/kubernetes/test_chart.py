@@ -80,10 +80,11 @@ def fleet(cluster):
     """Enables the coordinator, while a paused rollout keeps the old injector in service."""
     cluster.namespace("temporary")
     scaling = {"namespaces": ["temporary"], "externalMetrics": {"enabled": True}}
+    agent = {"announce": [{"service": "cart", "address": "${POD_IP}:8080"}], "services": {"cart": {"hosts": ["cart"], "discovered": True}}}
     values = {
         "coordinator": {"enabled": True, "replicas": 1, "persistence": {"enabled": False}, "scaling": scaling},
         "fleet": {"namespaces": ["shop", "temporary"]},
-        "injector": {"agentConfig": {"announce": [{"service": "cart", "address": "${POD_IP}:8080"}]}},
+        "injector": {"agentConfig": agent},
     }
     (cluster.folder / "values.json").write_text(json.dumps(values))
     cluster.kubectl("-n pilotfish rollout pause deployment/pilotfish-injector")
@@ -98,7 +99,7 @@ def test_pod_created_during_the_upgrade_joins_the_fleet(cluster, node, fleet):
     (cart,) = node.pods("shop", "cart-")
     assert admin(cart, "/config")["control"]["service"] == "checkout"
     cluster.wait(lambda: admin(cart, "/status")["control"]["connected"], "the coordinator connection")
-    cluster.wait(lambda: f"{cart.ip}:8080" in json.dumps(admin(cart, "/cluster/mesh")), "the pod to announce its own address")
+    cluster.wait(lambda: f"{cart.ip}:8080" in json.dumps(admin(cart, "/clusters")), "the pod to announce its own address")
 
 
 def test_external_metrics_need_no_handmade_certificate(cluster, fleet):
@@ -118,3 +119,14 @@ def test_injection_survives_forced_upgrade_and_rollback(cluster, fleet):
 def test_upgrade_skips_a_deleted_namespace(cluster, fleet):
     cluster.kubectl("delete namespace temporary")
     assert "namespace temporary does not exist" in cluster.helm(UPGRADE, HELM_3)
+
+
+def test_no_pod_misses_mtls_while_it_is_being_enabled(cluster):
+    cluster.kubectl("-n pilotfish rollout pause deployment/pilotfish-injector")
+    cluster.helm(f"{UPGRADE} --set mtls.mode=permissive", HELM_3)
+    cluster.apply(*deployment("late", IDLE), namespace="shop")
+    cluster.wait(lambda: "mTLS needs the issuer" in cluster.kubectl("-n shop describe replicaset late"), "the old injector to refuse")
+    cluster.kubectl("-n pilotfish rollout resume deployment/pilotfish-injector")
+    cluster.rolled_out("shop", "late")
+    (pod,) = cluster.get("/api/v1/namespaces/shop/pods?labelSelector=app=late")["items"]
+    assert pod["metadata"]["labels"]["pilotfish.io/mtls"] == "true"

@@ -50,11 +50,11 @@ subjects:
   - { kind: ServiceAccount, name: {{ .job }}, namespace: {{ .Release.Namespace }} }
 ---
 {{- $pod := include "pilotfish.certificatePod" . }}
-# A Job's template is immutable, so the name changes with it.
+# A Job can be neither changed nor replaced (`--force`), so each template and each revision gets a new one.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .job }}-{{ sha256sum $pod | trunc 8 }}
+  name: {{ .job }}-{{ print $pod .Release.Revision | sha256sum | trunc 8 }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 spec:
@@ -77,7 +77,7 @@ spec:
       template: {{- $pod | nindent 8 }}
 {{- if .afterUpgrade }}
 ---
-# A forced upgrade or rollback empties the caBundle.
+# A forced upgrade or rollback empties the caBundle, possibly after the Job above has run.
 apiVersion: batch/v1
 kind: Job
 metadata:

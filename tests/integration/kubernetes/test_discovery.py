@@ -4,7 +4,10 @@ import asyncio
 import json
 import uuid
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
 
+import grpc
 import httpx
 import pytest
 from aiohttp import web
@@ -272,6 +275,31 @@ def test_agent_holds_only_what_it_calls(cluster, injector):
         wait_until(lambda: agent.request("b") and [one["name"] for one in agent.get("/clusters")] == [f"b.shop:{cluster.port}"], "b alone")
         wait_until(lambda: agent.get("/clusters") == [], "the idle service to be dropped")
         agent.reaches("b", "b")
+
+
+def test_stream_outlives_its_endpoint_and_subscription(cluster, injector):
+    server = grpc.server(ThreadPoolExecutor())
+    echo = grpc.stream_stream_rpc_method_handler(lambda messages, context: messages)
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", {"Echo": echo})])
+    with Caller(cluster, injector, idle_timeout="100ms") as agent:
+        cluster.ports["grpc"] = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        cluster.service("streaming", ["grpc"])
+        wait_until(lambda: agent.request("streaming").is_server_error, "the endpoint, which refuses HTTP/1.1")
+        options = [("grpc.default_authority", f"streaming:{cluster.port}"), ("grpc.enable_http_proxy", 0)]
+        outgoing = SimpleQueue()
+        try:
+            with grpc.insecure_channel(agent.url.removeprefix("http://"), options) as channel:
+                replies = channel.stream_stream("/test/Echo")(iter(outgoing.get, None), timeout=120)
+                outgoing.put(b"before")
+                assert next(replies) == b"before"
+                cluster.delete("endpointslices", "streaming-grpc")
+                wait_until(lambda: agent.get("/clusters") == [], "the service to be dropped")
+                outgoing.put(b"after")
+                assert next(replies) == b"after"
+        finally:
+            outgoing.put(None)
+            server.stop(0).wait()
 
 
 def test_reload_keeps_discovered_services(agent):
