@@ -18,6 +18,7 @@ from agent.database.messages import LoadReport
 from agent.runtime.log import Logger
 from agent.runtime.postgres.connect import connect
 from agent.runtime.postgres.connection import ServerConnection
+from agent.runtime.postgres.url import ServerUrl
 
 _INTERVAL_S: Final = 2.0
 _TIMEOUT_S: Final = 15.0
@@ -27,10 +28,10 @@ async def watch_map(backends: Backends, router_id: str, log: Logger) -> None:
     logged: dict[str, str] = {}
     while True:
         for shard in backends.shard_names():
-            if shard not in backends.shard_names():
-                continue  # drained meanwhile
+            if (url := _login(backends, shard)) is None:
+                continue
             try:
-                server = await connect(shard, shard_url(backends.config, backends.table.map, shard), backends.config.connect_timeout)
+                server = await connect(shard, url, backends.config.connect_timeout)
                 try:
                     await _follow(server, backends, router_id)
                 finally:
@@ -40,6 +41,17 @@ async def watch_map(backends: Backends, router_id: str, log: Logger) -> None:
                     log.warning("database_watch_failed", shard=shard, error=str(error) or "timed out")
                     logged[shard] = str(error)
         await asyncio.sleep(_INTERVAL_S)
+
+
+def _login(backends: Backends, shard: str) -> ServerUrl | None:
+    """Without a configured password, use the latest client's. A router without clients holds no locks, so it need not watch."""
+    if shard not in backends.shard_names():
+        return None  # drained meanwhile
+    url = shard_url(backends.config, backends.table.map, shard)
+    if url.password:
+        return url
+    account = max(backends.accounts.values(), key=lambda account: account.verified_at, default=None)
+    return url._replace(user=account.user, password=account.password) if account is not None and account.parameters else None
 
 
 async def _follow(server: ServerConnection, backends: Backends, router_id: str) -> None:

@@ -190,7 +190,7 @@ def test_node_postgres(router, keys):
 
 
 def test_text_and_uuid_keys_use_one_shard(router, db):
-    before = router.metric("pilotfish_database_statements", route="cross_shard")
+    before = router.metric("pilotfish_database_statements_total", route="cross_shard")
     inline = psycopg.ClientCursor(db)
     for n, key in enumerate(["", "a", "it's", "back\\slash", "é😀", "-- 5", "$1", "x" * 40, "12", '"']):
         db.execute(f"INSERT INTO {ODD} VALUES (%b, %s)", (key, n))
@@ -198,7 +198,7 @@ def test_text_and_uuid_keys_use_one_shard(router, db):
         for cursor in (db, inline):
             assert value(cursor, f'SELECT n FROM {ODD} WHERE "the key" = %s', key) == n
             assert {value(cursor, "SELECT title FROM scenes WHERE id = %s", form) for form in (scene, str(scene).upper())} == {key}
-    assert router.metric("pilotfish_database_statements", route="cross_shard") == before
+    assert router.metric("pilotfish_database_statements_total", route="cross_shard") == before
     assert value(db, f"SELECT sum(n) FROM {ODD} WHERE n >= %s", 0) == 45
 
 
