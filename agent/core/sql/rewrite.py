@@ -121,10 +121,10 @@ def _split_aggregates(outer: pg.SelectStmt, inner: pg.SelectStmt, calls: list[pg
 
     def partial(call: pg.FuncCall, function: str) -> str:
         target = inner.target_list.add().res_target
-        target.name = f"pilotfish_{len(inner.target_list)}"
+        target.name = name = f"pilotfish_{len(inner.target_list)}"
         target.val.func_call.CopyFrom(call)
         target.val.func_call.funcname[-1].string.sval = function
-        return target.name
+        return name
 
     for call in calls:
         if call.agg_distinct or call.agg_order or len(call.args) > 1 or any(find(part, pg.CollateClause) for part in children(call)):
