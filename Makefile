@@ -135,7 +135,7 @@ $(VENV)/bin/python:
 COMPILE ?= 0
 $(VENV)/.run: $(VENV)/bin/python $(SOURCES)
 	rm -rf build/lib*
-	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) .
+	PILOTFISH_COMPILE=$(COMPILE) $(PIP) install --quiet $(LOCKED) '.[postgres]'
 	touch $@
 
 $(VENV)/.dev: $(VENV)/bin/python $(SOURCES)

@@ -88,6 +88,11 @@ CONSENSUS = (
     ),
     *(f"agent/runtime/peers/{name}.py" for name in ("handshake", "link", "transport")),
 )
+DATABASE = (
+    *(f"agent/core/sql/{name}.py" for name in ("hashing", "literals", "plan")),
+    *(f"agent/runtime/postgres/{name}.py" for name in ("connection", "wire")),
+    *(f"agent/database/{name}.py" for name in ("client", "pool", "routing", "stats")),
+)
 # Structures that msgspec builds need their interpreted annotations.
 INTERPRETED = {"config.py", "decision.py", "messages.py", "__init__.py"}
 # Warnings about generated C are not actionable, and GCC's indentation check is very slow on files of this size.
@@ -145,7 +150,11 @@ def hot_extensions() -> list:
         from mypyc.build import mypycify
 
         level = os.environ.get("PILOTFISH_OPTIMIZE", "2")
-        return [one for group in (REQUESTS, CONSENSUS) for one in mypycify([*LENIENT, *_files(group)], opt_level=level, debug_level="0")]
+        return [
+            one
+            for group in (REQUESTS, CONSENSUS, DATABASE)
+            for one in mypycify([*LENIENT, *_files(group)], opt_level=level, debug_level="0")
+        ]
     except (Exception, SystemExit) as error:
         if choice == "1":
             raise

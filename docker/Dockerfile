@@ -3,8 +3,8 @@
 ARG BASE=python:3.11-slim-trixie
 
 FROM ${BASE} AS build
-# Such as [keda]: extras of pyproject.toml.
-ARG EXTRAS=
+# Such as [postgres,keda]: extras of pyproject.toml.
+ARG EXTRAS=[postgres]
 # The hot modules are compiled where there is a compiler. The base decides the release of Debian, and that the versions.
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev && rm -rf /var/lib/apt/lists/*

@@ -79,6 +79,12 @@ mtls:
   certificateLifetime: "24h"
   # Raise it to rotate the CA now. It also rotates by itself every six months.
   caGeneration: 0
+# [Sharded PostgreSQL](../../docs/guides/postgresql.md), served on each injected pod's loopback.
+database:
+  # The `database` section for agents and coordinators, such as `shards` and `tables`. It must contain no passwords.
+  config: {}
+  # A Secret whose `password` key belongs to the user in the shard URLs. Only coordinators receive it.
+  passwordSecret: ""
 # Where the injector's certificate comes from.
 certificates:
   # `job`: the chart's own, at installation and by schedule. `cert-manager`: a Certificate. `existing`: a Secret that you

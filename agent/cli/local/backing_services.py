@@ -3,11 +3,13 @@
 import importlib.util
 import os
 import pwd
+import re
 import secrets
 import shlex
 import shutil
 import signal
 import socket
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +22,7 @@ from agent.cli.monitoring.rules import rules
 
 NODES: Final = 3
 SLOTS: Final = 16_384
+SHARDS: Final = ("shop_a", "shop_b")
 TABLE: Final = "CREATE TABLE visits (name text PRIMARY KEY, count bigint NOT NULL);"
 
 
@@ -79,8 +82,8 @@ def _cluster_ok(port: int, password: str) -> Callable[[], bool]:
     return ask
 
 
-def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dict[str, str]]:
-    """A server of its own, and what the environment of its clients says. Raises UnavailableError."""
+def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dict[str, str], int]:
+    """A new server, the environment for its clients, and its major version. Raises UnavailableError."""
     found = shutil.which("postgres") or max(map(str, Path("/usr/lib/postgresql").glob("*/bin/postgres")), default="")
     if not found:
         raise UnavailableError("PostgreSQL: no postgres on the PATH or in /usr/lib/postgresql")
@@ -96,12 +99,14 @@ def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dic
         "listen_addresses": "127.0.0.1",
         "port": number,
         "unix_socket_directories": "",
+        "wal_level": "logical",
         "fsync": "off",
         "shared_buffers": "16MB",
     }
+    statements = "\n".join([TABLE, *(f"CREATE DATABASE {name};" for name in SHARDS)])
     script = (
         f"{programs}/initdb -D {data} -U shop -A scram-sha-256 --pwfile={shlex.quote(str(place / 'password'))} -E UTF8 --locale=C --no-sync"
-        f" && echo {shlex.quote(TABLE)} | {programs}/postgres --single -D {data} postgres; "
+        f" && echo {shlex.quote(statements)} | {programs}/postgres --single -D {data} postgres; "
         f"exec {programs}/postgres -D {data} " + " ".join(f"-c {name}={shlex.quote(str(value))}" for name, value in settings.items())
     )
     options: dict[str, Any] = {"cwd": place, "env": environment()}
@@ -117,7 +122,8 @@ def postgresql(folder: Path, port: Callable[[], int]) -> tuple[LocalProcess, dic
     )
     part.ends_with = signal.SIGINT  # at once; SIGTERM would wait for its clients
     given = {"PGHOST": "127.0.0.1", "PGPORT": str(number), "PGUSER": "shop", "PGPASSWORD": password, "PGDATABASE": "postgres"}
-    return part, given
+    version = re.search(r"[0-9]+", subprocess.run([found, "--version"], capture_output=True, text=True, check=False).stdout)
+    return part, given, int(version[0]) if version else 0
 
 
 def _other_user() -> pwd.struct_passwd:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from agent.cli.local import backing_services, members
 from agent.cli.local.backing_services import UnavailableError
 from agent.cli.local.children import end_children, free_address, unused_ports
+from agent.cli.local.database_demo import add_shards
 from agent.cli.local.process import LocalProcess
 from agent.cli.local.roleplay_demo import add_roleplay
 from agent.cli.local.traffic import Traffic
@@ -45,9 +46,10 @@ class Fleet:
         except UnavailableError as missing:
             self.missing.append(str(missing))
         try:
-            server, database = backing_services.postgresql(self.folder, self._port)
+            server, database, version = backing_services.postgresql(self.folder, self._port)
             parts.append(server)
             self.plan.database = f"{database['PGHOST']}:{database['PGPORT']}"
+            add_shards(self.plan, server, database, version, self._port)
         except UnavailableError as missing:
             self.missing.append(str(missing))
         roleplay, self.roleplay_url = add_roleplay(self.plan.members, self.folder, self._port)

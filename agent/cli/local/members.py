@@ -37,6 +37,8 @@ class Member:
     """Where it is its region's gateway."""
     sections: dict[str, Any] = field(default_factory=dict)
     """Additional sections of its configuration."""
+    database_env: dict[str, str] = field(default_factory=dict)
+    """Points the application at the agent's shard router."""
 
 
 @dataclass
@@ -50,6 +52,8 @@ class Plan:
     key: str = field(default_factory=lambda: base64.b64encode(secrets.token_bytes(32)).decode())
     tier: dict[str, Any] | None = None
     database: str = ""
+    sharding: dict[str, Any] | None = None
+    """The `database` section."""
 
 
 def plan(agents: int, regions: int, coordinators: int, port: Callable[[], int], usual: Callable[[str], str]) -> Plan:
@@ -97,6 +101,8 @@ def coordinator(fleet: Plan, own: dict[str, str]) -> dict[str, Any]:
             "agents": {"bind": own["agents"], "security": {"keys": [fleet.key]}},
         },
     }
+    if fleet.sharding is not None:
+        found["database"] = {"listen": "127.0.0.1:0", **fleet.sharding}
     if len(fleet.coordinators) > 1:
         found["coordinator"]["store"] = {"kind": "group"}
         found["api"] = {"listen": own["api"]}
@@ -176,12 +182,14 @@ def parts(fleet: Plan, folder: Path, database: dict[str, str]) -> list[LocalProc
     for number, (name, instance, address) in enumerate(places):
         delay_s = 0.002 * (1 + number % 4)
         command = [sys.executable, "-m", "agent.cli.demo_app", instance, str(delay_s), "0", address, *(["visits"] if database else [])]
+        env = environment(**database | fleet.members[number % len(fleet.members)].database_env)
         log = folder / f"application-{instance}.log"
-        found.append(LocalProcess(name, "applications", command, log, accepts(address), 1, options={"env": environment(**database)}))
+        found.append(LocalProcess(name, "applications", command, log, accepts(address), 1, options={"env": env}))
     return found
 
 
 def _written(folder: Path, kind: str, name: str, config: dict[str, Any]) -> list[str]:
     path = folder / f"{name}.yaml"
+    path.touch(0o600)  # it holds keys and passwords
     path.write_text(yaml.safe_dump(config, sort_keys=False), encoding="utf-8")
     return [sys.executable, "-m", "agent", kind, "--config", str(path)]

@@ -28,6 +28,8 @@ def screen(fleet: Fleet, command: str) -> str:
         lines.append(f"  Redis        {', '.join(plan.tier['nodes'])}: a cluster, the agents' L2")
     if "PostgreSQL" in kinds:
         lines.append(f"  PostgreSQL   {plan.database}: curl http://{first.egress}/visits/ada")
+        status = f"pilotfish database status --config {fleet.folder / first.name}.yaml"
+        lines.append(f"  two shards   {status}" if plan.sharding else "  unsharded    sharding needs PostgreSQL 17 and the postgres extra")
     lines += [f"  left out     {why}" for why in fleet.missing]
     lines += ["", f"  {'agent':<8}{'zone':<7}{'requests to':<24}{'admin':<24}pid"]
     for member in plan.members:

@@ -25,6 +25,8 @@ BEGIN
     IF local.shard <> shard_name OR database_id NOT IN ('', local.id) THEN
         RAISE 'the address of shard "%" leads to shard "%" of database %', shard_name, local.shard, local.id
             USING ERRCODE = '55000', HINT = 'Correct database.shards. If the database was recreated, restart the agent.';
+    ELSIF local.version = 0 THEN
+        RAISE 'shard "%" has not been added', shard_name USING ERRCODE = '55000', HINT = 'Run `pilotfish database add`.';
     ELSIF local.version < min_version THEN
         RAISE 'shard "%" lacks buckets that were moved to it', shard_name
             USING ERRCODE = '55000', HINT = 'Its server was restored or promoted from a state before the move.';

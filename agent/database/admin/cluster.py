@@ -27,7 +27,7 @@ LOCK_HOLDERS: Final = f"""pg_locks JOIN pg_stat_activity USING (pid)
 _OPTIONS: Final = (
     "-c search_path=public -c TimeZone=UTC -c DateStyle=ISO -c IntervalStyle=postgres -c extra_float_digits=3 -c bytea_output=hex "
     r"-c default_transaction_isolation=read\ committed -c statement_timeout=0 -c standard_conforming_strings=on -c row_security=off "
-    "-c client_encoding=UTF8 -c tcp_keepalives_idle=5 -c tcp_keepalives_interval=1 -c jit=off"
+    "-c client_encoding=UTF8 -c tcp_keepalives_idle=5 -c tcp_keepalives_interval=1 -c jit=off -c synchronous_commit=on"
 )
 _LOCK_RETRY_S: Final = 120.0
 T = TypeVar("T")

@@ -62,6 +62,10 @@ def _schema_sql(sql: bytes, tree: pg.ParseResult, distribution: Mapping[str, Dat
             raise AdminError("sharded and reference tables cannot be renamed")
     if node.index_stmt.concurrent or node.drop_stmt.concurrent:
         raise AdminError("a migration runs in a transaction, so remove CONCURRENTLY")
+    altered = node.alter_table_stmt.relation
+    if distribution.get(altered.relname, DatabaseTable()).key and not altered.inh:
+        altered.inh = True  # pg_dump writes ONLY, which would skip the partitions
+        return syntax.deparse(tree)
     create = node.create_stmt
     if create.HasField("partspec") or create.relation.relpersistence not in ("", "p"):
         raise AdminError("partitioned, temporary and unlogged tables are not supported")

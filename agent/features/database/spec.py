@@ -10,7 +10,6 @@ SPEC = FeatureSpec(
     validate="agent.features.database.validation:validate",
     sections=("database",),
     reloadable=tuple(f"database.{name}" for name in ("shards", "password", "tables", "replicas", "rebalance", "fence_timeout")),
-    env={"PILOTFISH_DATABASE_PASSWORD": ("database", "password")},
     secrets=("database.password", "database.shards.*", "database.replicas.*.*.url"),
     metrics="agent.features.database.metrics:METRICS",
     commands={"database": ("agent.cli.commands.database", "manage sharded PostgreSQL: init, migrate, explain, status, add, drain, import")},

@@ -43,12 +43,13 @@ def _give_to_server(path):
 def _workspace():
     path = Path(tempfile.mkdtemp(prefix="pilotfish-pg-", dir="/tmp" if RUN_AS else None))
     _give_to_server(path)
+    path.chmod(0o711)
     atexit.register(shutil.rmtree, path, ignore_errors=True)
     return path
 
 
 @functools.cache
-def _programs():
+def server_programs():
     """The folder of the server's programs, copied if the server's user cannot reach the installation."""
     prefix = Path(require_program("postgres")).resolve().parents[1]
     if not RUN_AS or all(folder.stat().st_mode & 0o001 for folder in (prefix, *prefix.parents)):
@@ -70,7 +71,7 @@ def _process_options():
 
 
 def _run(program, *arguments):
-    done = subprocess.run([_programs() / program, *arguments], capture_output=True, text=True, check=False, **_process_options())
+    done = subprocess.run([server_programs() / program, *arguments], capture_output=True, text=True, check=False, **_process_options())
     assert done.returncode == 0, done.stderr
 
 
@@ -131,7 +132,7 @@ class PostgresServer:
 
     def start(self):
         """Start the server, or restart it with its data and port."""
-        command = [_programs() / "postgres", "-D", self.data, *(f"--{name}={value}" for name, value in self.settings.items())]
+        command = [server_programs() / "postgres", "-D", self.data, *(f"--{name}={value}" for name, value in self.settings.items())]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **_process_options())
         wait_until(self._is_ready, "PostgreSQL to accept connections")

@@ -24,7 +24,7 @@ class Router(AgentProcess):
         return int(self.addresses["database"][0].rpartition(":")[2])
 
     def database_url(self, user=USER, password=PASSWORD):
-        name = next(iter(self.config["database"]["shards"].values())).rpartition("/")[2].partition("?")[0]
+        name = next(iter(self.config["database"]["shards"].values())).partition("?")[0].rpartition("/")[2]
         return f"postgresql://{user}:{password}@127.0.0.1:{self.port}/{name}"
 
     def connect(self, **options):

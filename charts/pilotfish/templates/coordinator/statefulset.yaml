@@ -57,6 +57,10 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - { name: PILOTFISH_AGENT_ID, value: $(POD_NAME) }
             - { name: PILOTFISH_COORDINATOR_ADVERTISE, value: $(POD_NAME).{{ $name }}-peers.{{ .Release.Namespace }}.svc:15040 }
+            {{- with (.Values.database | default dict).passwordSecret }}
+            - name: PGPASSWORD
+              valueFrom: { secretKeyRef: { name: {{ . | quote }}, key: password } }
+            {{- end }}
           ports:
             - { name: api, containerPort: 15040 }
             - { name: agents, containerPort: 7950 }

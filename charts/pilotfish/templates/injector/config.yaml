@@ -5,6 +5,7 @@
 {{- with include "pilotfish.mtls" . }}
 {{- $defaults = merge $defaults (dict "mtls" .) }}
 {{- end }}
+{{- with (.Values.database | default dict).config }}{{ $agent = merge $agent (dict "database" (deepCopy .)) }}{{ end }}
 {{- $alone := "" }}
 {{- if .Values.coordinator.enabled }}
 {{- if not .Values.fleet.existingSecret }}
