@@ -1,5 +1,6 @@
 // Asks the coordinator every two seconds, and at once when the stream of events tells of something. A hidden page asks nothing.
 
+import { database } from "./database.js";
 import { replace } from "./dom.js";
 import { agents, observe as observe_services, services } from "./fleet.js";
 import { advice, incidents, map, predictions } from "./insights.js";
@@ -25,10 +26,10 @@ async function look() {
   if (asking || document.hidden) return;
   asking = true;
   try {
-    const [status, overview, replicas, sets, scaled, rolled, log, insights, recoveries, models] = await Promise.all(
-      ["/v1/status", "/v1/overview", "/v1/replication", "/v1/shards", "/v1/scaling", "/v1/rollouts", "/v1/audit?limit=50", "/v1/insights", "/v1/recoveries", "/v1/models"].map(ask));
+    const [status, overview, replicas, sets, databases, scaled, rolled, log, insights, recoveries, models] = await Promise.all(
+      ["/v1/status", "/v1/overview", "/v1/replication", "/v1/shards", "/v1/database", "/v1/scaling", "/v1/rollouts", "/v1/audit?limit=50", "/v1/insights", "/v1/recoveries", "/v1/models"].map(ask));
     const whole = await Promise.all(sets.sets.slice(0, SETS).map((set) => ask(`/v1/shards/${encodeURIComponent(set.name)}`)));
-    view = { ...overview, status, replication: replicas, shards: whole, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models };
+    view = { ...overview, status, replication: replicas, shards: whole, database: databases, scaling: scaled, rollouts: rolled, audit: log, insights, recoveries, models };
     observe(view);
     observe_services(view);
     events.follow();
@@ -77,7 +78,7 @@ function show() {
   list.className = "card troubles";
   list.append(...found);
   replace(document.querySelector("#troubles > .body"), list);
-  for (const [id, render] of Object.entries({ services, map, incidents, predictions, advice, agents, rollouts, scaling, shards, replication, audit, events: () => events.render() })) {
+  for (const [id, render] of Object.entries({ services, map, incidents, predictions, advice, agents, rollouts, scaling, shards, database, replication, audit, events: () => events.render() })) {
     replace(document.querySelector(`#${id} > .body`), ...render(view));
   }
 }
