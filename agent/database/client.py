@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from agent.core.sql import literals
 from agent.core.sql.errors import SqlError
-from agent.core.sql.plan import QUERY, Arguments, Plan
+from agent.core.sql.plan import BEGIN, COMMIT, QUERY, Arguments, Plan
 from agent.database.pool import Pool
 from agent.database.routing import RoutingTable, Statement
 from agent.runtime.postgres import wire
@@ -19,6 +19,12 @@ _QUERY: Final = ord("Q")
 _PARSE: Final = ord("P")
 _BIND: Final = ord("B")
 _RUN_TO_END: Final = (wire.DESCRIBE_PORTAL + wire.EXECUTE_PORTAL + wire.SYNC, wire.EXECUTE_PORTAL + wire.SYNC)
+_PARSED: Final = wire.message(b"1")
+_BOUND: Final = wire.message(b"2")
+_NO_DATA: Final = wire.message(b"n")
+_BEGUN: Final = wire.message(b"C", b"BEGIN\0") + wire.ready(wire.IN_TRANSACTION)
+_COMMIT: Final = wire.query(b"COMMIT")
+_ROLLBACK: Final = wire.query(b"ROLLBACK")
 _FETCH_ONE: Final = wire.EXECUTE_PORTAL[:-1] + b"\1" + wire.SYNC
 
 
@@ -38,12 +44,16 @@ class ClientConnection(Receiver):
         """The only server in the open transaction."""
         self.active: ServerConnection | None = None
         """The server that is running a statement."""
+        self.owns_transaction = False
+        """The fast path opened the transaction, and the session has not taken it over."""
+        self.borrowed_from: Pool | None = None
+        """The pool of `pinned`, if the fast path must return it."""
         self._table = table
         self._start = start
         self._task: asyncio.Task[None] | None = None
-        self._borrowed_from: Pool | None = None
+        self._ending = False
         self._relaying = False
-        self._output = bytearray()
+        self._output: list[bytes] = []
         self._changed = asyncio.Event()
         self._wanted = 0
         self._blocked = False
@@ -96,11 +106,11 @@ class ClientConnection(Receiver):
 
     def send(self, data: bytes) -> None:
         """Queue a reply until the next write or wait."""
-        self._output += data
+        self._output.append(data)
 
     def write(self, data: bytes) -> None:
-        if not self._relaying and self._output:
-            data = bytes(self._output) + data
+        if self._output:
+            data = b"".join(self._output) + data
             self._output.clear()
         if not self._closed:
             try:
@@ -127,7 +137,7 @@ class ClientConnection(Receiver):
             return False
         arguments = Arguments()
         plan = self._table.plans_by_shape.get(literals.extract(data[5 : len(data) - 1], arguments.values))
-        return plan is not None and self._relay(plan, arguments, data, b"")
+        return plan is not None and (self._relay_control(plan, b"") if plan.plain else self._relay(plan, arguments, data, b""))
 
     def _relay_extended(self, data: bytes) -> bool:
         """Handle an optional unnamed Parse, Bind, an optional Describe, Execute and Sync."""
@@ -146,50 +156,75 @@ class ClientConnection(Receiver):
         arguments.types = statement.types
         if not name:
             self.statements[name] = statement
+        if statement.plan.plain:
+            return self._relay_control(
+                statement.plan, (_BOUND if name else _PARSED + _BOUND) + (_NO_DATA if ending == _RUN_TO_END[0] else b"")
+            )
+        if not name:
             return self._relay(statement.plan, arguments, data, b"")
         renamed = statement.server_name
         request = b"".join([b"B", wire.int32(end - at + 6 + len(renamed)), b"\0", renamed, data[at - 1 :]])
         return len(renamed) > 0 and self._relay(statement.plan, arguments, request, renamed)
 
+    def _relay_control(self, plan: Plan, acknowledgements: bytes) -> bool:
+        """Handle BEGIN, and the end of a transaction that the session has not seen."""
+        server = self.pinned
+        if plan.kind == BEGIN:
+            if self.status != wire.IDLE:
+                return False
+            self.owns_transaction = True
+            self.status = wire.IN_TRANSACTION
+            self.write(acknowledgements + _BEGUN)
+        elif not self.owns_transaction or server is None or server.closed:
+            return False
+        else:
+            self.send(acknowledgements)
+            self._start_relay(server, _COMMIT if plan.kind == COMMIT else _ROLLBACK, False)
+        return True
+
     def _relay(self, plan: Plan, arguments: Arguments, request: bytes, prepared: bytes) -> bool:
-        if plan.kind != QUERY or plan.replacement:
+        if plan.kind != QUERY or plan.replacement or self.status == wire.FAILED:
             return False
         table = self._table
         shard = plan.route(arguments, table.owners, table.home)
-        pool: Pool | None = None
-        if self.status == wire.IDLE:
+        server = self.pinned
+        begin = self.owns_transaction and server is None
+        if begin or self.status == wire.IDLE:
             pool = self.pools.get(shard or table.home)
-            server = None if pool is None else pool.take_ready(self.settings)
-        else:
-            server = self.pinned
-            if server is None or server.closed or server.shard != shard or self.status == wire.FAILED:
+            server = None if pool is None else pool.take_ready(self.settings, prepared)
+            if server is None:
                 return False
-        if server is None:
+            self.borrowed_from = pool
+            self.pinned = server
+        elif server is None or server.closed or server.shard != shard or (prepared and prepared not in server.prepared):
             return False
-        if prepared and prepared not in server.prepared:
-            if pool is not None:
-                pool.put(server)
-            return False
-        server.has_read = True
+        server.has_read = len(shard) > 0
         server.has_written = server.has_written or plan.writes
         table.stats.count_single_shard(plan, arguments)
-        self._borrowed_from = pool
-        self._relaying = True
-        self.active = server
-        server.relay(request, self)
+        self._start_relay(server, request, begin)
         return True
+
+    def _start_relay(self, server: ServerConnection, request: bytes, begin: bool) -> None:
+        self._relaying = True
+        self._ending = request is _COMMIT or request is _ROLLBACK
+        self.active = server
+        server.relay(request, self, begin)
 
     def relay_finished(self, server: ServerConnection) -> None:
         self.set_active(None)
         self._relaying = False
         if server.closed and server.error is not None:
             self._table.stats.unavailable += 1
-            self.status = wire.IDLE if self.status == wire.IDLE else wire.FAILED
+            self.status = wire.IDLE if self.status == wire.IDLE or self._ending else wire.FAILED
             self.write(wire.error_response(server.error) + wire.ready(self.status))
         else:
             self.status = server.status
-        if self._borrowed_from is not None:
-            self._borrowed_from.put(server)
+        pool = self.borrowed_from
+        if pool is not None and self.status == wire.IDLE:
+            self.owns_transaction = False
+            self.borrowed_from = None
+            self.pinned = None
+            pool.put(server)
         if not self.may_relay:
             self._changed.set()
 

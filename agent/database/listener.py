@@ -170,6 +170,9 @@ class Listener:
             client.send(wire.message(b"K", key))
             await session.run()
         finally:
+            if client.active is not None:
+                client.active.close()
+            session.transaction.take_over()
             session.transaction.release()
             account.clients -= 1
             del self.sessions[key]

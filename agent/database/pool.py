@@ -32,12 +32,12 @@ class Pool:
         self._standby = standby
         self._last_address = url.hosts[0]
 
-    def take_ready(self, settings: bytes) -> ServerConnection | None:
+    def take_ready(self, settings: bytes, prepared: bytes) -> ServerConnection | None:
         """An idle connection that can run a statement without any preparation."""
         if self.busy < self._size:
             for index in range(len(self.idle) - 1, -1, -1):
                 server = self.idle[index]
-                if server.fenced and not server.closed and server.settings == settings:
+                if server.fenced and not server.closed and server.settings == settings and (not prepared or prepared in server.prepared):
                     self.busy += 1
                     return self.idle.pop(index)
         return None

@@ -60,6 +60,7 @@ class Session:
                 kind, body = await client.read_message()
                 self._canceled = False
                 self._in_request = True
+                self.transaction.take_over()
                 if kind == b"X":
                     return
                 if kind in self._handlers:
@@ -119,7 +120,10 @@ class Session:
     async def _route(self, plan: Plan, sql: bytes, arguments: Arguments, standalone: bool) -> tuple[ServerConnection, bytes]:
         """The server for a statement, and the SQL to send it."""
         if plan.kind == kinds.FETCH:
-            return await self._cursor_server(plan), sql
+            server = await self._cursor_server(plan)
+            if plan.tag == "CLOSE CURSOR":
+                self.transaction.portals.pop(plan.name.encode(), None)
+            return server, sql
         sql = plan.replacement or sql
         server, cross_shard = await self.transaction.route(plan, arguments, standalone)
         if plan.kind == kinds.DECLARE:
@@ -324,11 +328,11 @@ class Session:
         try:
             done = server.send(request, 3, client, _EXTENDED_REPLIES + b"G")
             while kind == b"d" and not done.done():
-                server.transport.write(wire.message(kind, body))
+                server.write(wire.message(kind, body))
                 await server.writable.wait()
                 kind, body = await self._copy_message()
             if not done.done():
-                server.transport.write(wire.message(kind, body) + wire.FLUSH)
+                server.write(wire.message(kind, body) + wire.FLUSH)
             await done
         finally:
             client.set_active(None)

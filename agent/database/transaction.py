@@ -33,6 +33,8 @@ class Transaction:
         self._leases: dict[str, Lease] = {}
         self._log: list[tuple[Plan, bytes]] = []
         self._log_bytes = 0
+        self._gateways: set[ServerConnection] = set()
+        """The servers that have run a cross-shard read."""
         self._reported: dict[bytes, bytes] = {}
         self.portals: dict[bytes, ServerConnection | tuple[Plan, bytes]] = {}
         """Portals and cursors: their server, or the statement that the session will execute."""
@@ -42,17 +44,43 @@ class Transaction:
         """The writer comes last, so that nothing can fail after it has committed."""
         return sorted((lease.server for lease in self._leases.values()), key=lambda server: server.has_written)
 
+    def take_over(self) -> None:
+        """Continue a transaction that the fast path opened."""
+        client = self._client
+        if client.owns_transaction:
+            self._record(Plan(kinds.BEGIN), b"BEGIN")
+            if client.borrowed_from is not None and client.pinned is not None:
+                self._leases[client.pinned.shard] = Lease(client.borrowed_from, client.pinned)
+            client.owns_transaction, client.borrowed_from = False, None
+
     async def _join(self, shard: str) -> ServerConnection:
         if shard not in self._leases:
             lease = await self._backends.acquire(self._account, shard, self._client.settings, urgent=bool(self._leases))
             try:
-                for plan, sql in self._log:
-                    await self._apply(lease.server, plan, sql)
+                await self._replay(lease.server)
             except BaseException:
                 lease.discard()
                 raise
             self._leases[shard] = lease
         return self._leases[shard].server
+
+    async def _replay(self, server: ServerConnection) -> None:
+        for plan, sql in self._log:
+            await self._apply(server, plan, sql)
+
+    async def _renew_foreign_snapshots(self, server: ServerConnection) -> None:
+        """postgres_fdw keeps its snapshots until the transaction ends, but READ COMMITTED needs new ones for each statement."""
+        if server in self._gateways:
+            if any(name and portal is server for name, portal in self.portals.items()):
+                hint = "It would see the first one's snapshot. Close the cursor, or use another connection."
+                raise unsupported("a second cross-shard read cannot run while a cursor is open", hint)
+            try:
+                await server.query(b"ROLLBACK")  # the transaction has not written
+                await self._replay(server)
+            except SqlError:
+                server.close()  # its state no longer matches the client's transaction
+                raise
+        self._gateways.add(server)
 
     async def _apply(self, server: ServerConnection, plan: Plan, sql: bytes) -> None:
         if plan.kind in (kinds.SET, kinds.RESET) and not plan.name.startswith("transaction"):
@@ -63,10 +91,10 @@ class Transaction:
             for statement in self._settings.restore(plan.name, plan.local):
                 await server.execute(statement)
 
-    async def any_server(self, prefer_home: bool = False, first: str = "") -> ServerConnection:
+    async def any_server(self, prefer_home: bool = False) -> ServerConnection:
         if self._leases and not prefer_home:
             return self.servers[-1]
-        return await self._backends.on_any_shard(self._account, self._join, first)
+        return await self._backends.on_any_shard(self._account, self._join)
 
     async def borrow(self, refresh: bool = False) -> Lease:
         """A connection outside the transaction."""
@@ -85,7 +113,8 @@ class Transaction:
             if shard == MANY_SHARDS and plan.writes:
                 raise multi_shard_write(plan)
             if shard == ANY_SHARD and plan.generates_key:
-                server = await self.any_server(first=random.choice(owners))
+                used = [server for server in self.servers if server.has_written or (server.has_read and server.shard in owners)]
+                server = used[-1] if used else await self._backends.on_any_shard(self._account, self._join, random.choice(owners))
             elif shard in (ANY_SHARD, MANY_SHARDS):
                 server = await self.any_server(plan.prefers_home)
             else:
@@ -97,6 +126,7 @@ class Transaction:
         if shard or plan.writes:
             await self._admit(server, plan.writes, shard == MANY_SHARDS)
         if shard == MANY_SHARDS:
+            await self._renew_foreign_snapshots(server)
             table.stats.cross_shard += 1
         else:
             table.stats.count_single_shard(plan, arguments)
@@ -222,6 +252,7 @@ class Transaction:
         for lease in self._leases.values():
             lease.release()
         self._leases.clear()
+        self._gateways.clear()
         self._log.clear()
         self._log_bytes = 0
         self.portals.clear()

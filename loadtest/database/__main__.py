@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from loadtest.harness import builds, processes
 from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.programs import require_program
+from tests.harness.wait import wait_until
 
 SCHEMA = "CREATE TABLE messages (user_id bigint, id bigint, tokens int, body text, PRIMARY KEY (user_id, id))"
 USERS = 10_000
@@ -122,17 +124,21 @@ def memory(routed, rows):
 
 def moves(database, routed, server):
     database.configure_shard("c", server)
-    command = [require_program("pgbench"), "-n", "-c4", "-R200", "-T3600", "-f", database.file("script.sql", PICK + WRITE), routed[1]]
-    writers = processes.Process(command, None, database.folder / "writers.log")
+    command = [require_program("pgbench"), "-n", "-l", "-c4", "-R200", "-T3600", "-f", database.file("script.sql", PICK + WRITE), routed[1]]
+    writers = processes.Process(command, None, database.folder / "writers.log", database.folder)
     pauses = []
     try:
         with database.cluster() as cluster:
             operations.start_add(cluster, "c", operations.plan_add(cluster, "c"))
             operations.run_pending(cluster, lambda move, step: step == "done" and pauses.append(cluster.map.last_pause_s))
         assert writers.alive() and "error" not in writers.tail(), writers.tail()
+        os.kill(writers.pid, signal.SIGALRM)  # pgbench ends its run and flushes its log
+        wait_until(lambda: not writers.alive(), "pgbench to finish")
     finally:
         writers.stop()
     print(f"longest pause of each move at 200 writes/s: {', '.join(f'{pause * 1e3:.0f}' for pause in pauses)} ms")
+    latencies_us = [int(line.split()[2]) for line in (database.folder / f"pgbench_log.{writers.pid}").read_text().splitlines()]
+    print(f"slowest of {len(latencies_us)} writes during the moves: {max(latencies_us) / 1e3:.0f} ms")
 
 
 def main():

@@ -84,6 +84,8 @@ class Plan:
         self.value = ""
         self.local = False
         self.chain = False
+        self.plain = False
+        """A BEGIN, COMMIT or ROLLBACK without options."""
         self.writes = False
         self.keys: list[KeySource] = []
         self.all_buckets = False
@@ -97,7 +99,7 @@ class Plan:
 
     def is_reusable(self) -> bool:
         """Whether the plan holds for every statement of the same shape."""
-        return self.kind == QUERY and not self.replacement and all(key.constant is None for key in self.keys)
+        return (self.kind == QUERY or self.plain) and not self.replacement and all(key.constant is None for key in self.keys)
 
     def route(self, arguments: Arguments, owners: tuple[str, ...], home: str) -> str:
         """The shard that holds all rows the statement can touch, ANY_SHARD or MANY_SHARDS."""

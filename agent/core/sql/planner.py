@@ -76,6 +76,8 @@ def _plan_utility(node: pg.Node) -> Plan | None:
             kind, tag = _TRANSACTION_CONTROL[node.transaction_stmt.kind]
             plan = Plan(kind, node.transaction_stmt.savepoint_name, tag)
             plan.chain = node.transaction_stmt.chain
+            plan.plain = tag == "BEGIN" and not node.transaction_stmt.options
+            plan.plain |= kind in (kinds.COMMIT, kinds.ROLLBACK) and not plan.chain
             return plan
         case "variable_set_stmt":
             return _plan_set(node.variable_set_stmt)
@@ -89,7 +91,7 @@ def _plan_utility(node: pg.Node) -> Plan | None:
             return Plan(kinds.FETCH, node.fetch_stmt.portalname)
         case "close_portal_stmt":
             name = node.close_portal_stmt.portalname
-            return Plan(kinds.FETCH, name) if name else Plan(kinds.BROADCAST, "", "CLOSE CURSOR ALL")
+            return Plan(kinds.FETCH, name, "CLOSE CURSOR") if name else Plan(kinds.BROADCAST, "", "CLOSE CURSOR ALL")
         case "constraints_set_stmt":
             return Plan(kinds.BROADCAST, "", "SET CONSTRAINTS")
         case "unlisten_stmt":

@@ -9,12 +9,15 @@ from agent.runtime.postgres import wire
 
 _DATA_ROW: Final = ord("D")
 _COPY_DATA: Final = ord("d")
+_COMMAND_COMPLETE: Final = ord("C")
 _READY: Final = ord("Z")
 _ERROR: Final = ord("E")
 _PARAMETER_STATUS: Final = ord("S")
 _NOTIFICATION: Final = ord("A")
 _REPLY_ENDS: Final = b"2TnCIsR"
 """The last message of the reply to Bind, Describe, Execute or an authentication step."""
+_BEGIN: Final = wire.message(b"P", b"\0BEGIN\0\0\0") + wire.message(b"B", bytes(8)) + wire.EXECUTE_PORTAL
+"""Has no Sync, so that if it fails, the server skips the next statement instead of committing it."""
 _CONTROL_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
@@ -62,6 +65,7 @@ class ServerConnection:
 
         self._receiver: Receiver | None = None
         self._relaying = False
+        self._beginning = False
         self._waiter: asyncio.Future[None] | None = None
         self._hidden = b""
         self._replies = 0
@@ -102,13 +106,20 @@ class ServerConnection:
             self._receiver.close()  # no message can follow half a row
         self._finish()
 
-    def relay(self, request: bytes, receiver: Receiver) -> None:
-        """Send a request, and pass on everything up to and including ReadyForQuery."""
+    def relay(self, request: bytes, receiver: Receiver, begin: bool = False) -> None:
+        """Send a request, and pass on everything up to and including ReadyForQuery. `begin` opens a transaction first."""
+        self._beginning = begin
         self._receiver = receiver
         self._relaying = True
         self.synced = False
         self.error = None
-        self.transport.write(request)
+        self.write(_BEGIN + request if begin else request)
+
+    def write(self, data: bytes) -> None:
+        try:
+            self.transport.write(data)
+        except RuntimeError:  # uvloop has closed the socket, and connection_lost is pending
+            self.reusable = False
 
     def send(self, request: bytes, replies: int = 0, receiver: Receiver | None = None, hidden: bytes = b"") -> "asyncio.Future[None]":
         """Start an exchange that ends after `replies` replies or an error; with 0, at ReadyForQuery.
@@ -123,7 +134,7 @@ class ServerConnection:
         self._hidden = hidden
         self.synced = False
         self.error = None
-        self.transport.write(request)
+        self.write(request)
         return waiter
 
     def result(self) -> list[tuple[bytes, bytes]]:
@@ -168,9 +179,12 @@ class ServerConnection:
                     passes = passes and self._relaying
                 elif kind == _ERROR:
                     self.error = error = wire.read_error(data[at + 5 : end])
-                    broken = error.fields.get("V") != "ERROR"
+                    broken = self._beginning or error.fields.get("V") != "ERROR"
                     finished = finished or self._replies > 0
                     passes = passes and self._relaying and not broken
+                elif self._beginning:
+                    self._beginning = kind != _COMMAND_COMPLETE
+                    passes = False
                 elif not self._relaying:
                     passes = passes and kind != _PARAMETER_STATUS and kind not in self._hidden
                     if not passes:

@@ -17,14 +17,14 @@ AUTH_SASL_CONTINUE: Final = 11
 AUTH_SASL_FINAL: Final = 12
 
 # The transaction status in ReadyForQuery.
-IDLE: Final = ord("I")
-IN_TRANSACTION: Final = ord("T")
-FAILED: Final = ord("E")
+IDLE: Final[int] = ord("I")
+IN_TRANSACTION: Final[int] = ord("T")
+FAILED: Final[int] = ord("E")
 
-SYNC: Final = b"S\0\0\0\4"
-FLUSH: Final = b"H\0\0\0\4"
-DESCRIBE_PORTAL: Final = b"D\0\0\0\6P\0"
-EXECUTE_PORTAL: Final = b"E\0\0\0\x09\0\0\0\0\0"
+SYNC: Final[bytes] = b"S\0\0\0\4"
+FLUSH: Final[bytes] = b"H\0\0\0\4"
+DESCRIBE_PORTAL: Final[bytes] = b"D\0\0\0\6P\0"
+EXECUTE_PORTAL: Final[bytes] = b"E\0\0\0\x09\0\0\0\0\0"
 
 
 def malformed(detail: str) -> SqlError:

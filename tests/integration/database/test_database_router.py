@@ -233,6 +233,28 @@ def test_commit_after_a_refusal_rolls_back(db, keys):
     assert bodies(db, keys) == []
 
 
+def test_cross_shard_reads_in_a_transaction_see_new_commits(router, db, keys):
+    with db.transaction(), db.transaction():
+        assert bodies(db, keys) == []
+        router.query(INSERT, (keys[0], "committed"))
+        assert bodies(db, keys) == ["committed"]
+        db.execute(INSERT, (keys[0], "own"))
+    assert bodies(db, keys) == ["committed", "own"]
+
+
+@pytest.mark.parametrize("prepare", [False, True])
+def test_repeated_transactions_stay_atomic(db, keys, prepare):
+    for ending in ["COMMIT", "ROLLBACK", "error", "refusal"] * 3:
+        db.execute("BEGIN", prepare=prepare)
+        db.execute(INSERT, (keys[1], ending), prepare=prepare)
+        if ending.islower():
+            with pytest.raises((psycopg.DataError, psycopg.NotSupportedError)):
+                db.execute("UPDATE messages SET id = id / 0 WHERE user_id = %s", [keys[ending == "error"]])
+        tag = db.execute("ROLLBACK" if ending == "ROLLBACK" else "COMMIT", prepare=prepare).statusmessage
+        assert (tag == "COMMIT") == (ending == "COMMIT")
+    assert bodies(db, keys) == ["COMMIT"] * 3
+
+
 def test_savepoints_reach_shards_that_join_later(db, keys):
     with db.transaction():
         assert bodies(db, keys) == []
