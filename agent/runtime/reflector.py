@@ -149,7 +149,9 @@ class Reflector(Generic[R]):
                 await asyncio.sleep(max(error.retry_after_s, 1))  # retry this page: starting over would add to the load
                 continue
             page = msgspec.json.decode(body, type=_Page)
-            items.update((item.key, item) for raw in page.items or () if (item := self._decode(raw)) is not None)
+            for item in filter(None, map(self._decode, page.items or ())):
+                # Share unchanged objects, so that listing again does not double the memory.
+                items[item.key] = self.items[item.key] if self.items.get(item.key) == item else item
             if not page.metadata.next_page:
                 break
             query["continue"] = page.metadata.next_page
