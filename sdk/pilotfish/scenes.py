@@ -131,7 +131,8 @@ class Scene:
 
     async def _read(self) -> _Snapshot:
         """The first client to see that a turn has expired records the timeout."""
-        while True:
+        deadline = time.monotonic() + self._api.timeout_s
+        while time.monotonic() < deadline:
             page = await self._kv.range(start=self._state_key, end=self._timer_key + "\0")
             items = {item.key.decode(): item for item in page.items}
             stored, timer = items.get(self._state_key), items.get(self._timer_key)
@@ -140,6 +141,7 @@ class Scene:
             if timer or not state.players:
                 return snapshot
             await self._commit(snapshot, _next_turn(state), "timeout", state.player, None)
+        raise Unavailable(f"turns in scene {self.name!r} expire faster than they can be read; delete it and use a longer turn_s", "busy")
 
     async def _append(self, kind: EventKind, author: str | None, data: object, change: Callable[[SceneState], SceneState]) -> SceneEvent:
         deadline = time.monotonic() + self._api.timeout_s

@@ -50,7 +50,7 @@ def test_a_turn_is_taken_once_and_only_by_its_player(views):
 
 
 def test_an_absent_player_times_out_once(views):
-    views[0].set_turns(["ranger", "bard"], turn_s=0.3)
+    views[0].set_turns(["ranger", "bard"], turn_s=1)
     with ThreadPoolExecutor() as pool:
         seen = list(pool.map(lambda view: [(event.kind, event.author) for event in islice(view.events(after=1), 2)], views))
     assert seen == [[("timeout", "ranger"), ("timeout", "bard")]] * 2
