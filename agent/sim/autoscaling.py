@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.forecast import Forecaster
 from agent.core.scaling.policy import Policy
 from agent.core.scaling.targets import Reading
 
@@ -96,10 +97,19 @@ class _World:
         return min(failed + (came - failed) * slow, came), min((before + came) / (can * STEP_S), 1.0)
 
 
-def replay(minutes: Sequence[float], rules: Rules, service: Service, *, judged: range, start: int = 0, seed: int = 1) -> Outcome:
+def replay(
+    minutes: Sequence[float],
+    rules: Rules,
+    service: Service,
+    *,
+    judged: range,
+    start: int = 0,
+    seed: int = 1,
+    forecaster: Forecaster | None = None,
+) -> Outcome:
     """minutes: requests of each; the rules see all of them from the first on, and are judged by those in `judged`. start: Unix time / 60 of
     the first."""
-    engine = Engine(rules.policy)
+    engine = Engine(rules.policy, forecaster)
     world = _World(service, max(rules.policy.min_replicas, round(minutes[0] / 60 / service.capacity / 0.6), 1), seed)
     seen: deque[tuple[float, float]] = deque(maxlen=round((rules.window_s + rules.late_s) / STEP_S))
     count = round(rules.window_s / STEP_S)

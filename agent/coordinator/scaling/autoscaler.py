@@ -7,9 +7,11 @@ from msgspec import Struct
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import Floor
+from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.daily_forecast import Day
-from agent.core.scaling.engine import Decision, Engine, Seen
-from agent.core.scaling.forecast import Forecaster
+from agent.core.scaling.engine import Decision, Engine, Seen, horizon
+from agent.core.scaling.forecast import Forecaster, Seasonal
+from agent.core.scaling.learned_forecast import LearnedForecast, forecast_model
 from agent.core.scaling.pools import mix
 from agent.core.scaling.targets import whole
 
@@ -32,7 +34,8 @@ class Hour(Struct, frozen=True):
 class _Taught(Forecaster):
     """Tells each minute to all who learn from it."""
 
-    def __init__(self, keeper: "Autoscaler", model: Forecaster) -> None:
+    def __init__(self, keeper: "Autoscaler", model: Forecaster, lifecycle: Lifecycle | None = None) -> None:
+        self.lifecycle = lifecycle
         self._keeper = keeper
         self._model = model
 
@@ -49,8 +52,10 @@ class _Taught(Forecaster):
 class Autoscaler:
     """now: monotonic seconds; wall: Unix time."""
 
-    def __init__(self, name: str, policy: ScalingPolicy, standing: ScalingStatus, now: float) -> None:
+    def __init__(self, name: str, policy: ScalingPolicy, standing: ScalingStatus, now: float, train: bool = False) -> None:
         self.name = name
+        self.train = train
+        """Whether the service gets a learned forecast."""
         self.policy = policy
         self.standing = standing
         self.day = Day()
@@ -78,9 +83,18 @@ class Autoscaler:
 
     def made(self, policy: ScalingPolicy) -> Engine:
         """A new one, whose forecaster tells this keeper what it learns."""
-        engine = Engine(policy)
-        engine.forecaster = _Taught(self, engine.forecaster)
-        return engine
+        minutes, quantile = horizon(policy), policy.forecast.quantile
+        rule = Seasonal(minutes, (quantile,))
+        if not self.train or not policy.forecast.enabled:
+            return Engine(policy, _Taught(self, rule))
+        lifecycle = Lifecycle(forecast_model(self.name, minutes, quantile))
+        return Engine(policy, _Taught(self, LearnedForecast(rule, lifecycle), lifecycle))
+
+    @property
+    def lifecycle(self) -> Lifecycle | None:
+        """The learned forecast's samples and versions."""
+        forecaster = self.engine.forecaster
+        return forecaster.lifecycle if isinstance(forecaster, _Taught) else None
 
     def unstored(self) -> dict[int, dict[int, float]]:
         """What is to be stored, by hour: whole hours, as each is stored in one place; the latest of them where the store was long away."""

@@ -20,7 +20,9 @@ from agent.coordinator.scaling.status_cache import STANDINGS
 from agent.coordinator.scaling.webhook import WebhookError
 from agent.coordinator.store import lenient
 from agent.coordinator.store.interfaces import StoreError, StoreUnavailable, Term, TermOver
+from agent.core.models.lifecycle import Lifecycle
 from agent.core.scaling.engine import Decision
+from agent.core.scaling.learned_forecast import MODEL_PREFIX
 from agent.core.schema import Schema
 from agent.runtime.kubernetes import KubernetesError
 
@@ -42,6 +44,8 @@ LAST_S: Final = 0.5
 """A leader that ends takes so long at most to store what it has yet."""
 SLICE: Final = 100
 """Minutes that are learnt in one turn of the loop: 10 ms."""
+MODELS_MAX: Final = 16
+"""Services with a learned forecast. Each keeps two weeks of samples in memory."""
 
 
 class ScalingPart(Part):
@@ -91,6 +95,8 @@ class ScalingPart(Part):
                 await asyncio.sleep(context.config.scaling.interval)
         finally:
             self.keepers = self.term = None
+            for name in keepers:
+                self._set_model(name, None)
             tasks = (self._learning, *work.values())
             for task in tasks:
                 task.cancel()
@@ -107,7 +113,8 @@ class ScalingPart(Part):
                         await self.context.store.commit(_loads(keeper), term=term)
 
     async def _read(self) -> dict[str, Autoscaler]:
-        store, found = self.context.store, {}
+        store = self.context.store
+        found: dict[str, Autoscaler] = {}
         standings = {entry.key.removeprefix(STANDINGS): entry.value for entry in (await store.list(STANDINGS))[0]}
         for entry in (await store.list(POLICIES))[0]:
             name = entry.key.removeprefix(POLICIES)
@@ -117,7 +124,9 @@ class ScalingPart(Part):
                 else ScalingStatus(at=0, current=0, replicas=0)
             )
             try:
-                found[name] = Autoscaler(name, lenient.read(entry.value, ScalingPolicy), standing, self.context.now())
+                found[name] = Autoscaler(
+                    name, lenient.read(entry.value, ScalingPolicy), standing, self.context.now(), self._may_train(found)
+                )
             except msgspec.MsgspecError as error:  # one service's, and no other's
                 self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it anew: {error}")
         return found
@@ -139,6 +148,18 @@ class ScalingPart(Part):
             except (StoreError, msgspec.MsgspecError) as error:
                 self._trouble(keeper, f"goes on without what was known of its load: {error}")
             keeper.learnt = True
+            if self.keepers is not None and self.keepers.get(keeper.name) is keeper:
+                self._set_model(keeper.name, keeper.lifecycle)
+
+    def _may_train(self, keepers: dict[str, Autoscaler]) -> bool:
+        return self.context.config.models.mode != "disabled" and sum(keeper.train for keeper in keepers.values()) < MODELS_MAX
+
+    def _set_model(self, service: str, lifecycle: Lifecycle | None) -> None:
+        """Hand a service's forecast to the trainer, or withdraw it."""
+        old = self.context.models.pop(MODEL_PREFIX + service, None)
+        if lifecycle is not None:
+            lifecycle.version = old.version if old is not None else 0
+            self.context.models[lifecycle.spec.name] = lifecycle
 
     # -- deciding
 
@@ -241,7 +262,9 @@ class ScalingPart(Part):
             return
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=term)
         if keeper is None:
-            keeper = keepers[name] = Autoscaler(name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now())
+            keeper = keepers[name] = Autoscaler(
+                name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now(), self._may_train(keepers)
+            )
         elif not keeper.follow(policy):
             return
         self._learning = asyncio.create_task(self._learn([keeper], self._learning))
@@ -258,10 +281,11 @@ class ScalingPart(Part):
             loads = [entry.key for entry in (await store.list(f"{LOADS}{name}/"))[0]]
             for start in range(0, len(loads), AT_A_TIME):
                 await store.commit({}, loads[start : start + AT_A_TIME], term=term)
-            await self.context.audit.commit(note, {}, [POLICIES + name, STANDINGS + name], term=term)
+            await self.context.audit.commit(note, {}, [POLICIES + name, STANDINGS + name, f"models/{MODEL_PREFIX}{name}"], term=term)
         except BaseException:
             keepers[name] = keeper
             raise
+        self._set_model(name, None)
         tables: tuple[dict[str, Any], ...] = (self._told_at, self.decisions, self.failures)
         for table in tables:
             table.pop(name, None)

@@ -4,7 +4,7 @@ It takes the larger of current demand (`targets`) and the demand expected once a
 policy's rate limits and bounds.
 """
 
-from math import ceil
+from math import ceil, inf
 from typing import Final
 
 from msgspec import Struct
@@ -101,6 +101,13 @@ class Engine:
         steady = self.pace.steady(now, current, asked, policy.behavior)
         if steady != asked:
             reasons.append(f"{asked} asked for, {steady} after the stabilization window")
+        # Rounding up exaggerates a small rise, so it is measured before rounding. A latency target or a rollout never waits.
+        demand = max(0.0, *(one.exact for one in wants), ahead[2] if ahead is not None else 0.0)
+        urgent = seen.least > current or any(not one.exact and (one.replicas or 0) > current for one in wants)
+        size = inf if urgent else (demand if asked > current else steady) - current
+        if self.pace.holds_reversal(now, current, asked, size, policy.behavior) and steady != current:
+            reasons.append(f"staying at {current}: a small change of direction must persist for reversal_window")
+            steady = current
         limited = self.pace.limited(now, current, steady, policy.behavior)
         if limited != steady:
             reasons.append(f"{limited} by the policies of behavior")
@@ -135,9 +142,9 @@ class Engine:
         self._minute = minute
         self._loads.append(load)
 
-    def _ahead(self, seen: Seen, wants: tuple[Want, ...], reasons: list[str]) -> tuple[int, float] | None:
-        """Replicas for the load that comes, and that load. What a replica carries is known from the metrics while they are not at their
-        limits; so a spike counts at once, however little of it a saturated processor shows."""
+    def _ahead(self, seen: Seen, wants: tuple[Want, ...], reasons: list[str]) -> tuple[int, float, float] | None:
+        """Replicas for the expected load, that load, and the replicas before rounding. Capacity per replica is learned while no metric
+        is saturated, so a spike counts at once, however little of it a saturated processor shows."""
         needed = max((one.exact for one in wants), default=0.0)
         if not seen.load or not needed:
             return None
@@ -154,4 +161,4 @@ class Engine:
         replicas = current if current and tolerated(exact / current, self.policy.behavior) else whole(exact)
         told = "no forecast yet" if coming is None else f"{coming:.3g} in {horizon(self.policy)} minutes"
         reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {told}, {self.carried:.3g} a replica: {exact:.1f}")
-        return replicas, load
+        return replicas, load, exact

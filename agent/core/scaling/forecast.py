@@ -68,6 +68,9 @@ class Series:
         """So many minutes ago."""
         return self._logs[-1 - back]
 
+    def latest(self, count: int) -> list[float]:
+        return self._logs[-count:]
+
     def mean(self, back: int, count: int) -> float:
         """Of `count` minutes, the latest of them `back` minutes ago."""
         end = len(self._logs) - back
@@ -129,6 +132,10 @@ class Seasonal:
             return None
         margin = self._margins.setdefault(quantile, Margin(quantile))
         return max((middle + OFFSET) * exp(margin.value) - OFFSET, 0.0)
+
+    def inputs(self) -> tuple[float, ...]:
+        """The regression's inputs for the latest minute. Available whenever `expected` is."""
+        return self._waiting[-1][0]
 
     def _change(self, row: tuple[float, ...]) -> float:
         return max(-CHANGE_MAX, min(CHANGE_MAX, self._regression.predict(row)))

@@ -44,14 +44,18 @@ class Rules(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Of several: what allows the larger or the smaller change. Disabled: this direction never."""
     tolerance: Share = 0.1
     """Metrics within this share of their target change nothing."""
+    reversal_tolerance: Share = 0.0
+    """After scaling the other way, a change smaller than this share of the replicas must persist for `reversal_window`."""
+    reversal_window: Duration = 0.0
+    """At most an hour."""
 
 
 class Behavior(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Both directions. By default replicas come at once and go after 2 minutes, not 5: the forecast looks ahead for what a longer window
     waits for."""
 
-    scale_up: Rules = Rules(tolerance=0.03)
-    scale_down: Rules = Rules(stabilization_window=120.0)
+    scale_up: Rules = Rules(tolerance=0.03, reversal_tolerance=0.07, reversal_window=3600.0)
+    scale_down: Rules = Rules(stabilization_window=120.0, reversal_tolerance=0.2, reversal_window=1800.0)
 
 
 HPA_BEHAVIOR: Final = Behavior(
@@ -128,6 +132,8 @@ def problems(policy: Policy) -> list[tuple[str, str]]:
         path = f"behavior.{direction}"
         if rules.stabilization_window > 3600:
             found.append((f"{path}.stabilization_window", f"found {rules.stabilization_window:g} s, expected at most an hour"))
+        if rules.reversal_window > 3600:
+            found.append((f"{path}.reversal_window", f"found {rules.reversal_window:g} s, expected at most an hour"))
         if len(rules.policies) > STEPS_MAX:
             found.append((f"{path}.policies", f"found {len(rules.policies)}, expected at most {STEPS_MAX}"))
         for place, step in enumerate(rules.policies):

@@ -60,11 +60,11 @@ class Margin:
     STEP: Final = 0.05
     FADE: Final = 0.02
 
-    def __init__(self, quantile: float, usual: float = 0.1) -> None:
-        """usual: an error, to begin with."""
+    def __init__(self, quantile: float, usual: float = 0.1, start: float | None = None) -> None:
+        """usual: an error, to begin with. start: the initial margin, in multiples of that error."""
         self.quantile = quantile
         self._usual = usual
-        self._times = 4 * (quantile - 0.5)
+        self._times = 4 * (quantile - 0.5) if start is None else start
 
     @property
     def value(self) -> float:

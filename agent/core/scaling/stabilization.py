@@ -17,6 +17,7 @@ class Stabilizer:
         self._recommended: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
         self._changes: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
         """What was added, or taken away (below 0)."""
+        self._reversing_since: float | None = None
 
     def steady(self, now: float, current: int, wanted: int, behavior: Behavior) -> int:
         """What of a recommendation counts, given those of the windows."""
@@ -29,6 +30,19 @@ class Stabilizer:
         if current < min(least, wanted):
             return min(least, wanted)
         return min(current, max(most, wanted))
+
+    def holds_reversal(self, now: float, current: int, asked: int, size: float, behavior: Behavior) -> bool:
+        """Whether a change against the previous one is still too small and too recent to act on. Call it for every recommendation.
+
+        size: the change in replicas.
+        """
+        if not self._changes or (asked - current) * self._changes[-1][1] >= 0:
+            self._reversing_since = None
+            return False
+        if self._reversing_since is None:
+            self._reversing_since = now
+        rules = behavior.scale_up if asked > current else behavior.scale_down
+        return abs(size) < rules.reversal_tolerance * current and now - self._reversing_since < rules.reversal_window
 
     def remember(self, now: float, wanted: int) -> None:
         """A recommendation of whoever decided before."""
@@ -46,6 +60,7 @@ class Stabilizer:
         """Replicas were added, or taken away; to be told of each change, whoever made it."""
         if by:
             self._changes.append((now, by))
+            self._reversing_since = None
 
     def _bound(self, now: float, current: int, rules: Rules, *, up: bool) -> int:
         if rules.select_policy == "Disabled":

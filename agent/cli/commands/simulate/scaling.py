@@ -9,7 +9,10 @@ from typing import Final
 import msgspec
 
 from agent.cli import series_options
+from agent.core.scaling.engine import horizon
 from agent.core.scaling.policy import HPA_BEHAVIOR, Ahead, Policy, Target
+from agent.ml.forecast import OfflineForecast, backtest
+from agent.ml.needed import missing
 from agent.sim import forecast_accuracy
 from agent.sim.autoscaling import Outcome, Rules, Service, replay
 from agent.sim.traffic import DAY, MADE, Trace, read
@@ -30,6 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def add_forecast_arguments(parser: argparse.ArgumentParser) -> None:
     _add_trace(parser)
     parser.add_argument("--minutes", default="3,5,10,15", help="how far ahead (default %(default)s)")
+    parser.add_argument("--quantile", type=float, default=0.5, help="the quantile for --learned (default %(default)s)")
 
 
 def _add_trace(parser: argparse.ArgumentParser) -> None:
@@ -37,12 +41,15 @@ def _add_trace(parser: argparse.ArgumentParser) -> None:
     series_options.add_arguments(parser)
     parser.add_argument("--from", dest="first", metavar="DATE", help="first day that is judged; days before it are learnt from")
     parser.add_argument("--to", dest="last", metavar="DATE", help="last day that is judged")
+    parser.add_argument("--learned", action="store_true", help="train and use the LightGBM forecast (needs the ml extra)")
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run (default %(default)s)")
     parser.add_argument("--json", action="store_true", help="JSON instead of a table")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
+        if args.learned and (problem := missing()):
+            raise ValueError(problem)
         trace = MADE[args.trace](WARM_DAYS + 3, args.seed) if args.trace in MADE else read(Path(args.trace), series_options.options(args))
         if trace.interval > 1:
             effect = (
@@ -73,7 +80,10 @@ def _scaling(args: argparse.Namespace, trace: Trace, judged: range) -> int:
         print("| rules | slow or failed | minutes with over 1 % of them | replica-hours | most replicas | turns |")
         print("|---|---|---|---|---|---|")
     for one in rules:
-        found.append(replay(requests, one, service, judged=judged, start=trace.start + begin, seed=args.seed))
+        forecaster = None
+        if args.learned and one.policy.forecast.enabled:
+            forecaster = OfflineForecast(horizon(one.policy), one.policy.forecast.quantile, trace.start + begin + judged.start)
+        found.append(replay(requests, one, service, judged=judged, start=trace.start + begin, seed=args.seed, forecaster=forecaster))
         if not args.json:
             print(_row(found[-1]), flush=True)
     if args.json:
@@ -104,6 +114,20 @@ def _row(one: Outcome) -> str:
     return f"| {one.name} | {share:.3%} | {bad} | {one.replica_hours:,.0f} | {one.most:,} | {one.turns:,} |"
 
 
+def _learned(args: argparse.Namespace, trace: Trace, judged: range, minutes: list[int]) -> int:
+    if not 0.5 <= args.quantile <= 0.99:
+        raise ValueError(f"found --quantile {args.quantile}, expected 0.5 to 0.99")
+    rows = [backtest([count / 60 for count in trace.requests], trace.start, judged, ahead, args.quantile) for ahead in minutes]
+    if args.json:
+        print(json.dumps(msgspec.to_builtins({"learned": rows}), indent=2))
+        return 0
+    print(f"| ahead | {'WAPE' if args.quantile == 0.5 else 'quantile loss'} | regression alone | load below the forecast | model active |")
+    print("|---|---|---|---|---|")
+    for row in rows:
+        print(f"| {row.ahead} min | {row.learned:.2%} | {row.regression:.2%} | {row.coverage:.1%} | {row.active:.0%} |")
+    return 0
+
+
 def _forecast(args: argparse.Namespace, trace: Trace, judged: range) -> int:
     minutes = [int(word) for word in args.minutes.split(",")]
     if not all(1 <= ahead < DAY // 2 for ahead in minutes):
@@ -111,6 +135,8 @@ def _forecast(args: argparse.Namespace, trace: Trace, judged: range) -> int:
     minutes = list(dict.fromkeys(ahead + -ahead % trace.interval for ahead in minutes))
     if max(minutes) >= DAY // 2:
         raise ValueError(f"found samples {trace.interval} minutes apart, too coarse for a horizon under {DAY // 2} minutes")
+    if args.learned:
+        return _learned(args, trace, judged, minutes)
     rows = [forecast_accuracy.minutes_ahead(trace, ahead, judged) for ahead in minutes]
     day = forecast_accuracy.day_ahead(trace, judged)
     if args.json:

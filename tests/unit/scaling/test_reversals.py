@@ -1,0 +1,29 @@
+"""Small changes of direction wait; large and urgent ones do not."""
+
+import pytest
+
+from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.policy import Ahead, Policy, Target
+from agent.core.scaling.targets import Reading
+
+METRICS = (Target(metric="in_flight", value=1.0), Target(metric="p99_s", value=1.0))
+
+
+@pytest.mark.parametrize(
+    ("previous", "load", "latency", "least", "delay"),
+    [
+        (+1, 1.05, 0.0, 0, 0),
+        (-1, 1.05, 0.0, 0, 3600),
+        (-1, 1.10, 0.0, 0, 0),
+        (-1, 1.00, 1.05, 0, 0),
+        (-1, 1.00, 0.0, 21, 0),
+        (-1, 0.85, 0.0, 0, 0),
+        (+1, 0.85, 0.0, 0, 1800),
+        (+1, 0.50, 0.0, 0, 0),
+    ],
+)
+def test_delay_before_scaling(previous, load, latency, least, delay):
+    engine = Engine(Policy(max_replicas=50, metrics=METRICS if latency else METRICS[:1], forecast=Ahead(enabled=False)))
+    engine.pace.changed(0.0, previous)
+    seen = Seen(20, (Reading(True, {"in_flight": load, "p99_s": latency}),) * 20, least=least)
+    assert next(now for now in range(0, 7200, 60) if engine.decide(now, now, seen).replicas != 20) == delay
