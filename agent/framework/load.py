@@ -1,6 +1,7 @@
 """Measures the load of the agent and its application, for gossip and coordinator reports."""
 
 from collections import deque
+from collections.abc import Mapping
 from time import perf_counter
 from typing import Final
 
@@ -23,7 +24,11 @@ REPORT_S: Final = 30.0
 class AppReport:
     """What the application says of itself (`POST /load`): each None where it does not say."""
 
-    def __init__(self, ai: float | None, in_flight: int | None, queue: int | None, ttl_s: float = REPORT_S) -> None:
+    def __init__(
+        self, ai: float | None, in_flight: int | None, queue: int | None, metrics: Mapping[str, float], ttl_s: float = REPORT_S
+    ) -> None:
+        self.shares = {name: min(metrics[name], 1.0) for name in ("cpu", "memory", "network") if 0.0 <= metrics.get(name, -1.0) <= 2.0}
+        """Larger values are in some other unit."""
         self.ai = ai
         self.in_flight = in_flight
         self.queue = queue
@@ -83,7 +88,8 @@ class LoadMeter:
             in_flight = app.in_flight if app.in_flight is not None else in_flight
             queue = app.queue if app.queue is not None else queue
         ai = app.ai if app is not None and app.ai is not None else 0.0
-        return Load(cpu, memory, loop_lag_s, in_flight, queue, ai, self._latencies(path))
+        shares = {"cpu": cpu, "memory": memory, "network": 0.0, **(app.shares if app is not None else {})}
+        return Load(shares["cpu"], shares["memory"], loop_lag_s, in_flight, queue, ai, self._latencies(path), shares["network"])
 
     def _latencies(self, path: DataPath) -> dict[str, Latency]:
         for name in self._recent.keys() - path.counters.keys():

@@ -9,11 +9,15 @@ from typing import NamedTuple
 
 import msgspec
 
+from agent.core.models.lifecycle import Lifecycle
+from agent.core.models.spec import Sample
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.endpoint import OK, EndpointSpec
 from agent.core.routing.predictive.cluster import PredictiveCluster, make_cluster
 from agent.core.routing.predictive.estimator import TOLERANCE, Prediction
+from agent.features.routing.model import BALANCING_MODEL, sample, score
+from agent.ml.offline import advance
 from loadtest.balancing.workload import AGENTS, BYTES_PER_TOKEN, WARM_UP, Backend, Request
 
 
@@ -39,7 +43,17 @@ def cluster_of(policy: str, endpoints: int, seed: int) -> Cluster:
     return cluster
 
 
+def _respond(prediction: Prediction, now: float, backend: Backend, lifecycle: Lifecycle | None) -> None:
+    """A response head carries the backend's load."""
+    prediction.stats.set_report(backend.report(now), now, True)
+    if lifecycle is not None and prediction.features:
+        lifecycle.add(Sample(prediction.started, *sample(prediction)))
+
+
 def simulate(policy: str, requests: list[Request], backends: list[Backend], seed: int) -> Result:
+    """`ml_optimized:reports` adds load reports, and `ml_optimized:model` also the fleet model."""
+    policy, _, variant = policy.partition(":")
+    lifecycle = Lifecycle(BALANCING_MODEL) if variant == "model" else None
     random = Random(seed)
     clusters = [cluster_of(policy, len(backends), random.getrandbits(64)) for _ in range(AGENTS)]
     events: list[tuple[float, int, int, Callable[[], None]]] = []
@@ -50,6 +64,11 @@ def simulate(policy: str, requests: list[Request], backends: list[Backend], seed
         cluster = random.choice(clusters)
         cluster.tick(now)
         if isinstance(cluster, PredictiveCluster):
+            if lifecycle is not None:
+                if number % 100 == 0:
+                    advance(lifecycle, now)
+                for stats in cluster.estimator.stats.values():
+                    score(stats, lifecycle.active.model if lifecycle.active is not None else None)
             request = cluster.estimator.costs.classify(b"chat", prompt * BYTES_PER_TOKEN, -1.0)
             endpoint = cluster.pick_for(now, request, -1, None)
         else:
@@ -62,6 +81,8 @@ def simulate(policy: str, requests: list[Request], backends: list[Backend], seed
             result.predictions.append(prediction)
             heappush(events, (first, number, 0, partial(prediction.first_byte, first, OK)))
             heappush(events, (last, number, 1, partial(prediction.finish, last, OK)))
+            if variant:
+                heappush(events, (first, number, 3, partial(_respond, prediction, first, backends[endpoint.port - 1], lifecycle)))
         endpoint.begin(now)
         heappush(events, (last, number, 2, partial(endpoint.finish, last, first - now, OK)))
         result.first_token_s.append(first - now)

@@ -37,16 +37,19 @@ class Backend:
         self.token_s = token_s
         self.slots = [0.0] * slots
         self._prefill_until = 0.0
+        self._ends: list[float] = []
 
     def serve(self, now: float, prompt: int, generated: int) -> tuple[float, float]:
         """The times of the first and last token."""
         first = self._prefill_until = max(now, self.slots[0], self._prefill_until) + prompt * self.token_s / PREFILL_SPEEDUP
         last = first + generated * self.token_s
         heapreplace(self.slots, last)
+        self._ends = [end for end in self._ends if end > now] + [last]
         return first, last
 
-    def load_report(self, now: float) -> bytes:
-        return b"TEXT application_utilization=%.2f" % (sum(until > now for until in self.slots) / len(self.slots))
+    def report(self, now: float) -> dict[str, float]:
+        active, slots = sum(end > now for end in self._ends), len(self.slots)
+        return {"ai": min(active / slots, 1.0), "queue": float(max(active - slots, 0))}
 
 
 def read_trace(path: Path, part: slice, speedup: float) -> list[Request]:

@@ -15,7 +15,16 @@ HYSTERESIS: Final = 0.75
 """A level is left only when the value is this share of a level beyond its border."""
 STEPS_OF_TWO: Final = 4
 """Levels from a value to its double: 19 % each, finer than load balancing can use."""
-LEAST: Final = {"cpu": 0.05, "memory": 0.05, "loop_lag": 0.002, "in_flight": 1.0, "queue": 1.0, "ai": 0.05, "latency": 0.001}
+LEAST: Final = {
+    "cpu": 0.05,
+    "memory": 0.05,
+    "loop_lag": 0.002,
+    "in_flight": 1.0,
+    "queue": 1.0,
+    "ai": 0.05,
+    "network": 0.05,
+    "latency": 0.001,
+}
 """Below these a value is zero."""
 
 
@@ -92,6 +101,7 @@ class Damper:
             in_flight=round(at("in_flight")),
             queue=round(at("queue")),
             ai=at("ai"),
+            network=at("network"),
             latency={service: Latency(at(f"p50:{service}"), at(f"p99:{service}")) for service in load.latency},
         )
 
@@ -104,6 +114,7 @@ def _quantities(load: Load) -> list[tuple[str, float, float]]:
         ("in_flight", LEAST["in_flight"], float(load.in_flight)),
         ("queue", LEAST["queue"], float(load.queue)),
         ("ai", LEAST["ai"], load.ai),
+        ("network", LEAST["network"], load.network),
     ]
     for service, latency in sorted(load.latency.items()):
         found.append((f"p50:{service}", LEAST["latency"], latency.p50))

@@ -44,6 +44,8 @@ class Load(Struct, frozen=True, array_like=True):
     queue: Count = 0
     ai: Share = 0.0
     latency: Annotated[dict[Short, Latency], Meta(max_length=32)] = {}
+    network: Share = 0.0
+    """The share of its bandwidth that the application reports using. Older agents ignore this trailing field."""
 
 
 BREAKER_CLOSED: Final = 0

@@ -27,7 +27,7 @@ class ClusterFeature(Feature):
         self._second = 0
         agent.discovered_endpoints = self.mesh.announced
         agent.purge_broadcaster = self.mesh
-        agent.load_listeners.append(lambda load: self.mesh.report(load.ai, load.in_flight, load.queue, load.ttl_s))
+        agent.load_listeners.append(lambda load: self.mesh.report(load.ai, load.in_flight, load.queue, load.metrics, load.ttl_s))
 
     def reconfigure(self, settings: Settings) -> None:
         assert settings.cluster is not None

@@ -1,7 +1,7 @@
 """Exchanges endpoints, load, endpoint health and purges between the proxy and the cluster. Requests never wait for it."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
 from agent.core.cache.config import CachePolicy
@@ -16,6 +16,8 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.directory import FAILED, PRESENT, Directory
 from agent.core.routing.endpoint import EndpointSpec
 from agent.core.routing.peer_reports import Advice, RemoteLoads
+from agent.core.routing.predictive.cluster import PredictiveCluster
+from agent.core.routing.predictive.load_report import REPORTED
 from agent.core.routing.zones import latency_class
 from agent.features.cluster.hot_keys import HotDigest
 from agent.features.cluster.load_probes import LoadProbes
@@ -70,6 +72,7 @@ class Mesh:
         self.directory = Directory(keep_s)
         self.advice = Advice()
         self.remote = RemoteLoads()
+        self._predictive: list[PredictiveCluster] = []
         self.probes = LoadProbes(self._ask_load, self._heard_load)
         self.outbox = Outbox()
         self.meter = LoadMeter()
@@ -197,9 +200,9 @@ class Mesh:
         load = self.meter.read(agent.path, agent.application, agent.loop_lag_s)
         return LocalFacts(self._health(), load, self._judgements(), tuple(self._own()), self.hot.value)
 
-    def report(self, ai: float | None, in_flight: int | None, queue: int | None, ttl_s: float) -> None:
+    def report(self, ai: float | None, in_flight: int | None, queue: int | None, metrics: Mapping[str, float], ttl_s: float) -> None:
         """The application reports its load; what is None it does not say."""
-        self.meter.app = AppReport(ai, in_flight, queue, ttl_s)
+        self.meter.app = AppReport(ai, in_flight, queue, metrics, ttl_s)
 
     def _health(self) -> Health:
         agent = self.agent
@@ -243,6 +246,9 @@ class Mesh:
     def _heard_load(self, member: str, load: Load, now: float) -> None:
         for address in self._members.get(member, ()):
             self.remote.report(address, float(load.in_flight + load.queue), max(load.cpu, load.ai), now)
+            for cluster in self._predictive:
+                if (stats := cluster.estimator.stats.get(address)) is not None:
+                    stats.set_report({name: float(getattr(load, name)) for name in REPORTED}, now, False)
 
     async def _ask_load(self, member: str, wait_s: float) -> Load:
         if self.fabric is None:
@@ -273,6 +279,7 @@ class Mesh:
     def tick(self, now: float) -> None:
         """To be called about each second."""
         self._started = self._started or self._running
+        self._predictive = [cluster for cluster in self.agent.path.clusters.values() if isinstance(cluster, PredictiveCluster)]
         self.hot.tick(self.agent.path.store)
         if now >= self._look_at:
             self._look(now)

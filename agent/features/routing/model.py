@@ -5,15 +5,14 @@ from typing import Final
 
 from agent.core.models.spec import Model, ModelSpec
 from agent.core.routing.predictive.estimator import EndpointStats, Prediction
-from agent.core.routing.predictive.load_report import RESOURCES
+from agent.core.routing.predictive.load_report import REPORTED
 
-_REPORTED: Final = (*RESOURCES, "queue", "in_flight")
 UNREPORTED: Final = -1.0
 CORRECTION_MAX: Final = 3.0
 """In natural logarithms: a factor of 20."""
 BALANCING_MODEL: Final = ModelSpec(
     name="balancing",
-    features=(*_REPORTED, "waiting", "recent_error"),
+    features=(*REPORTED, "waiting", "recent_error"),
     rules=("no_correction", "utilization", "recent_error"),
     objective="l1",
     trees=40,
@@ -23,7 +22,7 @@ BALANCING_MODEL: Final = ModelSpec(
 
 def score(stats: EndpointStats, model: Model | None) -> None:
     """Evaluate the model for one endpoint, so that requests only read the result."""
-    features = (*(stats.report.get(name, UNREPORTED) for name in _REPORTED), float(stats.waiting), stats.error.value)
+    features = (*(stats.report.get(name, UNREPORTED) for name in REPORTED), float(stats.waiting), stats.error.value)
     if model is None or not stats.report:
         stats.model_version, stats.model_factor = 0, 1.0
     elif features != stats.features or model.version != stats.model_version:

@@ -67,7 +67,7 @@ def ask_at_once(agent: AgentProcess, clients: int, each: int) -> None:
         list(pool.map(one, range(clients)))
 
 
-@pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev"])
+@pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev", "ml_optimized"])
 def test_every_policy_uses_every_endpoint(policy: str) -> None:
     with Fleet("a", "b", "c") as fleet:
         hashing = policy in ("ring_hash", "maglev")
@@ -98,7 +98,7 @@ def test_what_a_hash_may_be_taken_of(hash_on: str, line: str) -> None:
             assert len(set().union(*homes.values())) == (1 if hash_on == "client" else 3)
 
 
-@pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev"])
+@pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev", "ml_optimized"])
 def test_every_policy_honours_weights(policy: str) -> None:
     with Fleet("light", "heavy") as fleet:
         endpoints = [{"address": fleet.address("light"), "weight": 1}, {"address": fleet.address("heavy"), "weight": 9}]
@@ -110,7 +110,7 @@ def test_every_policy_honours_weights(policy: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("policy", ["p2c_ewma", "least_request"])
+@pytest.mark.parametrize("policy", ["p2c_ewma", "least_request", "ml_optimized"])
 @pytest.mark.parametrize("status", [500, 429])
 def test_failing_fast_does_not_attract(policy: str, status: int) -> None:
     """One of three answers its failures at once, the others their successes after 20 ms; eight clients, nobody is put aside."""

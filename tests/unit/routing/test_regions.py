@@ -7,13 +7,14 @@ import pytest
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Balance, Service
 from agent.core.routing.endpoint import OK, EndpointSpec
+from agent.core.routing.predictive.cluster import make_cluster
 from agent.core.routing.zones import latency_class
 
 PLACES = [("eu", "a"), ("eu", "b"), ("us", "c"), ("ap", "d")]
 
 
 def cluster_of(policy: str = "p2c_ewma", each: int = 3, distances: dict[str, int] | None = None) -> Cluster:
-    cluster = Cluster("web", Service(balance=Balance(policy=policy, panic_threshold=0.0)), "a", 5, "eu")  # type: ignore[arg-type]
+    cluster = make_cluster("web", Service(balance=Balance(policy=policy, panic_threshold=0.0)), "a", 5, "eu")  # type: ignore[arg-type]
     specs = [EndpointSpec(f"10.{at}.0.{number}", 80, 1, zone, region) for at, (region, zone) in enumerate(PLACES) for number in range(each)]
     cluster.update(specs, 0.0)
     cluster.set_distances({"us": 4, "ap": 7} if distances is None else distances)
@@ -38,7 +39,7 @@ def out(cluster: Cluster, *zones: str, keep: int = 0) -> None:
             cluster.set_health(endpoint.address, False, 0.0)
 
 
-@pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random"])
+@pytest.mark.parametrize("policy", ["p2c_ewma", "round_robin", "least_request", "random", "ml_optimized"])
 def test_each_ring_has_all_until_it_is_out(policy: str) -> None:
     cluster = cluster_of(policy)
     for last in ("a", "b", "c", "d"):

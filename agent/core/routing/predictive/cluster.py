@@ -1,6 +1,5 @@
 """Chooses a locality, then an endpoint in it: by bounded-load affinity, or by the lowest predicted time."""
 
-from math import sqrt
 from typing import Any, Final
 
 from agent.core.routing.balance import Chooser, Random, RingHash
@@ -153,8 +152,7 @@ class PredictiveCluster(Cluster):
         unloaded_s = (stats.slowness if stats.samples > 0 else estimator.slowness.value) * self._cost.first_byte_s
         queueing_s = estimator.queueing(endpoint, stats)
         seconds = unloaded_s + min(queueing_s * estimator.queue_scales[congestion_bin(unloaded_s, queueing_s)], 2.0 * stats.wait.value)
-        # The root keeps a load report, which every agent sees at once, from moving all traffic by itself.
-        return seconds * (stats.model_factor if stats.model_version > 0 else sqrt(stats.pressure))
+        return seconds * (stats.model_factor if stats.model_version > 0 else stats.pressure)
 
     def _affine(self, locality: Locality, key: int, best: Endpoint, now: float) -> Endpoint:
         """The first endpoint in the key's own sequence that has room, or else `best`."""

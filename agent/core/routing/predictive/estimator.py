@@ -22,9 +22,11 @@ STREAM_WEIGHT: Final = 0.3
 """The share of an open request's load that depends on its expected length."""
 TOLERANCE: Final = 2.0
 """Confidence is the probability of a successful response that starts within this multiple of the prediction."""
+LOAD_FLOOR: Final = 0.2
+"""The wait assumed at the usual load, relative to a typical request. It keeps open streams balanced while no request waits."""
 BINS: Final = 6
 REPORT_TTL_S: Final = 10.0
-OUTCOMES_MAX: Final = 16
+OUTCOMES_MAX: Final = 32
 
 
 class Mean:
@@ -72,9 +74,10 @@ class EndpointStats:
             self.header_until = now + REPORT_TTL_S
         elif now < self.header_until or now < self.reported_at:
             return
+        # Only sustained load counts: an avoided endpoint sends no headers, so a momentary peak would outlast its cause.
+        self.pressure += (pressure(report) - self.pressure) * (GAIN if from_header and self.report else 1.0)
         self.report = report
         self.reported_at = now
-        self.pressure = pressure(report)
 
     def relearn(self) -> None:
         self.samples = self.wait.count = self.load_cubed.count = 0
@@ -104,15 +107,18 @@ class Estimator:
         pooled = POOLED_LOAD if stats.samples >= SAMPLES_MIN else 1.0
         usual = stats.load_cubed.value + pooled * (self.load_cubed.value - stats.load_cubed.value)
         wait_s = stats.wait.value + POOLED_WAIT * (self.wait.value - stats.wait.value)
-        return stats.slowness * stats.waiting_s + stats.waiting * self.wait.value + wait_s * load * load * load / usual
+        floor_s = LOAD_FLOOR * self.slowness.value * self.costs.root.first_byte_s
+        ahead_s = stats.slowness * stats.waiting_s + stats.waiting * self.wait.value
+        return ahead_s + load * load * load * (wait_s / usual + floor_s / self.load_cubed.value)
 
     def score(self, endpoint: Endpoint, request: RequestClass, now: float) -> float:
         """The cost by which endpoints are compared."""
         stats = self.stats[endpoint.address]
-        seconds = stats.slowness * request.first_byte_s + self.queueing(endpoint, stats)
+        factor = stats.model_factor if stats.model_version > 0 else stats.pressure * endpoint.resting
+        seconds = stats.slowness * request.first_byte_s * factor + self.queueing(endpoint, stats)
         if endpoint.setbacks > 0 and now - endpoint.setback_at < endpoint.decay_s:
             seconds += endpoint.ewma_s  # includes the failure penalty, so that failing fast attracts no traffic
-        return seconds * (stats.model_factor if stats.model_version > 0 else stats.pressure * endpoint.resting)
+        return seconds
 
 
 def congestion_bin(unloaded_s: float, queueing_s: float) -> int:
@@ -205,8 +211,7 @@ class Prediction:
             self.request.record_first_byte(self.observed_s / stats.slowness)
         stats.samples += 1
         stats.slowness = max(1e-4, min(1e4, track_unloaded(stats.slowness, self.observed_s / cost_s, stats.samples)))
-        # The floor keeps open streams in the score while no request waits.
-        wait_s = max(self.observed_s - stats.slowness * cost_s, 0.1 * self.observed_s)
+        wait_s = max(self.observed_s - stats.slowness * cost_s, 0.0)
         cubed = self.load * self.load * self.load
         stats.wait.add(wait_s)
         stats.load_cubed.add(cubed)

@@ -5,6 +5,7 @@ from typing import Final
 HEADER: Final = b"endpoint-load-metrics"
 HEADER_BYTES_MAX: Final = 1024
 RESOURCES: Final = ("cpu", "memory", "network", "ai")
+REPORTED: Final = ("cpu", "memory", "network", "ai", "queue", "in_flight")
 _NAMES: Final = {
     b"cpu_utilization": "cpu",
     b"mem_utilization": "memory",
@@ -32,10 +33,10 @@ def parse_report(value: bytes) -> dict[str, float]:
 
 
 def pressure(report: dict[str, float], required: dict[str, float] | None = None) -> float:
-    """A cost factor from 1 to 4 for the most saturated resource. `required` adds a request's own needs, in percent."""
+    """A cost factor from 1 to 2 for the most saturated resource. `required` adds a request's own needs, in percent."""
     worst = 0.0
     for name in RESOURCES:
         used = report.get(name, 0.0) + (required.get(name, 0.0) / 100.0 if required else 0.0)
         busy = 0.9 if name == "memory" else 0.7
         worst = max(worst, (used - busy) / (1.0 - busy))
-    return 1.0 + 3.0 * min(worst, 1.0)
+    return 1.0 + min(worst, 1.0)
