@@ -28,6 +28,7 @@ class DocumentApi:
         self._requests = requests
         self._service = requests.service
         self._consistency = requests.consistency
+        self._feed = queries.ChangeFeed(requests.service.replica)
         requests.route("GET", "documents", ALL, self.status)
         requests.route("GET", "documents", ONE, self.get, whole_path=True)
         requests.route("POST", "documents", ONE, self.update)
@@ -70,7 +71,7 @@ class DocumentApi:
 
         def read_page() -> Versioned[queries.Page]:
             version = replica.version((collection, only)) if only else replica.clock(collection).heads
-            return Versioned(queries.changes(replica, collection, *options), version)
+            return Versioned(self._feed.page(collection, *options), version)
 
         async def serve() -> Response:
             required = self._requests.requirement(call, collection)

@@ -8,7 +8,7 @@ from msgspec.json import encode
 from agent.core.crdt.document import Document
 from agent.core.crdt.editor import EditError
 from agent.core.crdt.render import Renderer
-from agent.documents.cache import DocumentKey
+from agent.documents.cache import DocumentCache, DocumentKey
 from agent.documents.erasure import subject_documents, subject_entries
 from agent.documents.replica import Replica
 
@@ -46,22 +46,37 @@ def revision_of(replica: Replica, cursor: str) -> int:
     return int(revision) if issuer == replica.id and int(revision) <= replica.revision else 0
 
 
-def changes(replica: Replica, collection: str, cursor: str, limit: int, only: str = "", conflicts: bool = False) -> Page:
-    """The current state of documents that changed after `cursor`, including deleted ones. `only` selects one document."""
-    after = revision_of(replica, cursor)
-    select = "SELECT revision, id FROM documents WHERE collection = ?" + (" AND conflicts > 0" if conflicts else "")
-    if only:
-        rows = [row for row in replica.database.query(select + " AND id = ?", collection, only) if row[0] > after]
-    else:
-        rows = replica.database.query(select + " AND revision > ? ORDER BY revision LIMIT ?", collection, after, limit + 1)
-    documents: list[Rendered] = []
-    size = 0
-    for revision, name in rows:
-        if len(documents) == limit or size > PAGE_BYTES:
-            return Page(documents, f"{replica.id}.{revision - 1}", True)
-        documents.append(render(replica, (collection, name), replica.document((collection, name))))
-        size += documents[-1].size()
-    return Page(documents, f"{replica.id}.{replica.revision}", False)
+class ChangeFeed:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._recent: DocumentCache[tuple[str, int, Rendered]] = DocumentCache(PAGE_BYTES // 4)
+
+    def page(self, collection: str, cursor: str, limit: int, only: str = "", conflicts: bool = False) -> Page:
+        """The current state of documents that changed after `cursor`, including deleted ones. `only` selects one document."""
+        replica = self._replica
+        after = revision_of(replica, cursor)
+        select = "SELECT revision, id FROM documents WHERE collection = ?" + (" AND conflicts > 0" if conflicts else "")
+        if only:
+            rows = [row for row in replica.database.query(select + " AND id = ?", collection, only) if row[0] > after]
+        else:
+            rows = replica.database.query(select + " AND revision > ? ORDER BY revision LIMIT ?", collection, after, limit + 1)
+        documents: list[Rendered] = []
+        size = 0
+        for revision, name in rows:
+            if len(documents) == limit or size > PAGE_BYTES:
+                return Page(documents, f"{replica.id}.{revision - 1}", True)
+            documents.append(self._render((collection, name), revision))
+            size += documents[-1].size()
+        return Page(documents, f"{replica.id}.{replica.revision}", False)
+
+    def _render(self, key: DocumentKey, revision: int) -> Rendered:
+        """All watchers of a change share one rendering."""
+        replica, recent = self._replica, self._recent.get(key)
+        if recent is not None and recent[:2] == (replica.id, revision):
+            return recent[2]
+        rendered = render(replica, key, replica.document(key))
+        self._recent.put(key, (replica.id, revision, rendered), rendered.size())
+        return rendered
 
 
 def export(replica: Replica, subject: str, cursor: str) -> Page:

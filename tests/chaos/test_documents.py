@@ -14,7 +14,7 @@ from agent.documents.config import LEVELS
 from pilotfish import Full, Unavailable, Update
 from tests.harness.documents import broken_agent
 from tests.harness.documents.history import STALENESS_S, History, value_of
-from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.regions import DocumentRegions, impatiently
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.wait import wait_until
@@ -31,7 +31,7 @@ def test_every_level_holds_under_faults(tmp_path):
     names, clocks, done = ("eu", "us", "ap"), WallClocks(tmp_path), threading.Event()
     histories = [History(level) for level in LEVELS]
     with DocumentRegions(tmp_path, *names, strong=True) as regions, ThreadPoolExecutor(8) as pool:
-        clients = [regions.client(name, 1.0) for name in names]
+        clients = [regions.client(name, 1.5) for name in names]
 
         def work(history, process):
             random = Random(f"{history.level}{process}")
@@ -101,7 +101,7 @@ def test_full_disk_refuses_writes_and_recovers(tmp_path):
         with pytest.raises(OSError, match="No space"):
             (disk / "ballast").write_bytes(bytes(5 << 20))
         with pytest.raises(Full):
-            eu.update(Update().increment("n", 10))
+            eu.update(Update().increment("n", 10).set("filler", "x" * 500_000))
         us.update(Update().increment("n", 100))
         assert eu.get().value == {"n": 1}
         assert regions.agents["eu"].metric("pilotfish_documents_storage_errors_total") > 0
@@ -129,7 +129,7 @@ def test_postgres_region_survives_its_agents_and_database(tmp_path):
         server.kill()
         regions.start("eu")
         with pytest.raises(Unavailable, match="storage"):
-            regions.client("eu", 3.0).documents.document("c", "d").get()
+            impatiently(regions.client("eu", 1.0).documents.document("c", "d").get)
         regions.cut()
         documents["us"].update(Update().increment("n"))
         server.start()

@@ -11,6 +11,15 @@ from typing import BinaryIO, Final
 from agent.documents.storage.database import FORMAT, SCHEMA, Database, Row, StorageError
 
 FILE_NAME: Final = "documents.sqlite"
+SETTINGS: Final = """
+PRAGMA page_size = 1024;  -- a small write touches about 15 pages, and each is flushed whole
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = FULL;
+PRAGMA wal_autocheckpoint = 4000;
+PRAGMA journal_size_limit = 16777216;
+PRAGMA secure_delete = ON;
+PRAGMA temp_store = MEMORY;
+"""
 
 
 class SqliteDatabase(Database):
@@ -25,10 +34,7 @@ class SqliteDatabase(Database):
         self._lock = None if read_only else _lock(directory)
         try:
             self._connection = sqlite3.connect(self._path, timeout=0.1, isolation_level=None, check_same_thread=False)
-            self._connection.executescript(
-                "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL; PRAGMA secure_delete=ON; PRAGMA temp_store=MEMORY;"
-                "PRAGMA journal_size_limit=16777216"
-            )
+            self._connection.executescript(SETTINGS)
         except sqlite3.Error as error:
             if self._lock is not None:
                 self._lock.close()

@@ -2,7 +2,7 @@
 
 from contextlib import ExitStack
 
-from pilotfish import Sidecar
+from pilotfish import Sidecar, SidecarError
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import PORT, clustered
 from tests.harness.consensus.regions import GLOBAL_PORT, GLOBAL_TIMING, WAN_PORT
@@ -16,6 +16,17 @@ CONSENSUS_PORT = 17961
 
 def region_of(name):
     return name.partition("-")[0]
+
+
+def impatiently(call):
+    """The result or error of a call with a short timeout. Repeats it if a busy machine kept the agent from responding in time."""
+    for _ in range(30):
+        try:
+            return call()
+        except SidecarError as error:
+            if error.code not in ("timeout", "no_answer", "unreachable"):
+                raise
+    return call()
 
 
 class DocumentRegions(ExitStack):

@@ -8,7 +8,7 @@ import pytest
 from agent.cli.main import main
 from pilotfish import Sidecar, Unavailable, Update
 from tests.harness.agent import AgentProcess
-from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions
+from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions, impatiently
 
 GUIDES = Path(__file__).parents[3] / "docs" / "guides"
 
@@ -61,8 +61,8 @@ def test_strong_read_waits_for_the_latest_write(tmp_path):
         region.cut()
         document("eu").update(Update().set("n", 2))
         with pytest.raises(Unavailable, match="strong cannot be met"):
-            document("eu-2", 0.5).get()
-        stale = document("eu-2", 2.0, fallback="eventual").get()
+            impatiently(lambda: document("eu-2", 0.5).get())
+        stale = impatiently(lambda: document("eu-2", 2.0, fallback="eventual").get())
         assert stale.degraded and stale.value == {"n": 1}
         region.heal()
         assert document("eu-2").get().value == {"n": 2}

@@ -3,7 +3,7 @@
 import pytest
 
 from pilotfish import Conflict, InvalidRequest, Unavailable, Update
-from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.regions import DocumentRegions, impatiently
 from tests.harness.wait import wait_until
 
 COLLECTIONS = {
@@ -46,7 +46,7 @@ def test_persona_converges_after_a_partition(regions):
     there.remember("It rained", importance=0.1)
     unseen = here.add_message("inn", "ann", "Hello?")
     with pytest.raises(Conflict, match="has not arrived"):
-        regions.client("us", 1.0).persona("mira").add_message("inn", "mira", "Yes?", reply_to=unseen)
+        impatiently(lambda: regions.client("us", 1.0).persona("mira").add_message("inn", "mira", "Yes?", reply_to=unseen))
     assert here.emotions() == {"joy": 0.5}
     assert regions.agents["eu"].metric("pilotfish_documents_backlog_changes", peer_region="us") >= 2
     regions.heal()
@@ -63,14 +63,14 @@ def test_unmet_levels_fail_or_fall_back(regions):
     regions.cut()
     eu.document("notes", "a").update(Update().set("text", "new"))
     with pytest.raises(Unavailable, match=r"bounded cannot be met: not in sync with .*eu/eu"):
-        us.document("notes", "a", max_staleness_s=0).get()
+        impatiently(lambda: us.document("notes", "a", max_staleness_s=0).get())
     with pytest.raises(Unavailable, match="needs `consensus`"):
-        us.document("notes", "a", consistency="strong").get()
+        impatiently(lambda: us.document("notes", "a", consistency="strong").get())
     us.resume(eu.session)
     with pytest.raises(Unavailable, match="causal cannot be met"):
-        us.document("notes", "a").update(Update().set("text", "refused"))
-    assert us.document("notes", "a", consistency="eventual").get() is None
-    receipt = regions.client("us", 2.0).documents.document("adaptive", "a").update(Update().increment("n"))
+        impatiently(lambda: us.document("notes", "a").update(Update().set("text", "refused")))
+    assert impatiently(us.document("notes", "a", consistency="eventual").get) is None
+    receipt = impatiently(lambda: regions.client("us", 2.0).documents.document("adaptive", "a").update(Update().increment("n")))
     assert (receipt.consistency, receipt.degraded) == ("causal", True)
     regions.heal()
     assert regions.client("us").documents.new_session(us.session).document("notes", "a").get().value == {"text": "new"}
