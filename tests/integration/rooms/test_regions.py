@@ -5,6 +5,7 @@ import pytest
 from pilotfish import InvalidRequest, Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
 
 
@@ -49,3 +50,27 @@ def test_flushed_and_offline_edits_survive_a_kill(config):
                 room.flush()
                 with sidecar.rooms.join("left") as left, sidecar.rooms.join("open") as other:
                     assert (left.text("text"), other.text("text")) == ("flushed", "offline")
+
+
+@pytest.mark.slow
+def test_rooms_span_postgres_and_sqlite_agents(yjs, tmp_path):
+    with PostgresServer() as server, DocumentRegions(tmp_path, "eu", "eu-2", "us", postgres={"eu": server.url()}) as regions:
+        for client, agent in zip("abc", regions.agents, strict=True):
+            yjs.join(regions.api(agent), "tavern", client)
+            yjs.run(f"{client}.awareness.setLocalState({{name: '{client}'}})")
+        for round in range(1, 8):  # enough for concurrent snapshots
+            yjs.run("for (const client of [a, b, c]) client.text.insert(0, '🐉'.repeat(1000))")
+            yjs.expect("[a, b, c].map((client) => client.text.length)", [6000 * round] * 3)
+        yjs.expect("[a, b, c].map((client) => [client.names().join(''), client.closes])", [["abc", []]] * 3)
+
+
+@pytest.mark.slow
+def test_a_global_scene_passes_turns_between_regions(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us", strong=True) as regions:
+        eu, us = (regions.enter_context(Sidecar(regions.api(name), timeout_s=60, scope="global")).scene("duel") for name in ("eu", "us"))
+        eu.set_turns(["ranger", "bard"], turn_s=600)
+        eu.act("ranger", "draws")
+        us.act("bard", "sings", turn=us.wait_for_turn("bard"))
+        assert [event.data for event in eu.history(after=1)] == ["draws", "sings"]
+        started = eu.set_turns(["ranger"], turn_s=2)
+        assert next(us.events(after=started.sequence)).kind == "timeout"
