@@ -1,11 +1,13 @@
 """Real agents under kill -9, partitions, clock skew, a full disk and PostgreSQL failures."""
 
+import shutil
+import sqlite3
 import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from random import Random
 
 import pytest
@@ -152,3 +154,20 @@ def test_lost_replica_can_be_retired(tmp_path):
         documents.retire(lost)
         assert documents.erasure("someone", wait_s=30).complete
         assert synced(regions, "us").get().value == {"a": 1}
+
+
+def test_replacement_pod_catches_up_beyond_the_send_window(tmp_path):
+    values = {f"field{number}": Random(number).randbytes(500_000).hex() for number in range(10)}
+    with DocumentRegions(tmp_path, "eu", "us", relayed=False, documents={"history": "1s"}) as regions:
+        document = regions.client("us").documents.document("c", "d")
+        for field, value in values.items():
+            document.update(Update().set(field, value))
+        assert synced(regions, "eu").get().value == values
+        regions.agents["us"].kill()
+        shutil.rmtree(tmp_path / "us")
+        with closing(sqlite3.connect(tmp_path / "eu" / "documents.sqlite")) as store:
+            wait_until(lambda: not store.execute("SELECT 1 FROM changes").fetchall(), "the log to be trimmed")
+        regions.start("us")
+        regions.wait_connected()
+        assert document.get().value == values
+        assert regions.agents["us"].metric("pilotfish_documents_snapshots_total") >= 1
