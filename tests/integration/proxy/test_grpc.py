@@ -157,7 +157,7 @@ def test_plugins_traces_and_access_log(a, b, tmp_path):
 
 
 def test_draining_sidecar_fails_no_call(a, b):
-    config = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [a.address]}, "drain": {"delay": 0.1, "idle": 0.1}}
+    config = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [a.address]}, "drain": {"delay": 0.1}}
     with AgentProcess(config) as leaving, proxied(leaving.addresses["ingress"][0], b.address) as (_, stub):
 
         def load(_):
