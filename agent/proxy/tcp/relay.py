@@ -1,6 +1,5 @@
 """One relayed TCP connection: chooses an endpoint, connects with retries, and reports the outcome to the balancer."""
 
-import asyncio
 from collections.abc import Callable
 
 from agent.core.routing import endpoint as outcome
@@ -82,8 +81,7 @@ class Relay:
         pool = endpoint.pool or self._path.make_pool(cluster, endpoint)
         assert isinstance(pool, Pool)
         server = PipeEnd(self.stats.received, self._notify)
-        async with asyncio.timeout(cluster.service.timeouts.connect or None):
-            await pool.dialer.connect(server, endpoint.host, endpoint.port)
+        await pool.dialer.connect(server, endpoint.host, endpoint.port, timeout_s=cluster.service.timeouts.connect)
         now = self._path.clock()
         self.server, self._endpoint, self._latency_s = server, endpoint, now - started
         cluster.connected(now, endpoint)

@@ -16,6 +16,8 @@ from agent.runtime.tls.contexts import ClientTls, WorkloadTls
 from agent.runtime.tls.transport import TlsTransport
 
 REFRESH_S: Final = 1.0
+HANDSHAKES_MAX: Final = 48
+"""Concurrent handshakes with one endpoint. In a larger burst they would share the CPU and all time out together."""
 
 
 class Destination(NamedTuple):
@@ -70,22 +72,39 @@ class Dialer:
         self._tls = tls
         self._name = name
         self._identity = identity
+        self._handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+        self._succeeded_at = self._timed_out_at = 0.0
         self.host = tls.host if tls is not None else ""
         """The configured Host header."""
 
     def without_tls(self) -> "Dialer":
         """For a CONNECT tunnel, whose client brings its own TLS."""
-        return Dialer(self._connector, None, "", self._identity)
+        return self if self._tls is None else Dialer(self._connector, None, "", self._identity)
 
-    async def connect(self, protocol: Any, host: str, port: int, alpn: str = "") -> None:
+    async def connect(self, protocol: Any, host: str, port: int, alpn: str = "", timeout_s: float = 0.0) -> None:
         """Connect an asyncio protocol, which sees nothing before the peer is verified. Port 0 means a Unix socket. Raises OSError."""
         connector = self._connector
         identity = self._identity
         if identity is None:
             identity = (await connector.resolve(host, port)).identity if connector.resolve and connector.workload else ""
         if self._tls is None and not identity:
-            await _open(protocol, host, port, None)
+            async with asyncio.timeout(timeout_s or None):
+                await _open(protocol, host, port, None)
             return
+        queued_at = monotonic()
+        async with self._handshakes:
+            if self._timed_out_at > max(queued_at, self._succeeded_at + timeout_s):
+                raise TimeoutError  # the endpoint is unresponsive: fail the whole queue now, not one batch per timeout
+            try:
+                async with asyncio.timeout(timeout_s or None):
+                    await self._connect_securely(protocol, host, port, alpn, identity)
+            except TimeoutError:
+                self._timed_out_at = monotonic()
+                raise
+            self._succeeded_at = monotonic()
+
+    async def _connect_securely(self, protocol: Any, host: str, port: int, alpn: str, identity: str) -> None:
+        connector = self._connector
         handshake = _Handshake(protocol)
         sock = None
         if self._tls is not None:

@@ -238,5 +238,5 @@ class Pool(ConnectionHome):
         connection = self._new_connection(user)
         alpn = "h2,http/1.1" if user.wants_http2() else "http/1.1"
         dialer = self.dialer.without_tls() if user.wants_tunnel() else self.dialer
-        await asyncio.wait_for(dialer.connect(connection, host, self.port, alpn), self.limits.connect_timeout_s or None)
+        await dialer.connect(connection, host, self.port, alpn, self.limits.connect_timeout_s)
         return connection
