@@ -15,6 +15,7 @@ from agent.database.config import DatabaseConfig
 from agent.database.plan_cache import PlanCache
 from agent.database.pool import Pool
 from agent.database.routing import RoutingTable
+from agent.runtime.postgres import wire
 from agent.runtime.postgres.connection import ServerConnection
 from agent.runtime.postgres.url import parse_url
 
@@ -159,7 +160,7 @@ class Backends:
                     await _apply_settings(lease.server, settings)
                     if await lease.server.execute(f"SELECT {call}".encode()) == b"t" and known is self.table.map:
                         return lease
-                    await lease.server.query(b"")
+                    await lease.server.exchange(wire.SYNC)
                 except BaseException:
                     lease.discard()
                     raise

@@ -161,7 +161,7 @@ class Session:
             return
         server, sql = await self._route(plan, sql, arguments, standalone)
         if standalone and len(self.transaction.servers) == 1:
-            await self._stream(server, wire.query(sql), 0)
+            await self._stream(server, server.complete_request(sql), 0, _EXTENDED_REPLIES)
         else:
             await self._stream(server, wire.execute(sql), 3, _EXTENDED_REPLIES)
 

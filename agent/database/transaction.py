@@ -217,6 +217,8 @@ class Transaction:
         for server in self.servers:
             if not server.synced and not (server.closed and self._client.status == wire.FAILED):
                 await server.exchange(wire.SYNC)
+            if self._client.status == wire.IDLE and server.status != wire.IDLE:
+                raise SqlError("XX000", f'the transaction on shard "{server.shard}" did not commit')
         if self._client.status == wire.IDLE:
             self._committed()
         elif self._leases:

@@ -97,13 +97,17 @@ def relay(database, routed, pooled, rounds):
 
 
 def cross_shard(servers, routed, plain_url, rounds):
+    def total_cpu_s():
+        exited = (server.processes()[0].cpu_times() for server in servers)
+        living = (routed[0], *(server.process.pid for server in servers))
+        return sum(map(processes.cpu_s, living)) + sum(times.children_user + times.children_system for times in exited)
+
     def cpu_ms(connection, query):
         def measure():
-            pids = [routed[0], *(process.pid for server in servers for process in server.processes()[1:])]
-            before = {pid: processes.cpu_s(pid) for pid in pids}
-            for _ in range(3):
+            before = total_cpu_s()
+            for _ in range(10):
                 connection.execute(query, prepare=False)
-            return sum(max(processes.cpu_s(pid) - start, 0) for pid, start in before.items()) / 3 * 1e3
+            return (total_cpu_s() - before) / 10 * 1e3
 
         return measure
 
@@ -148,7 +152,7 @@ def main():
     parser.add_argument("--build", type=Path, help="the folder to run the agent from (default: a compiled copy of this checkout)")
     options = parser.parse_args()
     with ExitStack() as stack:
-        # Parallel workers exit before their CPU time can be read.
+        # Parallel workers would add their startup cost to the unsharded baseline.
         servers = [stack.enter_context(PostgresServer(shared_buffers="256MB", max_parallel_workers_per_gather=0)) for _ in range(3)]
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         plain_url = servers[2].create_database("plain")

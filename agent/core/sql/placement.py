@@ -17,6 +17,7 @@ _PARTITIONS_PER_MOVE: Final = 16
 
 def assign(owners: Sequence[str], shards: Collection[str]) -> tuple[str, ...]:
     """New owners, after shards were added or removed. Buckets move only from removed shards or to empty ones."""
+    shards = set(shards)
     ring = Ring(Member(name) for name in sorted(shards))
     result = list(owners)
     counts = Counter(owners)
@@ -28,7 +29,7 @@ def assign(owners: Sequence[str], shards: Collection[str]) -> tuple[str, ...]:
         counts[shard] += 1
         result[bucket] = shard
 
-    empty = sorted(set(shards) - set(owners))
+    empty = sorted(shards - set(owners))
     for bucket, owner in enumerate(owners):
         if owner not in shards:
             give(bucket, ring.first(slots[bucket], lambda shard: counts[shard] < share))

@@ -76,11 +76,13 @@ def _is_simple_scan(tree: pg.ParseResult, analysis: Analysis, shard_map: ShardMa
         return False
     use = analysis.uses[0]
     known = {"", *use.table.columns, *(target.res_target.name for target in query.target_list), *shard_map.schema.aggregates}
+    parameters = [parameter.number for parameter in find(query, pg.ParamRef)]
     prunable = any(
         names(test.name) == ["="] and _column(test.lexpr, use.table) == use.table.key for test in find(query.where_clause, pg.A_Expr)
     )
     return (
         bool(use.table.key)
+        and len(parameters) == len(set(parameters))  # its first use decides a parameter's type, and a rewrite reorders the uses
         and not (use.keys or prunable or use.node.alias.colnames)
         and {field.name for field, _ in query.ListFields()} <= _SIMPLE_CLAUSES
         and not any(find(query, kind) for kind in (pg.SubLink, pg.JsonAggConstructor, pg.GroupingFunc))

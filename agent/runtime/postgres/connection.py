@@ -149,9 +149,13 @@ class ServerConnection:
         await self.send(request, replies)
         return self.result()
 
+    def complete_request(self, sql: bytes) -> bytes:
+        """A request that ends in ReadyForQuery. After extended messages, a simple query would leave their transaction open."""
+        return wire.query(sql) if self.synced else wire.execute(sql) + wire.SYNC
+
     async def query(self, sql: bytes) -> bytes | None:
-        """The first value of the last row of a simple query."""
-        return _last_value(await self.exchange(wire.query(sql)))
+        """The first value of the last row. Several statements need a synced connection."""
+        return _last_value(await self.exchange(self.complete_request(sql)))
 
     async def execute(self, sql: bytes) -> bytes | None:
         """Like `query`, but leaves an implicit transaction open."""

@@ -394,6 +394,25 @@ def test_malformed_message_gets_a_protocol_error(router, data):
     assert b"C08P01\0" in replies_until_closed(router, data)
 
 
+def test_query_after_unsynced_messages_commits(router, db, keys):
+    insert = (INSERT % (keys[0], "'mixed'")).encode()
+    assert replies_until_closed(router, wire.execute(insert) + wire.query(insert) + wire.message(b"X")).endswith(wire.ready(wire.IDLE))
+    assert bodies(db, keys) == ["mixed"] * 2
+
+
+@pytest.mark.parametrize(
+    "sql",
+    ["TABLE users", "TABLE users; TABLE users", "SELECT 1 / 0", "SELECT 1; DELETE FROM users", "BEGIN; TABLE users; END", "RESET ALL"],
+)
+def test_server_connections_are_reused(db, sql):
+    backends = set()
+    for _ in range(20):
+        with suppress(psycopg.DataError, psycopg.NotSupportedError):
+            db.execute(sql, prepare=False)
+        backends.add(value(db, "SELECT pg_backend_pid()"))
+    assert len(backends) < 10
+
+
 def test_mutated_messages_never_crash_a_session(router):
     rng = random.Random(2)
     valid = [

@@ -1,0 +1,135 @@
+import random
+from collections import Counter
+from contextlib import suppress
+
+import postgast
+import pytest
+
+from agent.app.settings import ConfigError, read
+from agent.core.sql import literals, syntax
+from agent.core.sql.copy_in import CopyIn
+from agent.core.sql.errors import SqlError
+from agent.core.sql.placement import assign, balance
+from agent.core.sql.planner import plan_statement
+from agent.core.sql.rewrite import cross_shard_read
+from agent.core.sql.shard_map import Schema, ShardMap, Table
+from agent.runtime.postgres.url import parse_url
+from tests.harness.budget import examples
+
+COLUMNS = {"n": "int4", "k": "int8"}
+AGGREGATES = frozenset({"count", "sum", "avg", "array_agg"})
+TABLES = {"t": Table(COLUMNS, "k"), "u": Table(COLUMNS, "k"), "r": Table(COLUMNS, reference=True)}
+MAP = ShardMap(home="a", owners=("a", "b"), schema=Schema(tables=TABLES, functions=AGGREGATES, aggregates=AGGREGATES))
+
+
+@pytest.mark.parametrize(
+    ("sql", "keys"),
+    [
+        ("SELECT FROM t JOIN u USING (k) JOIN r ON r.n = u.n WHERE t.k = 1", {1}),
+        ("SELECT FROM t LEFT JOIN u ON u.k = t.k WHERE t.k = 1 OR t.k IN (2, 3)", {1, 2, 3}),
+        ("SELECT (SELECT count(*) FROM u WHERE k = t.k) FROM t WHERE k = 1", {1}),
+        ("WITH t AS (SELECT * FROM t WHERE k = 1) TABLE t", {1}),
+        ("INSERT INTO t VALUES (5, 1) ON CONFLICT (k) DO UPDATE SET k = excluded.k", {1}),
+        ("SELECT FROM t LEFT JOIN u ON u.k = t.k AND t.k = 1", None),
+        ("SELECT FROM t FULL JOIN u ON u.k = 1 AND t.k = 1", None),
+        ("SELECT FROM t WHERE k = 1 OR n = 1", None),
+        ("SELECT FROM t x (k, n) WHERE k = 1", None),
+        ("SELECT FROM (SELECT * FROM t LIMIT 1) t WHERE k = 1", None),
+        ("SELECT FROM t WHERE EXISTS (SELECT FROM r WHERE k = 1)", None),
+        ("SELECT FROM t WHERE k = 1 AND EXISTS (SELECT FROM u, r t WHERE u.k = t.k)", None),
+        ("INSERT INTO t SELECT r.*, 1 FROM r", None),
+    ],
+)
+def test_proven_keys(sql, keys):
+    plan = plan_statement(sql.encode(), MAP)
+    assert (None if plan.all_buckets else {int(key.constant) for key in plan.keys}) == keys
+
+
+@pytest.mark.parametrize(
+    ("sql", "strategy"),
+    [
+        ("SELECT n, count(*), avg(k) FROM t WHERE n > $1 GROUP BY n ORDER BY count", "partial aggregates"),
+        ("SELECT t.n AS t_n FROM t ORDER BY t.n DESC LIMIT $1 OFFSET $2", "top-N"),
+        ("SELECT count(DISTINCT n) FROM t", "foreign tables"),
+        ("SELECT count(*), array_agg(n) FROM t", "foreign tables"),
+        ("SELECT -n AS n FROM t ORDER BY n LIMIT 1", "foreign tables"),
+        ("SELECT $1::float8 FROM t WHERE k > $1 ORDER BY n LIMIT 1", "foreign tables"),
+    ],
+)
+def test_rewrite_applies_only_where_it_is_exact(sql, strategy):
+    assert cross_shard_read(sql.encode(), MAP).strategy == strategy
+
+
+@pytest.mark.parametrize(
+    "link", ["+f(1,2)", "::int", " UNION SELECT 1,1", "+t.and", "+CASE WHEN a OR b THEN 1 END", " BETWEEN 1 AND 2 ISNULL"]
+)
+def test_long_chains_are_refused_before_parsing(link, monkeypatch):
+    monkeypatch.delattr(postgast, "parse")
+    with pytest.raises(SqlError, match="nested too deeply"):
+        syntax.parse(f"SELECT 1{link * 2000}".encode())
+
+
+def test_wide_statements_are_accepted():
+    assert len(plan_statement(b"INSERT INTO t VALUES " + b",".join([b"(1 + 1, 2::int8)"] * 1500), MAP).keys) == 1500
+
+
+def test_extracted_strings_agree_with_the_real_lexer():
+    rng = random.Random(1)
+    pieces = ["'", "''", "'a'", '"', '"b"', "1", "x", " ", "\n", "-", "/", "*", "$", "\\", "é", ",", "."]
+    for _ in range(examples(50_000)):
+        sql = "".join(rng.choices(pieces, k=rng.randrange(1, 8))).replace("x'", "x '").encode()
+        values, offsets = [], []
+        if literals.extract(sql, values, offsets):
+            with suppress(postgast.PgQueryError):
+                tokens = [token for token in postgast.scan(sql.decode()).tokens if sql[token.start] == ord("'")]
+                expected = {token.start: sql[token.start + 1 : token.end - 1].replace(b"''", b"'") for token in tokens}
+                assert {at: value for at, value in zip(offsets, values, strict=True) if sql[at] == ord("'")} == expected, sql
+
+
+@pytest.mark.parametrize("options", ["", "CSV HEADER", "BINARY", "DELIMITER ''", "DELIMITER ']'", "CSV QUOTE 'ab'"])
+def test_random_copy_data_is_routed_or_refused(options):
+    rng = random.Random(1)
+    copy = CopyIn(f"COPY t FROM STDIN {options}".encode(), MAP)
+    for _ in range(examples(3000)):
+        with suppress(SqlError):
+            plan, arguments = copy.plan(bytes(rng.choices(b'\0\0\0\0\1\xff1\t\n\r,"\\', k=rng.randrange(40))))
+            assert plan.route(arguments, MAP.owners, "a") in ("", "a", "b", "*")
+
+
+def test_growing_and_draining_move_only_the_necessary_buckets():
+    owners = assign([""] * 64, "ab")
+    for before, after in [("ab", "abc"), ("abc", "abcd"), ("abcd", "abcde"), ("abcde", "acde")]:
+        changed = assign(owners, after)
+        assert all(old == new or old not in after or new not in before for old, new in zip(owners, changed, strict=True))
+        assert {Counter(changed)[shard] for shard in after} <= {64 // len(after), 64 // len(after) + 1}
+        owners = changed
+
+
+def test_dominant_bucket_is_isolated_within_the_budget():
+    owners, loads = tuple("aaaabbbb"), [100, *[10] * 7]
+    assert balance(owners, "ab", loads, 0.1, 2).count("a") == 2
+    assert balance(owners, "ab", loads, 0.1, 8) == tuple("abbbbbbb")
+    assert balance(owners, "ab", [11] * 4 + [10] * 4, 0.1, 8) == owners
+
+
+def test_url_round_trip():
+    url = parse_url("postgres://app:p%40ss@db-1,[::1]:6432/my%20app?sslmode=require")
+    assert url[:5] == ((("db-1", 5432), ("::1", 6432)), "my app", "app", "p@ss", "require")
+    assert parse_url(url.without_credentials()) == url._replace(user="", password="")
+
+
+@pytest.mark.parametrize(
+    ("section", "message"),
+    [
+        ("shards: {}", "expected 1 to 64"),
+        ("shards: {a: 'postgresql://app:hunter2@@db/app'}", "malformed URL"),
+        ("shards: {a: 'postgresql://app@db/app?sslmode=yes'}", "found sslmode"),
+        ("shards: {a: 'postgresql://app@db/app', b: 'postgresql://app@db:5432/app'}", "a database of its own"),
+        ("shards: {a: 'postgresql://app@db/app'}, listen: '0.0.0.0:5432'", "without database.tls"),
+    ],
+)
+def test_invalid_configuration(tmp_path, section, message):
+    (tmp_path / "pilotfish.yaml").write_text(f"database: {{{section}}}")
+    with pytest.raises(ConfigError, match=message) as caught:
+        read(tmp_path / "pilotfish.yaml", {})
+    assert "hunter2" not in str(caught.value)
