@@ -27,6 +27,8 @@ def recover(cluster: Cluster) -> None:
         clean_up(cluster)
     elif cluster.map.fencing:
         refresh_routers(cluster)
+    elif cluster.map.version == 1:
+        cluster.publish()  # records that `init` has reached every shard
 
 
 def require_settled(cluster: Cluster) -> None:
@@ -41,10 +43,9 @@ def init(cluster: Cluster, script: str, buckets: int) -> None:
     if not cluster.map.id:
         cluster.map = migrations.first_map(cluster, buckets)
         migrations.migrate(cluster, "", script)
-    elif migrations.is_applied(cluster, "", script):
-        recover(cluster)
-    else:
+    elif not migrations.is_applied(cluster, "", script):
         raise AdminError("the shards already have a different schema; change it with `pilotfish database migrate`")
+    recover(cluster)
 
 
 def migrate(cluster: Cluster, name: str, script: str) -> bool:

@@ -71,6 +71,7 @@ def _schema_sql(sql: bytes, tree: pg.ParseResult, distribution: Mapping[str, Dat
         raise AdminError("partitioned, temporary and unlogged tables are not supported")
     if key := distribution.get(create.relation.relname, DatabaseTable()).key:
         template = syntax.parse(f"CREATE TABLE t () PARTITION BY HASH ({identifier(key)})".encode())
+        create.ClearField("options")  # a partitioned table has no storage parameters
         create.partspec.CopyFrom(template.stmts[0].stmt.create_stmt.partspec)
         return syntax.deparse(tree)
     return sql

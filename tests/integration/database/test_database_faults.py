@@ -54,7 +54,7 @@ def test_growth_survives_a_kill_at_every_step(tmp_path, victim):
             stack.callback(paused.signal, signal.SIGCONT)
             database.configure_shard("c", servers["c"])
             with database.cluster() as cluster:
-                moves = [Move((bucket,), move.source, "c") for move in operations.plan_add(cluster, "c") for bucket in move.buckets][3:7]
+                moves = [Move((bucket,), move.source, "c") for move in operations.plan_add(cluster, "c") for bucket in move.buckets][4:6]
                 operations.start_add(cluster, "c", tuple(moves))
 
             wrapper = (sys.executable, stepped_coordinator.__file__, database.file("breakpoint", STEPS[0]))

@@ -128,7 +128,7 @@ def test_preflight_stops_a_move_before_any_change(tmp_path):
         assert "shard a needs wal_level = logical" in database.run("add", "b", status=1)
         database.direct("b", "CREATE TABLE precious (a int)")
         assert "shard b needs an empty database" in database.run("add", "b", status=1)
-        assert database.shard_map().version == 1
+        assert database.shard_map().shards.keys() == {"a"}
 
 
 @pytest.mark.parametrize(
@@ -167,6 +167,11 @@ def test_interrupted_migration_resumes(database):
         assert database.direct(shard, "SELECT plans.*, note FROM plans LEFT JOIN accounts ON true") == [(1, "free", None), (2, "pro", None)]
 
 
+def test_emptied_shard_is_not_recreated(server, database):
+    database.configure_shard("b", server)
+    assert "shard b has lost data" in database.run("resume", status=1)
+
+
 def test_connected_clients_follow_migrations(database):
     async def use(router):
         db = await asyncpg.connect(router.database_url())
@@ -181,6 +186,19 @@ def test_connected_clients_follow_migrations(database):
 
     with database.router() as router:
         asyncio.run(use(router))
+
+
+@pytest.mark.slow
+def test_builtin_pgbench_script_on_an_imported_database(server, tmp_path):
+    def run(program, *arguments):
+        return subprocess.run([require_program(program), *arguments], capture_output=True, text=True, check=True).stdout
+
+    url = server.create_database("pgbench")
+    run("pgbench", "--initialize", url)
+    database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables={"pgbench_accounts": {"key": "aid"}})
+    database.init(run("pg_dump", "--schema-only", url)).run("import", url)
+    with database.router() as router:
+        assert "processed: 200/200" in run("pgbench", "--select-only", "-c4", "-t50", "-Mprepared", router.database_url())
 
 
 def test_import_from_a_schema_dump(server, tmp_path):
