@@ -41,8 +41,10 @@ def extract(sql: bytes, values: list[bytes | None], offsets: list[int] | None = 
             at = sql.find(b"'", at) + 1
             while 0 < at < size and sql[at] == _QUOTE:
                 at = sql.find(b"'", at + 1) + 1
+            if at == 0 or after_string:
+                return b""
             value = sql[start + 1 : at - 1]
-            if at == 0 or after_string or b"\\" in value:
+            if b"\\" in value:
                 return b""
             parts.append(sql[copied : start + 1])
             values.append(value.replace(b"''", b"'"))

@@ -3,6 +3,7 @@
 import atexit
 import functools
 import os
+import re
 import shutil
 import signal
 import socket
@@ -57,11 +58,10 @@ def server_programs():
     copy = _workspace() / "install"
     for folder in ("bin", "lib", "share"):
         shutil.copytree(prefix / folder, copy / folder, symlinks=True, ignore=shutil.ignore_patterns("terminfo", "bitcode", "*.a"))
-    # Only the time zone folder is an absolute path. conda pads that string with NUL bytes so that it can be relocated.
-    old, new = (bytes(root / "share" / "zoneinfo") for root in (prefix, copy))
-    width = max(len(old), len(new)) + 1
+    # The programs contain absolute paths, which conda pads with NUL bytes so that they can be relocated.
+    paths = re.compile(re.escape(bytes(prefix)) + rb"(/[\w/]*)\0{%d}" % len(bytes(copy)))
     for program in (copy / "bin" / "postgres", copy / "bin" / "initdb"):
-        program.write_bytes(program.read_bytes().replace(old.ljust(width, b"\0"), new.ljust(width, b"\0")))
+        program.write_bytes(paths.sub(lambda path: (bytes(copy) + path[1]).ljust(len(path[0]), b"\0"), program.read_bytes()))
     subprocess.run(["chmod", "-R", "a+rX", copy], check=True)
     return copy / "bin"
 

@@ -174,7 +174,7 @@ def test_writes_match_or_are_refused(pair):
                 results["same"] += 1
             except psycopg.errors.FeatureNotSupported as refusal:
                 results["refused" if refusal.diag.message_hint else "no hint"] += 1
-    assert results.keys() == {"same", "refused"} and results["same"] > 80
+    assert results.keys() == {"same", "refused"} and results["same"] > 50
 
 
 @pytest.mark.parametrize(

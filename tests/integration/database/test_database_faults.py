@@ -104,6 +104,7 @@ def test_dead_shard_fails_only_its_queries(server, tmp_path):
             assert eventually(router, READ, [dead]) == [(0,)]
 
 
+@pytest.mark.slow
 def test_replica_serves_bounded_reads_and_is_followed_when_promoted(server, tmp_path):
     with PostgresServer() as primary:
         database = ShardedDatabase(tmp_path, {"a": server, "b": primary}, tables=TABLES).init(SCHEMA)

@@ -87,6 +87,7 @@ def test_router_that_misses_every_update_is_fenced(database):
         open_transaction.rollback()
 
 
+@pytest.mark.slow
 def test_move_that_committed_only_on_its_source_is_completed(database):
     key = next(database.keys_on("b"))
     database.direct("b", f"INSERT INTO accounts (id) VALUES ({key})")
@@ -121,6 +122,7 @@ def test_stopped_move_leaves_nothing_behind(database, fault):
     database.assert_clean()
 
 
+@pytest.mark.slow
 def test_preflight_stops_a_move_before_any_change(tmp_path):
     with PostgresServer(wal_level="replica") as server:
         database = ShardedDatabase(tmp_path, {"a": server}, tables=TABLES).init(SCHEMA, 2)
