@@ -21,6 +21,7 @@ def train(job: TrainingJob) -> Forest:
         "objective": spec.objective,
         "alpha": spec.quantile,
         "num_leaves": spec.leaves,
+        "min_data_in_leaf": spec.leaf_samples_min,
         "learning_rate": spec.learning_rate,
         "num_threads": 1,
         "deterministic": True,

@@ -44,7 +44,7 @@ def main() -> None:
         "--policies", nargs="+", help="ours; also envoy[:CHOICES] in a replay, ml_optimized:{reports,model} in a simulation"
     )
     parser.add_argument("--load", type=float, default=0.85, help="mean share of the backends' capacity")
-    parser.add_argument("--speedup", type=float, default=15.0, help="how much faster than recorded a replay runs")
+    parser.add_argument("--speedup", type=float, default=6.0, help="how much faster than recorded a replay runs")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--tuning", action="store_true", help="use the earlier part of the trace; do so while changing the balancer")
     args = parser.parse_args()

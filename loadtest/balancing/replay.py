@@ -10,9 +10,10 @@ from random import Random
 from tempfile import TemporaryDirectory
 from time import perf_counter
 
+import uvloop
 import yaml
 
-from loadtest.balancing.workload import AGENTS, BYTES_PER_TOKEN, Backend, Request
+from loadtest.balancing.workload import AGENTS, BYTES_PER_TOKEN, Backend, Request, percentile
 from loadtest.harness.processes import Process, files_allowed, free_port, get, until
 from loadtest.proxy.proxies import Absent, Place, find
 
@@ -29,7 +30,8 @@ class Client:
     async def first_token_s(self, request: Request, due: float) -> float:
         """Measured from the scheduled time. Infinite for a failed request."""
         body = (b"%d" % request.generated).ljust(request.prompt * BYTES_PER_TOKEN)
-        self.idle = [connection for connection in self.idle if not connection[0].at_eof()]
+        while self.idle and self.idle[-1][0].at_eof():
+            self.idle.pop()[1].close()
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 reader, writer = self.idle.pop() if self.idle else await asyncio.open_connection("127.0.0.1", self.port)
@@ -97,11 +99,15 @@ def _start(stack: ExitStack, policy: str, backends: list[Backend]) -> list[Clien
 async def _send(clients: dict[str, list[Client]], requests: list[Request], seed: int) -> dict[str, list[float]]:
     random, start = Random(seed), perf_counter()
     tasks: dict[str, list[asyncio.Task[float]]] = {policy: [] for policy in clients}
+    lags = []
     for request in requests:
-        await asyncio.sleep(start + request.at - perf_counter())
+        if (early_s := start + request.at - perf_counter()) > 0:
+            await asyncio.sleep(early_s)
+        lags.append(perf_counter() - start - request.at)
         proxy = random.randrange(AGENTS)
         for policy in random.sample(list(clients), len(clients)):
             tasks[policy].append(asyncio.create_task(clients[policy][proxy].first_token_s(request, start + request.at)))
+    print(f"\nThe client's own p99 delay was {1000 * percentile(lags, 0.99):.0f} ms. If that matters, lower --speedup.")
     results = {policy: await asyncio.gather(*sent) for policy, sent in tasks.items()}
     for group in clients.values():
         for client in group:
@@ -114,4 +120,4 @@ def replay(policies: list[str], requests: list[Request], backends: list[Backend]
     """Each policy's times to first token. Raises RuntimeError if a process does not start."""
     files_allowed()
     with ExitStack() as stack:
-        return asyncio.run(_send({policy: _start(stack, policy, backends) for policy in policies}, requests, seed))
+        return uvloop.run(_send({policy: _start(stack, policy, backends) for policy in policies}, requests, seed))

@@ -6,6 +6,8 @@ import sys
 from functools import partial
 from time import perf_counter
 
+import uvloop
+
 from loadtest.balancing.workload import BYTES_PER_TOKEN, Backend
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -37,4 +39,4 @@ async def serve(backends: list[tuple[float, int]]) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(json.loads(sys.argv[1])))
+    uvloop.run(serve(json.loads(sys.argv[1])))

@@ -53,6 +53,7 @@ class ModelSpec(Struct, frozen=True, kw_only=True):
     quantile: float = 0.5
     trees: int = 60
     leaves: int = 15
+    leaf_samples_min: int = 20
     learning_rate: float = 0.1
     samples_min: int = 1_000
     samples_max: int = 20_000

@@ -29,6 +29,7 @@ def forecast_model(service: str, horizon: int, quantile: float) -> ModelSpec:
         quantile=quantile,
         trees=160,
         leaves=40,  # the stored model stays below the store's limit of 512 KiB
+        leaf_samples_min=150,  # smaller leaves memorize one-off spikes and predict them again
         learning_rate=0.06,
         samples_min=2 * DAY,
         trial=DAY // 2,

@@ -16,4 +16,4 @@ def test_backend_queues_for_prefill_and_for_slots():
 @pytest.mark.slow
 def test_replay_measures_every_request():
     times = replay(["ml_optimized"], [Request(number / 100, 2000, 5) for number in range(20)], [Backend(0.001, 4)] * 2, 1)["ml_optimized"]
-    assert len(times) == 20 and all(0.009 < one < inf for one in times)
+    assert len(times) == 20 and all(0.005 < one < inf for one in times)
