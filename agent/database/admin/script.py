@@ -8,6 +8,7 @@ from msgspec import Struct
 from postgast import pg_query_pb2 as pg
 
 from agent.core.sql import syntax
+from agent.core.sql.errors import SqlError
 from agent.core.sql.quoting import identifier
 from agent.database.admin.cluster import AdminError
 from agent.database.config import DatabaseTable
@@ -31,9 +32,22 @@ class Step(Struct, frozen=True):
     kind: Literal["schema", "data", "home data"]
 
 
+def _statements(script: str) -> list[bytes]:
+    try:
+        statements = syntax.split(script.encode())
+    except SqlError as error:
+        if "P" not in error.fields:
+            raise
+        line = script.count("\n", 0, int(error.fields["P"])) + 1
+        raise AdminError(f"line {line}: {error.message}") from None
+    if not statements:
+        raise AdminError("the file contains no statements")
+    return statements
+
+
 def migration_steps(script: str, distribution: Mapping[str, DatabaseTable]) -> list[Step]:
     steps = []
-    for sql in syntax.split(_PSQL_GUARDS.sub("", script).encode()):
+    for sql in _statements(_PSQL_GUARDS.sub("", script)):
         tree = syntax.parse(sql)
         node = tree.stmts[0].stmt
         kind = syntax.kind_of(node)

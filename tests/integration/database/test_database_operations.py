@@ -136,6 +136,7 @@ def test_preflight_stops_a_move_before_any_change(tmp_path):
 @pytest.mark.parametrize(
     ("script", "message"),
     [
+        ("\nCREATE TABEL extra", "line 2: syntax error"),
         ("CREATE TABLE extra (k int)", "needs a primary key"),
         ("CREATE TABLE extra (k int, id int PRIMARY KEY)", "must include all partitioning columns"),
         ("CREATE TABLE extra (k date PRIMARY KEY)", "integer, text or UUID"),
