@@ -225,8 +225,8 @@ def test_every_metric_is_described_and_every_described_one_is_there(agent: Agent
     wait_until(lambda: agent.metric("pilotfish_access_log_lines_total", result="written"), "the access log to be written")
     told = {sample.name for family in parse_prometheus(scrape(agent, "")[1]) for sample in family.samples}
     described = {sample for name in (*CATALOGUE, *PROCESS) for sample in sample_names(name)}
-    # An eviction and a plugin's own event need a store that is full and a plugin that counts.
-    rare = {"pilotfish_plugin_events_total"}
+    # These series appear only after a gRPC call or a plugin's own event.
+    rare = {"pilotfish_grpc_calls_total", "pilotfish_plugin_events_total"}
     # Features that this agent does not enable have their own tests.
     enabled = definitions(spec for spec in FEATURES if spec.name == "prefetch")
     assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}
