@@ -25,8 +25,10 @@ from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.predictive.cluster import PredictiveCluster
 from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
+from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.shards.shard_set import ShardUse
+from agent.proxy.sink import ResponseSink
 from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
@@ -151,28 +153,28 @@ class DataPath:
         self.unmatched_pass = False
         self.local_ports: frozenset[int] = frozenset()
         """Ports that are open to this host alone, as the admin port is: whoever comes from elsewhere is not taken there either."""
-        self.passthrough: Any = None
+        self.passthrough: PassthroughPolicies[RoutePolicy]
         """Makes policies for destinations that no service claims (agent.app.agent)."""
-        self.tell: Any = None
+        self.tell: Callable[[str, bytes, bytes], None] | None = None
         """Called with service, host and target of what an unsafe request made stale, where other agents are to know of it."""
-        self.visits: Any = None
+        self.visits: LookupObserver | None = None
         """Told of look-ups in the store, where any service fetches ahead (agent.proxy.cache.prefetch)."""
-        self.beyond: Any = None
+        self.beyond: SharedCache | None = None
         """Where a response may be that is not stored here: other agents and tiers (agent.proxy.remote_cache), where any are configured."""
         self.draining = False
-        self.connections: set[Any] = set()
+        self.connections: set[OpenConnection] = set()
         """Open client connections, for draining."""
         self.crowd = ConnectionLimiter()
-        self.fills: dict[bytes, Any] = {}
+        self.fills: dict[bytes, ResponseSink] = {}
         self.hit_for_pass: dict[bytes, float] = {}
         self.in_flight = 0
-        self.access_log: Any = None
+        self.access_log: RequestLog | None = None
         self.tracer: Tracer | None = None
         """Where requests have spans."""
         self.recent: deque[RequestRecord] = deque(maxlen=1024)
         self.recent_large: deque[RequestRecord] = deque()
         """The latest requests (`agent.proxy.telemetry.explain`), and those of them with large heads, of which fewer are kept."""
-        self.explain: Any = None
+        self.explain: Callable[[str, RequestRecord], bytes]
         """Makes the answer to a request that asks why (agent.proxy.telemetry.explain, introduced by agent.app.agent)."""
         self.now = 0.0
         """The latest reading of `clock`, which whatever the loop calls first takes anew, and what follows in the same turn from here."""

@@ -12,6 +12,7 @@ from agent.proxy import error_responses, flags
 from agent.proxy.authorization import without_identity
 from agent.proxy.cache.cache_writer import CacheWriter, keeper_of
 from agent.proxy.cache.effects import after_pass, after_response
+from agent.proxy.interfaces import ExchangeWaiter
 from agent.proxy.listener_context import Plan
 from agent.proxy.reply import Downstream, Mute, Reply
 from agent.proxy.sink import Failure, ResponseSink
@@ -61,7 +62,7 @@ class Exchange(Reply):
         self.why = False
         self.body_copy: Any = None
         """Keeps the request's body for plugins (agent.proxy.plugins.changes)."""
-        self.next_waiter: Any = None
+        self.next_waiter: ExchangeWaiter | None = None
         """To be told when this exchange is over, or, where `at_head`, as soon as it is answered."""
         self.counted = False
         self.upstream = ""
@@ -366,7 +367,8 @@ class Exchange(Reply):
     def _tell_waiter(self) -> None:
         waiter = self.next_waiter
         self.next_waiter = None
-        waiter.released()
+        if waiter is not None:
+            waiter.released()
 
     # -- why
 

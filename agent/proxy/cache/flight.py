@@ -17,6 +17,7 @@ from agent.proxy.cache.release import Leaver, ReleaseGate
 from agent.proxy.cache.serve import start_streaming
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.exchange import Exchange, Source
+from agent.proxy.interfaces import FillLease
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.forward import Forward
 
@@ -69,7 +70,7 @@ class Flight(Source):
         self.fwd = b"uri-miss"
         """Why the request went to the upstream, in the words of RFC 9211."""
         self.status_value = b""
-        self.ticket: Any = None
+        self.ticket: FillLease | None = None
         """What is owed to those who wait for the response elsewhere (agent.proxy.remote_cache)."""
 
     # -- readers

@@ -44,7 +44,7 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: f
     else:
         counters.record(HIT, entry.status, elapsed)
     if path.access_log is not None:
-        path.access_log.record_hit(connection, head, entry, policy, elapsed)
+        path.access_log.record_hit(connection.client, head, entry, policy.cluster.name, elapsed)
     tracer = path.tracer
     traced = tracer is not None and tracer.wants(head)
     if traced or (head.flags & REQUEST_ID and path.tells):

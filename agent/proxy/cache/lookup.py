@@ -61,7 +61,7 @@ class Lookup(Leaver):
             path.store.judge(entry)
             if self._answer(exchange, policy, entry, flight, now):
                 if path.visits is not None:
-                    path.visits.visit(exchange, policy, entry, True)
+                    path.visits.visit(exchange, entry, True)
                 return
             fwd = b"stale" if now >= entry.fresh_until else b"request"
         elif part is not None and head.flags & f.RANGE and piece_of_part(part, head) is not None:
@@ -77,7 +77,7 @@ class Lookup(Leaver):
             exchange.fail(Failure(504, flags.ONLY_IF_CACHED, "only-if-cached, and no usable response is stored (RFC 9111 5.2.1.7)"))
             return
         if path.visits is not None:
-            path.visits.visit(exchange, policy, entry, False)
+            path.visits.visit(exchange, entry, False)
         self._to_upstream(exchange, policy, flight, entry, part, fwd, now)
 
     def _answer(self, exchange: Exchange, policy: RoutePolicy, entry: Entry, flight: bytes, now: float) -> bool:
@@ -124,7 +124,7 @@ class Lookup(Leaver):
             return
         if not alone:
             flying = path.fills.get(flight)
-            if flying is not None:
+            if isinstance(flying, Fill):
                 if flying.join(exchange):
                     policy.counters.collapsed += 1
                     if exchange.story is not None:
@@ -142,7 +142,7 @@ class Lookup(Leaver):
             path.fills[flight] = fill
         policy.counters.fills += 1
         if path.beyond is not None and policy.cache.tiers and not alone and fill.part is None and not head.flags & _OWN_WISHES:
-            path.beyond.seek(self, fill, exchange)
+            path.beyond.seek(fill, exchange)
             return
         self._fly(fill, exchange, policy, stale)
 
@@ -178,7 +178,7 @@ class Lookup(Leaver):
         path.fills[flight] = fill
         policy.counters.fills += 1
         if path.beyond is not None and policy.cache.tiers:
-            path.beyond.seek(self, fill, exchange)
+            path.beyond.seek(fill, exchange)
             return
         self._fly(fill, exchange, policy, entry)
 

@@ -20,8 +20,9 @@ from agent.core.modes.forest import Forest
 from agent.core.prefetch.cost_model import Budget, Price
 from agent.core.prefetch.model import parse
 from agent.core.prefetch.planner import Planner
-from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
+from agent.proxy.sink import ResponseSink
 
 KEYS_MAX: Final = 20_000
 """Of each service: keys of which it is known how to ask for them."""
@@ -164,8 +165,10 @@ class Prefetcher:
         self.services = services
         self.path.visits = self if services else None
 
-    def visit(self, exchange: Exchange, policy: RoutePolicy, entry: Entry | None, held: bool) -> None:
-        """The store was looked at for a request."""
+    def visit(self, exchange: ResponseSink, entry: Entry | None, held: bool) -> None:
+        """Record a cache lookup."""
+        assert isinstance(exchange, Exchange) and exchange.policy is not None
+        policy = exchange.policy
         if policy.cache.prefetch is None or exchange.head.method != b"GET" or exchange.head.flags & f.RANGE:
             return
         service = self.services.get(policy.counters.name)

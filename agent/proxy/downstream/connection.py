@@ -1,5 +1,6 @@
 """A client's connection: heads in, exchanges begun, one answer after another in the order that they were asked for."""
 
+import math
 from typing import Any
 
 from agent.core.http.body import RequestBody
@@ -62,6 +63,7 @@ class ClientConnection(Downstream):
     def connection_lost(self, error: BaseException | None) -> None:
         self.gate.counters.open -= 1
         self.path.connections.discard(self)
+        self.path.crowd.whole(self)
         self.path.crowd.gone(self)
         self.state = CLOSED
         self.path.wheel.drop(self.timer)
@@ -380,7 +382,7 @@ class ClientConnection(Downstream):
         failure = Failure(status, flag, reason)
         self.transport.write(error_responses.problem(failure, path.agent_id, path.date(path.wall()), False))
         if path.access_log is not None:
-            path.access_log.record_refused(self, failure)
+            path.access_log.record_refused(self.client, failure)
         self.body_complete = False
         self._close_after_response()
 
@@ -412,6 +414,12 @@ class ClientConnection(Downstream):
             self.transport.abort()
         else:
             self._refuse(408, flags.DOWNSTREAM_TIMEOUT, reason)
+
+    @property
+    def idle_since(self) -> float:
+        if self.state == HEAD:
+            return self.timer.running_since(self.path.client_timeouts.head)
+        return self.timer.running_since(self.path.client_timeouts.keep_alive) if self.state == IDLE and not self.buffer else math.inf
 
     def begin_drain(self) -> None:
         """Close now if nothing is under way; else the response under way says that it is the last."""

@@ -4,28 +4,16 @@ Whoever holds most, or has been silent for longest, goes first. What HAProxy and
 those who are served; here only those who keep the agent waiting pay, and a client that sends a head at once is never among them for long.
 """
 
-import math
 import sys
 from heapq import nsmallest
-from typing import Any, Final
+from typing import Final
 
-from agent.proxy.downstream.phases import HEAD, IDLE, MULTIPLEXED
+from agent.proxy.interfaces import BufferingConnection, OpenConnection
 
 NEW_S: Final = 1.0
 """Who has come, or has been answered, within this makes no room: it may be about to say something."""
 AT_ONCE: Final = 64
 """One in so many of those who could make room does, so that not every newcomer looks through all of them."""
-
-
-def waited_since(connection: Any) -> float:
-    """When the agent began to wait for a request, or for the rest of its head; infinity while it does not, or waits for ever."""
-    if connection.state == MULTIPLEXED:
-        return float(connection.idle_since)
-    timeouts = connection.path.client_timeouts
-    limit_s: float = timeouts.head if connection.state == HEAD else timeouts.keep_alive
-    deadline: float = connection.timer.deadline
-    waits = deadline > 0.0 and (connection.state == HEAD or (connection.state == IDLE and not connection.buffer))
-    return deadline - limit_s if waits else math.inf
 
 
 class ConnectionLimiter:
@@ -34,15 +22,15 @@ class ConnectionLimiter:
     def __init__(self) -> None:
         self.clients_max = sys.maxsize
         """So many connections leave the process open files for everything else (agent.runtime.sockets.open_files)."""
-        self.heads: dict[Any, int] = {}
+        self.heads: dict[BufferingConnection, int] = {}
         """Octets of unfinished heads, and of requests sent ahead, by their connections, in the order in which they began."""
         self.octets = 0
-        self.leaving: set[Any] = set()
+        self.leaving: set[OpenConnection] = set()
         """Closed to make room, and not yet gone."""
         self.none_until = 0.0
         """Nobody could make room: it is not looked for anew with each newcomer."""
 
-    def hold(self, connection: Any, octets: int, most: int) -> None:
+    def hold(self, connection: BufferingConnection, octets: int, most: int) -> None:
         """So much of its head, or behind the request under way, is there now."""
         self.octets += octets - self.heads.get(connection, 0)
         self.heads[connection] = octets
@@ -51,30 +39,29 @@ class ConnectionLimiter:
             self.whole(largest)
             largest.give_way(f"all heads that wait have more than {most} octets together, and none has more than this one")
 
-    def hold_back(self, connection: Any) -> None:
+    def hold_back(self, connection: BufferingConnection) -> None:
         """What it has sent ahead waits for its turn."""
         octets = len(connection.buffer)
         if octets > connection.path.http.buffer_bytes_max:
             connection.pause_reading()
         self.hold(connection, octets, connection.path.http.heads_bytes_max)
 
-    def whole(self, connection: Any) -> None:
+    def whole(self, connection: BufferingConnection) -> None:
         """It holds nothing that waits."""
         self.octets -= self.heads.pop(connection, 0)
 
-    def gone(self, connection: Any) -> None:
-        self.whole(connection)
+    def gone(self, connection: OpenConnection) -> None:
         self.leaving.discard(connection)
 
-    def make_room(self, connections: set[Any], too_many: int, now: float) -> bool:
+    def make_room(self, connections: set[OpenConnection], too_many: int, now: float) -> bool:
         """Whether so many of them are leaving or can be sent away, since they have kept the agent waiting for longest."""
         if len(self.leaving) >= too_many:
             return True
         if now < self.none_until:
             return False
-        waited: list[tuple[float, int, Any]] = []
+        waited: list[tuple[float, int, OpenConnection]] = []
         for connection in connections:
-            since = waited_since(connection)
+            since = connection.idle_since
             if since < now - NEW_S and connection not in self.leaving:
                 waited.append((since, id(connection), connection))
         if not waited:

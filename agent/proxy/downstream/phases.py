@@ -1,7 +1,9 @@
 """What a client's connection is at, and how long it may be."""
 
-from typing import Any, Final
+import math
+from typing import Final
 
+from agent.proxy.interfaces import DeadlineHandler
 from agent.runtime.wheel import Timed
 
 IDLE: Final = 0
@@ -9,8 +11,6 @@ HEAD: Final = 1
 BUSY: Final = 2
 LINGER: Final = 3
 CLOSED: Final = 4
-MULTIPLEXED: Final = 5
-"""An HTTP/2 connection."""
 LINGER_S: Final = 2.0
 LINGER_MAX_S: Final = 30.0
 LINGER_BYTES_MAX: Final = 67_108_864
@@ -21,9 +21,13 @@ reset the connection and could take the response with it (RFC 9112 section 9.6).
 class ConnectionTimer(Timed):
     """The time limit of one client connection."""
 
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, connection: DeadlineHandler) -> None:
         super().__init__()
         self.connection = connection
 
     def on_deadline(self, now: float) -> None:
         self.connection.on_deadline(now)
+
+    def running_since(self, limit_s: float) -> float:
+        """When the timer was armed, given the limit it was armed with; infinity if it is not running."""
+        return self.deadline - limit_s if self.deadline > 0.0 else math.inf

@@ -7,7 +7,7 @@ from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.cache.hit import answer_hit
-from agent.proxy.downstream.phases import LINGER_S, MULTIPLEXED
+from agent.proxy.downstream.phases import LINGER_S
 from agent.proxy.http2.headers import RequestDecoder, ResponseEncoder, parse_trailers
 from agent.proxy.http2.response import StreamExchange, StreamTransport
 from agent.proxy.reply import Downstream
@@ -159,7 +159,6 @@ class ServerSession(Session):
         self.origin = origin
         self.gate = origin.gate
         self.path = origin.path
-        self.state = MULTIPLEXED
         self.decoder = RequestDecoder()
         self.encoder = ResponseEncoder()
         self.predates_drain = not origin.path.draining
@@ -194,7 +193,7 @@ class ServerSession(Session):
         self.path.none.flag(failure.flag)
         self.path.none.record(counters.LOCAL, failure.status, 0.0)
         if self.path.access_log is not None:
-            self.path.access_log.record_refused(self.origin, failure)
+            self.path.access_log.record_refused(self.origin.client, failure)
 
     # -- transport callbacks
 

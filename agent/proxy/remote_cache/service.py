@@ -12,11 +12,13 @@ from agent.proxy.cache.fill import Fill
 from agent.proxy.cache.lookup import Lookup
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
+from agent.proxy.interfaces import FillLease
 from agent.proxy.remote_cache.copies import Copies
 from agent.proxy.remote_cache.peer_store import PeerResponseStore
 from agent.proxy.remote_cache.search import Search, Ticket
 from agent.proxy.remote_cache.stats import RemoteCacheStats
 from agent.proxy.remote_cache.tiers import ResponseTiers
+from agent.proxy.sink import ResponseSink
 from agent.runtime.log import Logger
 from agent.runtime.redis.interfaces import Tier
 
@@ -102,13 +104,14 @@ class RemoteCache:
 
     # -- the data path's calls
 
-    def seek(self, lookup: Lookup, fill: Fill, exchange: Exchange) -> None:
+    def seek(self, fill: ResponseSink, exchange: ResponseSink) -> None:
         """Find a fill's response elsewhere, or let it ask the upstream. exchange: the request that it was made for."""
-        task = asyncio.ensure_future(self._seek(lookup, fill, exchange))
+        assert isinstance(fill, Fill) and isinstance(exchange, Exchange)
+        task = asyncio.ensure_future(self._seek(fill, exchange))
         self._searches.add(task)
         task.add_done_callback(self._searches.discard)
 
-    async def _seek(self, lookup: Lookup, fill: Fill, exchange: Exchange) -> None:
+    async def _seek(self, fill: Fill, exchange: Exchange) -> None:
         began = time.monotonic()
         search = Search(self, fill)
         found = False
@@ -128,16 +131,16 @@ class RemoteCache:
         if exchange.story is not None:
             outcome = "found" if found else "down" if search.down else "leased" if search.ticket.owes else "nothing"
             exchange.story.note("beyond", where, outcome, search.peer, round(took_s * 1000, 3))
-        if found or not self._depart(lookup, fill, exchange, search.ticket):
+        if found or not self._depart(fill, exchange, search.ticket):
             search.ticket.lost(False)
 
-    def _depart(self, lookup: Lookup, fill: Fill, exchange: Exchange, ticket: Ticket) -> bool:
+    def _depart(self, fill: Fill, exchange: Exchange, ticket: Ticket) -> bool:
         """Off to the upstream. False: nobody wants it any more."""
         if not fill.waits:
             return False
         self.path.clock()
         fill.ticket = ticket if ticket.owes else None
-        lookup.depart(fill, exchange)
+        Lookup().depart(fill, exchange)
         return True
 
     async def _enter(self, ticket: Ticket, fill: Fill) -> None:
@@ -147,8 +150,9 @@ class RemoteCache:
             self.figures.cap_waits += 1
         ticket.capped = await cap.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
 
-    def kept(self, entry: Entry, ticket: Ticket | None) -> None:
-        """A fill has brought it from the upstream, and it is stored."""
+    def kept(self, entry: Entry, ticket: FillLease | None) -> None:
+        """Share a response that a fill has stored."""
+        assert ticket is None or isinstance(ticket, Ticket)
         octets = self.copies.write(entry)
         if octets is None:
             if ticket is not None:

@@ -5,6 +5,7 @@ start quickly, and a slow HTTP client still gets the HTTP proxy.
 """
 
 import asyncio
+import math
 import ssl
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -67,7 +68,6 @@ class Acceptor:
         self.transport: Any = None
         self.timer = ConnectionTimer(self)
         self.state = IDLE
-        self.buffer = b""
         """Always empty, so that the connection limiter can shed any connection that is still undecided."""
         self._received = b""
         self._eof = False
@@ -141,6 +141,10 @@ class Acceptor:
         if self._relay is not None and self._relay.server is not None and not self._received:
             return  # the destination tolerates the silence, so the agent does too
         self.transport.close()
+
+    @property
+    def idle_since(self) -> float:
+        return self.timer.running_since(self.path.client_timeouts.keep_alive) if self.state == IDLE else math.inf
 
     def begin_drain(self) -> None:
         """Relayed connections run until the drain timeout."""

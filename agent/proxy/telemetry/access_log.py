@@ -9,8 +9,12 @@ import threading
 import time
 from typing import Any
 
+from agent.core.cache.entry import Entry
 from agent.core.http import grpc
+from agent.core.http.head import RequestHead
 from agent.proxy.config import AccessLog
+from agent.proxy.exchange import Exchange
+from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry import counters
 
 _REOPEN = "reopen"
@@ -38,8 +42,9 @@ class AccessLogger:
         """Lines that are written nowhere."""
         return self.errors + self.dropped
 
-    def record(self, exchange: Any, elapsed_s: float) -> None:
-        """An exchange is over."""
+    def record(self, exchange: ResponseSink, elapsed_s: float) -> None:
+        """Log a finished exchange."""
+        assert isinstance(exchange, Exchange)
         if not self._wanted(exchange.status >= 500 or exchange.grpc_status in grpc.SERVER_ERRORS or bool(exchange.flag)):
             return
         head = exchange.head
@@ -63,20 +68,20 @@ class AccessLogger:
             }
         )
 
-    def record_hit(self, connection: Any, head: Any, entry: Any, policy: Any, elapsed_s: float) -> None:
+    def record_hit(self, client: bytes, head: RequestHead, entry: Entry, service: str, elapsed_s: float) -> None:
         """A plain request was answered from the store."""
         if self._wanted(False):
             self._put(
                 {
                     "ts": time.time(),
-                    "client": connection.client.decode("latin-1"),
+                    "client": client.decode("latin-1"),
                     "method": "GET",
                     "authority": head.authority.decode("latin-1"),
                     "target": head.target.decode("latin-1"),
                     "status": entry.status,
                     "bytes": entry.length,
                     "ms": round(elapsed_s * 1000, 3),
-                    "service": policy.cluster.name,
+                    "service": service,
                     "outcome": "hit",
                     "upstream": "",
                     "flag": "",
@@ -85,12 +90,12 @@ class AccessLogger:
                 }
             )
 
-    def record_refused(self, connection: Any, failure: Any) -> None:
+    def record_refused(self, client: bytes, failure: Failure) -> None:
         """What came was no request."""
         self._put(
             {
                 "ts": time.time(),
-                "client": connection.client.decode("latin-1"),
+                "client": client.decode("latin-1"),
                 "status": failure.status,
                 "flag": failure.flag,
                 "detail": failure.detail,

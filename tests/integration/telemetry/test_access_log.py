@@ -5,7 +5,6 @@ import os
 import signal
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 from agent.proxy.config import AccessLog
@@ -131,7 +130,7 @@ def test_sighup_goes_on_in_a_new_file_after_rotation(tmp_path: Path) -> None:
 def write_lines(path: str, count: int) -> AccessLogger:
     logger = AccessLogger(AccessLog(path=path))
     for _ in range(count):
-        logger.record_refused(SimpleNamespace(client=b"127.0.0.1"), Failure(400, "DPE", "a" * 100))
+        logger.record_refused(b"127.0.0.1", Failure(400, "DPE", "a" * 100))
     logger.close()
     return logger
 

@@ -1,0 +1,106 @@
+"""What the data path requires of the components that plug into it.
+
+They are protocols so that interpreted and compiled classes can both implement them; this module itself must stay interpreted.
+"""
+
+import asyncio
+from typing import Protocol, TypeVar
+
+from agent.core.cache.entry import Entry
+from agent.core.http.config import HttpLimits
+from agent.core.http.head import RequestHead
+from agent.core.routing.cluster import Cluster
+from agent.core.routing.config import TrafficPolicy
+from agent.proxy.config import AccessLog
+from agent.proxy.sink import Failure, ResponseSink
+from agent.proxy.telemetry.counters import ListenerCounters
+from agent.proxy.upstream.pool import Pool
+
+Policy_co = TypeVar("Policy_co", covariant=True)
+
+
+class ClientLimits(Protocol):
+    http: HttpLimits
+
+
+class CountedListener(Protocol):
+    counters: ListenerCounters
+
+
+class OpenConnection(Protocol):
+    """A client connection of any protocol."""
+
+    @property
+    def idle_since(self) -> float:
+        """When the agent began to wait for a request; infinity if the connection must not be shed."""
+
+    @property
+    def gate(self) -> CountedListener: ...
+    @property
+    def transport(self) -> asyncio.Transport: ...
+    def begin_drain(self) -> None: ...
+
+
+class BufferingConnection(OpenConnection, Protocol):
+    """A connection that holds unfinished or pipelined requests."""
+
+    @property
+    def buffer(self) -> bytes: ...
+    @property
+    def path(self) -> ClientLimits: ...
+    def pause_reading(self) -> None: ...
+    def give_way(self, reason: str) -> None: ...
+
+
+class DeadlineHandler(Protocol):
+    def on_deadline(self, now: float) -> None: ...
+
+
+class ExchangeWaiter(Protocol):
+    """Notified when an exchange ends or, with `at_head`, when its response starts."""
+
+    at_head: bool
+
+    def released(self) -> None: ...
+
+
+class FillLease(Protocol):
+    """The duty to load a response for other agents."""
+
+    def lost(self, unshared: bool) -> None: ...
+
+
+class SharedCache(Protocol):
+    """Peers and Redis tiers, which a fill consults before the upstream."""
+
+    def seek(self, fill: ResponseSink, exchange: ResponseSink) -> None: ...
+    def kept(self, entry: Entry, ticket: FillLease | None) -> None: ...
+    def on_purge(self, kind: str, host: bytes, value: bytes, heard: bool) -> None: ...
+
+
+class PassthroughPolicies(Protocol[Policy_co]):
+    """Provides policies for destinations that no service claims."""
+
+    def configure(self, policy: TrafficPolicy, pinned: bool) -> None: ...
+    def make_pool(self, cluster: Cluster) -> Pool: ...
+    def policy(self, host: str, port: int, client: bytes, inbound: bool) -> Policy_co: ...
+
+
+class LookupObserver(Protocol):
+    def visit(self, exchange: ResponseSink, entry: Entry | None, held: bool) -> None: ...
+
+
+class RequestLog(Protocol):
+    config: AccessLog
+    written: int
+    dropped: int
+    errors: int
+    last_error: str
+
+    @property
+    def lost(self) -> int: ...
+    def record(self, exchange: ResponseSink, elapsed_s: float) -> None: ...
+    def record_hit(self, client: bytes, head: RequestHead, entry: Entry, service: str, elapsed_s: float) -> None: ...
+    def record_refused(self, client: bytes, failure: Failure) -> None: ...
+    def reopen(self) -> None: ...
+    def close(self) -> None: ...
