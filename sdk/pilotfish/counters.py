@@ -20,9 +20,9 @@ class Counter:
         """Add `amount` exactly once, even across retries, and return the new value."""
         return int((await self._api.command("POST", self._path, None, {"add": amount}, timeout_s)).json()["value"])
 
-    async def bump(self, amount: int = 1, *, timeout_s: float | None = None) -> None:
-        """Add `amount` without returning the value. Such additions commute, so consensus may use its fast path."""
-        await self._api.command("POST", self._path, None, {"add": amount, "value": False}, timeout_s)
+    async def bump(self, amount: int = 1, *, fast: bool = False, timeout_s: float | None = None) -> None:
+        """Add `amount` without returning the value. `fast` allows the fast path of a group in `mode: fast`."""
+        await self._api.command("POST", self._path, None, {"add": amount, "value": False}, timeout_s, fast=fast)
 
     async def get(
         self, *, consistency: Consistency = "linearizable", max_staleness_s: float | None = None, timeout_s: float | None = None

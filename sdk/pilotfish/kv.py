@@ -75,19 +75,22 @@ class Kv:
         if_revision: int | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        fast: bool = False,
         timeout_s: float | None = None,
     ) -> Written:
         """Set a key. It is deleted after `ttl_s` unless written again, or when `lease` ends.
 
         `if_revision`, `if_version` (0 means absent) and `if_absent` make the write conditional. A failed condition raises CompareFailed
         with the current item.
+
+        `fast` lets a group in `mode: fast` acknowledge the write before it is committed. The result's revision and version are then 0.
         """
         query = _conditions(if_revision, if_version, if_absent)
         if ttl_s is not None:
             query["ttl"] = duration(ttl_s)
         if lease is not None:
             query["lease"] = str(lease)
-        fields = (await self._api.command("PUT", _path(key), query, octets(value), timeout_s)).json()
+        fields = (await self._api.command("PUT", _path(key), query, octets(value), timeout_s, fast=fast)).json()
         return Written(int(fields["revision"]), int(fields["version"]))
 
     async def cas(

@@ -185,9 +185,9 @@ class Counter:
         """Add `amount` exactly once, even across retries, and return the new value."""
         return self._portal.run(self._counter.add(amount, timeout_s=timeout_s))
 
-    def bump(self, amount: int = 1, *, timeout_s: float | None = None) -> None:
+    def bump(self, amount: int = 1, *, fast: bool = False, timeout_s: float | None = None) -> None:
         """Add `amount` without returning the value."""
-        self._portal.run(self._counter.bump(amount, timeout_s=timeout_s))
+        self._portal.run(self._counter.bump(amount, fast=fast, timeout_s=timeout_s))
 
     def get(
         self, *, consistency: Consistency = "linearizable", max_staleness_s: float | None = None, timeout_s: float | None = None

@@ -67,6 +67,7 @@ class Kv:
         if_revision: int | None = None,
         if_version: int | None = None,
         if_absent: bool = False,
+        fast: bool = False,
         timeout_s: float | None = None,
     ) -> Written:
         """Set a key. Raises CompareFailed if `if_revision`, `if_version` or `if_absent` does not hold."""
@@ -78,6 +79,7 @@ class Kv:
             if_revision=if_revision,
             if_version=if_version,
             if_absent=if_absent,
+            fast=fast,
             timeout_s=timeout_s,
         )
         return self._portal.run(work)

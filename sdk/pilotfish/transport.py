@@ -27,6 +27,8 @@ ANSWER_S: Final = 1.0
 SERVER_TIMEOUT_S_MAX: Final = 60.0
 CLOSE_S: Final = 1.0
 CONNECTIONS_MAX: Final = 256
+FAST_WINDOW: Final = 1024
+"""The smallest deduplication window with which the agent lets a session use the fast path."""
 
 _NOT_SENT: Final = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 _SENT: Final = (aiohttp.ClientError, TimeoutError, ConnectionError)
@@ -177,6 +179,8 @@ class Api(Transport):
         self._scope = {} if scope == "local" else {"scope": scope}
         self._session_ttl_s = session_ttl_s
         self.sessions = Sessions(self._make_session, self._keep_session, self._end_session)
+        self._fast_sessions = Sessions(self._make_fast_session, self._keep_session, self._end_session)
+        """Separate, so that only commands that opt in can return without a revision."""
         self.at_close: list[Callable[[], Awaitable[None]]] = []
         """Callbacks that revoke leases before the connections close."""
         self.ending: set[asyncio.Task[None]] = set()
@@ -198,18 +202,21 @@ class Api(Transport):
         query: Mapping[str, str] | None = None,
         body: Any = None,
         timeout_s: float | None = None,
+        *,
+        fast: bool = False,
     ) -> Answer:
         """Send a command that is applied at most once, and exactly once on success. `body` is bytes or a JSON value."""
         headers, data = _body(body)
+        sessions = self._fast_sessions if fast else self.sessions
         while True:
-            async with self.sessions.command() as numbers:
+            async with sessions.command() as numbers:
                 call = Call(method, path, query or {}, {**headers, **numbers}, data)
                 try:
                     return await self.ask(call, timeout_s)
                 except SidecarError as error:
                     if error.code not in ("session_not_found", "request_too_old"):
                         raise
-                    self.sessions.forget(numbers["Pilotfish-Session"])
+                    sessions.forget(numbers["Pilotfish-Session"])
                     if isinstance(error, OutcomeUnknown):
                         raise
                     # The session expired while idle and the command was not applied. Retry in a new session.
@@ -221,8 +228,11 @@ class Api(Transport):
         headers, data = _body(body)
         return await self.ask(Call(method, path, {}, headers, data), timeout_s, again=again, waits_s=waits_s)
 
-    async def _make_session(self) -> tuple[int, int, float]:
-        answer = await self.plain("POST", "/v1/sessions", {"ttl": duration(self._session_ttl_s)})
+    async def _make_fast_session(self) -> tuple[int, int, float]:
+        return await self._make_session(window=FAST_WINDOW)
+
+    async def _make_session(self, **options: int) -> tuple[int, int, float]:
+        answer = await self.plain("POST", "/v1/sessions", {"ttl": duration(self._session_ttl_s), **options})
         fields = answer.json()
         return int(fields["session"]), int(fields["window"]), float(fields["ttl_s"])
 
@@ -244,7 +254,7 @@ class Api(Transport):
             await asyncio.gather(*(call() for call in list(self.at_close)))
             if self.ending:
                 await asyncio.wait(self.ending, timeout=CLOSE_S)
-            await self.sessions.close()
+            await asyncio.gather(self.sessions.close(), self._fast_sessions.close())
         await super().close()
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from pilotfish import Sidecar
 from tests.harness.consensus.group import Client, Group
 from tests.harness.wait import wait_until
 
@@ -48,6 +49,23 @@ def test_writes_at_a_voter_beside_the_leader_are_answered_before_they_are_commit
     for number in range(20):
         put(client, "same", str(number))
     assert Client(group, leader).get("same") == "19"
+
+
+def test_sdk_writes_take_the_fast_path_only_on_request(group):
+    leader = group.leader()
+    follower = group.agents[next(name for name in "abc" if name != leader)]
+    with Sidecar(follower.addresses["api"][0]) as sidecar:
+        written = []
+
+        def acknowledged_early():
+            written.append(sidecar.kv.put(f"k{len(written)}", "v", fast=True))
+            sidecar.counter("puts").bump(fast=True)
+            return sum(one.revision == 0 for one in written) >= 5
+
+        wait_until(acknowledged_early, "fast puts")
+        assert {sidecar.kv.get(f"k{number}").version for number in range(len(written))} == {1}
+        assert sidecar.counter("puts").get() == len(written)
+        assert [sidecar.kv.put(f"plain{number}", "v").version for number in range(20)] == [1] * 20
 
 
 @pytest.mark.slow
