@@ -28,8 +28,8 @@ class ConsensusSnapshots(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """A snapshot of the state is taken after so much since the last one, whichever comes first; then the log before it can go."""
 
     entries: Positive = 100_000
-    size: Size = 64 * 1024 * 1024
-    """Of the commands since then."""
+    size: Size = 16 * 1024 * 1024
+    """Bytes of commands. A large state waits for half its own size, up to four times this. The default shrinks in a small container."""
 
 
 class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -69,6 +69,9 @@ class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     model: str = ""
     """A trained model file (docs/concepts/consensus-modes.md), which chooses the election timeout and, where `mode` is ``auto``, between
     ordered and fast. What it chooses goes through the log. Empty: none does. The leader's counts."""
+    history_size: Size = 16 * 1024 * 1024
+    """Bytes of events kept for watches to resume from. When they first exceed it, the leader lowers the group's `history_bytes` limit to
+    this, unless an operator has changed that limit. The default shrinks in a small container."""
     timing: ConsensusTiming = ConsensusTiming()
     snapshots: ConsensusSnapshots = ConsensusSnapshots()
     hierarchy: HierarchyConfig | None = None

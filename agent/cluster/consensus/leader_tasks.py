@@ -1,4 +1,4 @@
-"""Periodic leader tasks: maintaining the voter set, one change at a time, and advancing machine time."""
+"""Periodic leader tasks: maintaining the voter set, one change at a time, advancing machine time and bounding the history."""
 
 import time
 from collections.abc import Callable
@@ -9,7 +9,9 @@ from agent.cluster.consensus.directory import ObservedMember
 from agent.cluster.consensus.host import Host
 from agent.cluster.consensus.interfaces import Job
 from agent.cluster.consensus.placement import Plan, View, VoterPolicy, plan
-from agent.core.machine.envelope import TICK
+from agent.core.machine.commands import SetLimits
+from agent.core.machine.config import Limits
+from agent.core.machine.envelope import TICK, encode_command
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.core.modes.epoch import BYZANTINE
@@ -22,12 +24,12 @@ OTHERS_MS: Final = 1_000
 
 
 class _Tick(Job):
-    """The time, as a command."""
+    """A housekeeping command. Like any command, it advances machine time."""
 
     __slots__ = ("_steward",)
 
-    def __init__(self, steward: "LeaderTasks", now: float) -> None:
-        super().__init__(TICK, 0, 0, 0, False, now)
+    def __init__(self, steward: "LeaderTasks", now: float, command: bytes = TICK) -> None:
+        super().__init__(command, 0, 0, 0, False, now)
         self._steward = steward
 
     def finish(self, outcome: Outcome) -> None:
@@ -45,6 +47,7 @@ class LeaderTasks:
     ) -> None:
         self._wish = VoterPolicy(config.voters, config.learners, config.timing.replace_after)
         self._settle_s = config.timing.settle
+        self._history_size = config.history_size
         self._host = host
         self._machine = machine
         self._group_id = group_id
@@ -66,9 +69,17 @@ class LeaderTasks:
         if not host.takes or self.ticking:
             return
         late_ms = 0 if host.leads else OTHERS_MS
-        if host.machine_ms() >= self._machine.next_due() + late_ms:
+        if host.leads and self._history_too_large():
+            self.ticking = True
+            host.submit(_Tick(self, time.monotonic(), encode_command(SetLimits({"history_bytes": self._history_size}))))
+        elif host.machine_ms() >= self._machine.next_due() + late_ms:
             self.ticking = True
             host.submit(_Tick(self, time.monotonic()))
+
+    def _history_too_large(self) -> bool:
+        """The history is replicated state, so its limit changes through the log: replicas of any version trim at the same entry."""
+        machine = self._machine
+        return machine.kv.history.bytes > self._history_size and machine.shared.limits.history_bytes == Limits().history_bytes
 
     def look(self, seen: dict[str, ObservedMember]) -> None:
         """`seen`: all agents with a seat, ourselves among them."""

@@ -280,9 +280,14 @@ def beginning_of(standing: MemberState) -> Beginning:
 
 def raft_config(config: ConsensusConfig) -> RaftConfig:
     """The core's, from the file's."""
-    return RaftConfig(heartbeat_s=config.timing.heartbeat, election_s=config.timing.election, max_command_bytes=COMMAND_BYTES_MAX)
+    margin = min(max(config.snapshots.size // 4, COMMAND_BYTES_MAX), RaftConfig().margin_bytes)
+    return RaftConfig(
+        heartbeat_s=config.timing.heartbeat, election_s=config.timing.election, max_command_bytes=COMMAND_BYTES_MAX, margin_bytes=margin
+    )
 
 
 def pbft_config(config: ConsensusConfig) -> PbftConfig:
     """A command that Raft takes, PBFT takes too. A primary that lets one wait is given up about as soon as a leader that is gone."""
-    return PbftConfig(max_batch_bytes=PBFT_BATCH_BYTES, request_timeout_s=2.0 * config.timing.election)
+    return PbftConfig(
+        max_batch_bytes=PBFT_BATCH_BYTES, request_timeout_s=2.0 * config.timing.election, snapshot_bytes=config.snapshots.size
+    )

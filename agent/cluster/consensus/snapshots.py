@@ -20,6 +20,8 @@ SLICE_S: Final = 0.0005
 """For so long pieces are made before the loop has its turn,"""
 PAUSE_S: Final = 0.005
 """and for so long it has it."""
+URGENT_SLICE_S: Final = 0.002
+"""The slice, with no pause, once writes outpace the snapshot: the log stays in memory until the snapshot is complete."""
 
 
 class Snapshots:
@@ -34,7 +36,7 @@ class Snapshots:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._sink: SnapshotSink | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.Handle | None = None
         self._incoming: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self.newest = SnapshotMeta()
@@ -42,6 +44,7 @@ class Snapshots:
         self.taken_at = 0.0
         self.waiters: list[Callable[[str, int], None]] = []
         host.applier.on_mark = self.take_exactly
+        host.applier.watchers.append(self._on_applied)
         host.read_chunk = self.read_chunk
         host.store_chunk = self.store_chunk
 
@@ -58,8 +61,18 @@ class Snapshots:
         if self._host.mode == BYZANTINE:
             return
         shift = self._shift()
-        if (applier.index + shift) // self._entries > (self.last + shift) // self._entries or applier.bytes_since >= self._size:
+        if (applier.index + shift) // self._entries > (self.last + shift) // self._entries or self._log_is_full():
             self.take()
+
+    def _log_is_full(self) -> bool:
+        """A large state allows a longer log, to limit write amplification."""
+        written = self._host.applier.bytes_since
+        return written >= self._size and written >= min(self.newest.size // 2, 4 * self._size)
+
+    def _on_applied(self, index: int) -> None:
+        """Large values can fill the log between two periodic checks."""
+        if self._sink is None and self._log_is_full():
+            self.look()
 
     def _shift(self) -> int:
         """Each member takes its snapshots at other places in the log: while one is busy with it, the others agree."""
@@ -103,12 +116,13 @@ class Snapshots:
     def _make(self, pieces: Iterator[bytes], sink: SnapshotSink) -> None:
         self._timer = None
         try:
-            end_at = time.monotonic() + SLICE_S
+            urgent = self._host.applier.bytes_since > self._size // 8
+            end_at = time.monotonic() + (URGENT_SLICE_S if urgent else SLICE_S)
             for piece in pieces:
                 if piece:
                     sink.append(piece)
                 if time.monotonic() >= end_at:
-                    self._timer = self._loop.call_later(PAUSE_S, self._make, pieces, sink)
+                    self._timer = self._loop.call_later(0 if urgent else PAUSE_S, self._make, pieces, sink)
                     return
             sink.commit(self._taken)
         except Exception:

@@ -35,6 +35,8 @@ class PbftConfig(Struct, frozen=True):
     """What a replica that catches up buffers before it can be checked; beyond, it waits for a snapshot."""
     snapshot_entries: int = 10_000
     """Everyone takes a snapshot at the first checkpoint after so many entries, so that the snapshots are alike."""
+    snapshot_bytes: int = 16 * 1024 * 1024
+    """Also after about this many bytes of entries, or the last snapshot's size if that is larger."""
     read_s: float = 0.3
     """A read whose answers do not decide it in so long is ordered like a write."""
     reads_max: int = 1024

@@ -332,7 +332,7 @@ class Normal:
         board, desk = self._board, self._desk
         state = board.executed
         every = board.config.snapshot_entries
-        if not state.ended and state.index // every > board.last_checkpoint // every:
+        if not state.ended and (state.index // every > board.last_checkpoint // every or self._snapshot_due_by_size(seq)):
             board.marks = (*board.marks, state)[-2:]
             desk.dirty = True
             desk.out.append(TakeSnapshot(state.index))
@@ -340,6 +340,19 @@ class Normal:
         if desk.voting:
             desk.hold(desk.signed(Checkpoint(*state.body(), desk.me)))
         self.try_stable(seq)
+
+    def _snapshot_due_by_size(self, seq: int) -> bool:
+        """Select every n-th checkpoint, where n intervals as large as the last one fit the byte budget.
+
+        A running total would differ after a state transfer, and f + 1 replicas must vouch for the same snapshot. Because n is a power
+        of two, replicas with different budgets still share the snapshots of the largest budget.
+        """
+        board = self._board
+        written = board.history.bytes_after(board.last_checkpoint)
+        if not written:
+            return False
+        intervals = max(board.config.snapshot_bytes, board.snapshot_size, written) // written
+        return seq % (board.config.checkpoint_interval << (intervals.bit_length() - 1)) == 0
 
     # -- batches asked for
 

@@ -42,6 +42,8 @@ class ReplicaState:
         self.pending = Pending(config)
         self.history = History(stable.index + 1)
         self.marks: tuple[State, ...] = ()
+        self.snapshot_size = 0
+        """Bytes of this replica's latest snapshot."""
         self.incoming: State | None = None
         """The state of a snapshot that is being received."""
         self.reserved = 0

@@ -189,6 +189,9 @@ class History:
                 break
         return tuple(found)
 
+    def bytes_after(self, index: int) -> int:
+        return sum(len(entry.data) for entry in self._entries[max(index + 1 - self.first, 0) :])
+
     def restart(self, first: int) -> None:
         self.first = first
         self._entries = []

@@ -291,6 +291,7 @@ class StateSender:
         """A snapshot of one's own is durable: tell what it is."""
         board = self._board
         self.own[meta.index] = meta
+        board.snapshot_size = meta.size
         for index in sorted(self.own)[:-2]:
             del self.own[index]
         state = next((one for one in (*board.marks, board.stable) if one.index == meta.index), None)
