@@ -34,7 +34,7 @@ class PurgeRequest:
         self.wait_s = _seconds(body, "wait", 0.0, WAIT_S_MAX)
         self.after = _text(body, "after")
         if (self.waits or self.after) and not self.cluster:
-            raise InvalidBodyError("wait, after: are of no use with cluster: false")
+            raise InvalidBodyError("wait, after: cannot be used with cluster: false")
         if len(body) != 1 or not body.keys() <= set(KINDS):
             raise InvalidBodyError(f"found {sorted(body) or 'none'}, expected one of {', '.join(KINDS)} (and soft, cluster, wait, after)")
         self.kind, value = next(iter(body.items()))
@@ -67,7 +67,7 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
         elif parsed.waits:
             answer.update(acked=1, of=1, missing=[], early=[], context="")
     except ValueError as error:
-        return error_response(f"{count} responses were purged here, and the other agents cannot be told: {error}")
+        return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
     return web.json_response(answer)
 
 
@@ -89,7 +89,7 @@ def _shown(result: "PurgeResult") -> dict[str, Any]:
 async def on_load(agent: AgentContext, request: web.Request) -> web.Response:
     """``POST /load``."""
     if not agent.load_listeners:
-        return error_response("there is nobody to tell it to: neither `cluster` nor `control` is configured", 409)
+        return error_response("cannot publish the load report: neither `cluster` nor `control` is configured", 409)
     try:
         body = await body_of(request)
         ttl_s = _seconds(body, "ttl", 30.0, TTL_S_MAX)
@@ -150,7 +150,7 @@ def _metrics(body: dict[str, Any]) -> dict[str, float]:
         number = isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value < 1e15
         if METRIC.fullmatch(name) is None or not number:
             raise InvalidBodyError(
-                f"metrics: found {name[:80]!r}: {str(value)[:40]}, expected a name like gpu_share and a number from 0 on"
+                f"metrics: found {name[:80]!r}: {str(value)[:40]}, expected a name like gpu_share and a non-negative number"
             )
     return {name: float(value) for name, value in found.items()}
 

@@ -274,7 +274,7 @@ def _local_address(request: web.Request) -> str:
 async def _check_origin(request: web.Request, handler: Handler) -> web.StreamResponse:
     site = foreign_site(request.method, request.host, request.headers)
     if site:
-        return web.json_response({"error": f"a request of another site ({site}) is not taken"}, status=403)
+        return web.json_response({"error": f"cross-site requests ({site}) are not allowed"}, status=403)
     return await handler(request)
 
 

@@ -97,7 +97,7 @@ class Loaded(msgspec.Struct, frozen=True):
 def add_config(parser: argparse.ArgumentParser) -> None:
     """The option that names the file."""
     parser.add_argument(
-        "--config", type=Path, default=os.environ.get("PILOTFISH_CONFIG"), help="the YAML file; $PILOTFISH_CONFIG where absent"
+        "--config", type=Path, default=os.environ.get("PILOTFISH_CONFIG"), help="the YAML file (default: $PILOTFISH_CONFIG)"
     )
 
 
@@ -163,7 +163,7 @@ def _compose(text: str, source: str) -> yaml.Node | None:
     except yaml.YAMLError as error:
         raise ConfigError(source, [Problem("", f"is not YAML: {str(error).splitlines()[0]}")]) from error
     except (RecursionError, UnicodeEncodeError) as error:
-        raise ConfigError(source, [Problem("", "is not YAML: nested too deeply, or with characters that are none")]) from error
+        raise ConfigError(source, [Problem("", "is not YAML: nested too deeply, or contains invalid characters")]) from error
     return node
 
 
@@ -278,7 +278,7 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
         if section in OPTIONAL and not isinstance(values, dict):
             # A pod annotation sets this one, and the pod must also start outside the fleet.
             report = walker.warnings if name == "PILOTFISH_CONTROL_SERVICE" else walker.problems
-            report.append(Problem(f"${name}", f"is for an agent with {section}, and the file has none"))
+            report.append(Problem(f"${name}", f"requires {section}, which is not configured"))
             continue
         kind = hints_of(kind)[field]
         if typing.get_origin(kind) is tuple or ("," in text and any(typing.get_origin(part) is tuple for part in typing.get_args(kind))):

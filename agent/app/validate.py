@@ -27,7 +27,7 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
         found.extend(_endpoints(service, f"services.{name}"))
         found.extend(_security(settings, service, f"services.{name}"))
         if service.discovered and settings.cluster is None:
-            found.append((f"services.{name}.discovered", "is set, but `cluster` is not: there are no members that could announce any"))
+            found.append((f"services.{name}.discovered", "is set, but `cluster` is not: there are no members to announce endpoints"))
     found.extend(conflicts(settings.services))
     if settings.application is not None:
         found.extend(_endpoints(settings.application, "application"))
@@ -36,7 +36,9 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
         if settings.listen.ingress is None:
             found.append(("application", "is set, but listen.ingress is not: nothing would ever reach it"))
         if "application" in settings.services:
-            found.append(("services.application", "has the name of what is behind listen.ingress, which would get its requests"))
+            found.append(
+                ("services.application", "has the same name as the application behind listen.ingress, which would receive its requests")
+            )
     elif settings.listen.ingress is not None and not (settings.identity and settings.identity.all_ports):
         found.append(("listen.ingress", "is set, but application (where to send its requests) is not"))
     # The store caps the default object limit at the cache size.
@@ -50,7 +52,7 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
     names: set[str] = set()
     for index, plugin in enumerate(settings.plugins):
         if plugin.name in names:
-            found.append((f"plugins[{index}].name", f"{plugin.name!r} is there twice"))
+            found.append((f"plugins[{index}].name", f"{plugin.name!r} appears twice"))
         names.add(plugin.name)
     return found
 
@@ -86,7 +88,7 @@ def _sharing(settings: Settings) -> list[tuple[str, str]]:
                 if cache.tiers
             )
     if settings.application is not None and settings.application.cache.tiers:
-        found.append(("application.cache.tiers", "is set, but what the local application answers is shared with nobody"))
+        found.append(("application.cache.tiers", "is set, but the local application's responses are never shared"))
     return found
 
 
@@ -132,7 +134,7 @@ def _loops(settings: Settings) -> list[tuple[str, str]]:
     dials_anything = settings.egress.unmatched == "pass" or settings.listen.transparent is not None
     if dials_anything and not settings.headers.via:
         why = "egress.unmatched is pass" if settings.egress.unmatched == "pass" else "listen.transparent is set"
-        return [("headers.via", f"found nothing, expected a name while {why}: a request in a circle is recognised by it")]
+        return [("headers.via", f"found nothing, expected a name while {why}: it is used to detect request loops")]
     return []
 
 
@@ -160,7 +162,7 @@ def _endpoints(service: Service, path: str) -> list[tuple[str, str]]:
         elif parse_address(address) is None:
             found.append((f"{path}.endpoints[{index}]", f"found {address!r}, expected host:port, [v6]:port or unix:/path"))
         if address in seen:
-            found.append((f"{path}.endpoints[{index}]", f"{address} is there twice; give it a weight instead"))
+            found.append((f"{path}.endpoints[{index}]", f"{address} appears twice; give it a weight instead"))
         seen.add(address)
     answered = all(route.respond or route.redirect or route.split for route in service.routes) and service.routes
     if not service.endpoints and not answered and not service.discovered and service.shards is None:

@@ -217,7 +217,7 @@ class Walker:
             if not path and key.startswith("x-"):
                 continue  # a place for anchors, as in Compose files
             if key in seen:
-                self._bad(at, key_node, "the key is there twice")
+                self._bad(at, key_node, "the key appears twice")
             elif key and key not in hints:
                 near = difflib.get_close_matches(key, list(hints), 1)
                 hint = f"; did you mean {near[0]}?" if near else f", expected one of {', '.join(sorted(hints))}"
@@ -252,7 +252,7 @@ class Walker:
             key = self._key(key_node, path)
             at = f"{path}.{key}"
             if key in found:
-                self._bad(at, key_node, "the key is there twice")
+                self._bad(at, key_node, "the key appears twice")
             if key:
                 found[key] = self.read(value_node, kind, at)
         return found
@@ -272,7 +272,7 @@ class Walker:
             for key_node, value_node in self._pairs(node, path):
                 key = self._key(key_node, path)
                 if key in found:
-                    self._bad(f"{path}.{key}", key_node, "the key is there twice")
+                    self._bad(f"{path}.{key}", key_node, "the key appears twice")
                 if key:
                     found[key] = self._free(value_node, f"{path}.{key}", depth + 1)
             return found

@@ -38,17 +38,17 @@ class Diagnostics:
         apart = _apart(cluster)
         self._apart_for = self._apart_for + 1 if apart else 0
         if cluster.keys.last_error:
-            return f"cluster.keyring_file cannot be used, and the keys stay as they were: {cluster.keys.last_error}"
+            return f"cluster.keyring_file cannot be used, so the keys are unchanged: {cluster.keys.last_error}"
         if now - self._claimed_at < CLAIMED_S:
-            return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the others hear one of them alone (agent.id)"
+            return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the cluster sees only one of them (agent.id)"
         if self._apart_for >= APART_S:
-            text = f"the gateway {apart} is of region {cluster.region} too, and unknown in this one"
+            text = f"the gateway {apart} also claims region {cluster.region}, but is not a member here"
             return f"{text}: each region needs an agent.region of its own"
         if cluster.swim.live_count > 1:
             return ""
         refused = cluster.joiner.refused()
         if refused is not None:
-            return f"nobody lets this agent in; {_text(refused[0])}: {refused[1]}"
+            return f"no member accepts this agent; {_text(refused[0])}: {refused[1]}"
         failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.looked.items() if looked.failures_in_a_row)
         return next((f"no other agent is found; {each}" for each in failing), "")
 

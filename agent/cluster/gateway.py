@@ -156,7 +156,9 @@ class Gateway:
 
     def _note(self, left_out: int) -> None:
         if left_out and left_out != self.left_out:
-            self.lan.log.warning("cluster_endpoints_left_out", count=left_out, text="a region has more endpoints than are told to others")
+            self.lan.log.warning(
+                "cluster_endpoints_left_out", count=left_out, text="a region has more endpoints than can be advertised to other regions"
+            )
         self.left_out = left_out
 
     # -- invalidations

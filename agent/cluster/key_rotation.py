@@ -18,8 +18,8 @@ WAIT_S: Final = 5.0
 FAR_WAIT_S: Final = 8.0
 """The other regions' members have `WAIT_S` of it."""
 OPERATIONS: Final = ("list", "install", "use", "remove")
-UNHEARD: Final = "no answer; does it live, and is its clock within 30 s of this one's?"
-FOREIGN: Final = "not an agent of ours: change its key ring there"
+UNHEARD: Final = "no response; is it running, and is its clock within 30 s of this agent's?"
+FOREIGN: Final = "not a Pilotfish agent: change its keyring directly"
 
 
 class KeyRotation:
@@ -40,7 +40,7 @@ class KeyRotation:
             if region in far:
                 errors.update((far_name(region, name), text) for name, text in far[region].errors.items())
             else:
-                errors[f"region {region}"] = "no gateway answers: give the order there, or again"
+                errors[f"region {region}"] = "no gateway responds: retry, or run the command in that region"
         holders, sealing = Counter(here.holders), Counter(here.sealing)
         for each in far.values():
             holders.update(each.holders)
@@ -70,10 +70,10 @@ class KeyRotation:
         row = next(each for each in found["keys"] if each["fingerprint"] == name)
         if operation == "use" and row["members"] < found["acknowledged"]:
             raise ValueError(
-                f"{found['acknowledged'] - row['members']} of {found['of']} members do not have the key; install it again before"
+                f"{found['acknowledged'] - row['members']} of {found['of']} members do not have the key; install it again first"
             )
         if operation == "remove" and row["sealing"]:
-            raise ValueError(f"{row['sealing']} of {found['of']} members still seal with the key; use the other again before")
+            raise ValueError(f"{row['sealing']} of {found['of']} members still encrypt with the key; switch them to the other key first")
 
     async def give_here(self, operation: str, key: str) -> RegionKeys:
         """In this region."""

@@ -26,7 +26,7 @@ def read_file(path: str) -> tuple[bytes, ...]:
     with open(path, "rb") as file:
         content = file.read(FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
-        raise ValueError(f"{path}: expected at most {FILE_BYTES_MAX} octets")
+        raise ValueError(f"{path}: expected at most {FILE_BYTES_MAX} bytes")
     try:
         found = json.loads(content)
     except (ValueError, RecursionError):
@@ -63,7 +63,7 @@ class Keys:
         """
         ring = self.ring
         if ring is None:
-            raise ValueError("this cluster is plain: it has no keys")
+            raise ValueError("this cluster uses plaintext: it has no keys")
         known = {fingerprint(key): key for key in ring.keys}
         key = known.get(text) or key_octets(text)
         if operation == "install":

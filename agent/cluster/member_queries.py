@@ -45,7 +45,7 @@ def remove(cluster: ClusterState, name: str) -> None:
     if node is None or not cluster.running:
         raise LookupError(f"no member is called {name}")
     if node.state < DEAD:
-        raise ValueError(f"{name} is there: `pilotfish cluster leave` at that agent has it leave")
+        raise ValueError(f"{name} is alive: run `pilotfish cluster leave` on that agent")
     cluster.driver.feed(leave_intent(name, int(time.time())))  # for members of another program
     cluster.driver.feed(Remove(name))
 

@@ -182,7 +182,7 @@ class ClusterNode(ClusterState):
             async with asyncio.timeout(PRESETS[self.config.preset].leave_timeout_s + LEAVE_SLACK_S):
                 await self.left.wait()
         except TimeoutError:
-            self.log.warning("cluster_leave_unheard", text="the others may take this agent for failed")
+            self.log.warning("cluster_leave_unheard", text="other members may mark this agent as failed")
         if across is not None:
             await across
         await self._end()
@@ -235,7 +235,7 @@ class ClusterNode(ClusterState):
                 "encrypted": self.keys.ring is not None,
                 "health_score": self.swim.health,
                 "health": health_json(health if isinstance(health, Health) else Health()),
-                "trouble": self.standing.trouble if self.running else "this agent has left the cluster, and hears nothing of it any more",
+                "trouble": self.standing.trouble if self.running else "this agent has left the cluster and no longer receives updates",
             },
             "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
             "keys": self.keys.fingerprints(),

@@ -88,7 +88,7 @@ class MemberRpc:
         if not names:
             return {}
         if len(self._waiting) >= WAITING_MAX:
-            raise RuntimeError(f"{WAITING_MAX} questions wait already")
+            raise RuntimeError(f"{WAITING_MAX} requests are already pending")
         self._number += 1
         number = self._number
         waiting = self._waiting[number] = Waiting(names, enough or len(names), asyncio.get_running_loop().create_future())
@@ -138,7 +138,7 @@ class MemberRpc:
             task.add_done_callback(self._acting.discard)
         else:
             values.close()
-            self._answer(ask, (), f"{ACTING_MAX} questions are being worked on")
+            self._answer(ask, (), f"{ACTING_MAX} requests are already being processed")
 
     async def _act_on(self, ask: RpcRequest, acting: Acting) -> None:
         try:

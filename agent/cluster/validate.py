@@ -33,9 +33,9 @@ def problems(config: ClusterConfig, member: str) -> list[tuple[str, str]]:
     """(path in the section, what was found and expected). `member`: the agent's id."""
     found = _keys(config)
     if len(config.name.encode()) > NAME_BYTES_MAX or not config.name.isprintable():
-        found.append(("name", f"found {config.name[:80]!r}, expected at most {NAME_BYTES_MAX} printable octets"))
+        found.append(("name", f"found {config.name[:80]!r}, expected at most {NAME_BYTES_MAX} printable bytes"))
     if len(member.encode()) > 128:
-        found.append(("", f"needs agent.id to be at most 128 octets, found {len(member.encode())}"))
+        found.append(("", f"needs agent.id to be at most 128 bytes, found {len(member.encode())}"))
     found.extend(_seeds("", config.seeds, config.bind))
     found.extend(_advertised("", config.advertise))
     for index, name in enumerate(config.discovery.dns):
@@ -52,10 +52,10 @@ def problems(config: ClusterConfig, member: str) -> list[tuple[str, str]]:
             found.append(("peers.bind", f"found {config.peers.bind}, which is cluster.bind's"))
     for tag in config.tags:
         if tag in RESERVED_TAGS:
-            found.append((f"tags.{tag}", f"is the agent's own; so are {', '.join(RESERVED_TAGS)}"))
+            found.append((f"tags.{tag}", f"is reserved; the reserved tags are {', '.join(RESERVED_TAGS)}"))
     size = sum(len(key.encode()) + len(value.encode()) + 6 for key, value in config.tags.items())
     if size > TAGS_BYTES_MAX:
-        found.append(("tags", f"found {size} octets, expected at most {TAGS_BYTES_MAX}: they travel with every word about this member"))
+        found.append(("tags", f"found {size} bytes, expected at most {TAGS_BYTES_MAX}: tags are sent in every message about this member"))
     return found
 
 
@@ -65,7 +65,7 @@ def _seeds(path: str, seeds: tuple[str, ...], bind: str) -> list[tuple[str, str]
         if not _is_place(seed):
             found.append((f"{path}seeds[{index}]", f"found {seed!r}, expected host, host:port, [v6] or [v6]:port"))
         elif _version(seed) + _version(bind) == 4 + 6:
-            text = f"found {seed!r}, of IPv{_version(seed)}; {path}bind is {bind}, which speaks IPv{_version(bind)} alone"
+            text = f"found {seed!r}, which is IPv{_version(seed)}; {path}bind is {bind}, which supports only IPv{_version(bind)}"
             found.append((f"{path}seeds[{index}]", text))
     return found
 
@@ -83,16 +83,16 @@ def _advertised(path: str, place: str) -> list[tuple[str, str]]:
     if place and not _is_place(place):
         return [(f"{path}advertise", f"found {place!r}, expected host, host:port, [v6] or [v6]:port")]
     if place.startswith(WILDCARDS):
-        return [(f"{path}advertise", f"found {place!r}, expected an address that the others reach; left out, it is found")]
+        return [(f"{path}advertise", f"found {place!r}, expected an address that other members can reach; omit it to detect one")]
     return []
 
 
 def _keys(config: ClusterConfig) -> list[tuple[str, str]]:
     ways = [name for name in ("keys", "keyring_file", "plaintext") if getattr(config, name)]
     if not ways:
-        return [("", "expected keys or keyring_file, or plaintext: true where anybody may listen and speak")]
+        return [("", "expected keys or keyring_file, or plaintext: true to disable encryption and authentication")]
     if len(ways) > 1:
-        return [(ways[1], f"found beside {ways[0]}, expected one of them")]
+        return [(ways[1], f"is set together with {ways[0]}, expected only one of them")]
     found = []
     for index, text in enumerate(config.keys):
         try:

@@ -236,7 +236,7 @@ class ControlClient:
         finally:
             if self._timer is not None:
                 self._timer.cancel()
-            line.close("the agent stops")
+            line.close("the agent is shutting down")
             self._line = None
             held, self.connected = self.connected, False
         if held:
@@ -339,7 +339,7 @@ class ControlClient:
     def _welcome(self, line: CoordinatorConnection, welcome: Welcome) -> None:
         now = self._loop.time()
         if welcome.term < self._term and now - self._term_at < TERM_S:
-            line.abort(f"leads in term {welcome.term}, and {self._term} was heard")
+            line.abort(f"leads in term {welcome.term}, but term {self._term} has been seen")
             return
         self._term, self._term_at = welcome.term, now
         self._beat_s = max(welcome.beat_s, BEAT_S_MIN)
@@ -388,7 +388,7 @@ class ControlClient:
         try:
             act = self.orders.get(order.action)
             if act is None:
-                raise ValueError(f"found the order {order.action!r}, expected one of {', '.join(sorted(self.orders)) or 'none'}")
+                raise ValueError(f"found the command {order.action!r}, expected one of {', '.join(sorted(self.orders)) or 'none'}")
             act(order.arguments)
         except Exception as error:
             line.say(Done(order.number, str(error)[:1000] or type(error).__name__))

@@ -32,7 +32,7 @@ def control_problems(config: ControlConfig, cluster: bool) -> list[tuple[str, st
     local = bool(config.coordinators) and all(on_loopback(text.rpartition(":")[0].strip("[]")) for text in config.coordinators)
     found = [(f"security.{path}".rstrip("."), message) for path, message in security_problems(config.security, cluster or local)]
     if not config.coordinators and not cluster:
-        found.append(("coordinators", "found none, and there is no `cluster` that could tell of any"))
+        found.append(("coordinators", "found none, and there is no `cluster` to discover coordinators from"))
     if len(config.coordinators) > COORDINATORS_MAX:
         found.append(("coordinators", f"found {len(config.coordinators)}, expected at most {COORDINATORS_MAX}"))
     return found

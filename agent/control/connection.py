@@ -80,10 +80,10 @@ class CoordinatorConnection:
                 await self._loop.create_connection(lambda: self._link, place[0], place[1], **secured)
                 await asyncio.shield(self._link.proved)
         except ssl.SSLError as error:
-            self._link.abort("could not be made")
+            self._link.abort("connection failed")
             raise OSError(f"TLS: {error}") from None
         except BaseException:
-            self._link.abort("could not be made")
+            self._link.abort("connection failed")
             raise
 
     def say(self, *messages: FromAgent) -> None:
@@ -111,14 +111,14 @@ class CoordinatorConnection:
             try:
                 message = from_coordinator(frame.payload)
             except Unreadable as error:
-                raise PeerError("malformed", f"no word of a coordinator's: {error}") from None
+                raise PeerError("malformed", f"malformed message from coordinator: {error}") from None
             self._take(message)
 
     def on_closed(self, link: Link) -> None:
         """Whoever holds the line waits for `ended`."""
 
     def on_overflow(self, link: Link) -> None:
-        link.abort("the coordinator takes nothing")
+        link.abort("the coordinator is not reading from the connection")
 
     def _count(self, frames: list[Frame]) -> None:
         """No coordinator has so much to say; one that does must not cost this agent its processor."""
@@ -127,4 +127,4 @@ class CoordinatorConnection:
         self._messages = min(self._messages + passed_s * MESSAGES_A_SECOND, MESSAGES_MAX) - len(frames)
         self._bytes = min(self._bytes + passed_s * BYTES_A_SECOND, BYTES_MAX) - sum(len(frame.payload) for frame in frames)
         if self._messages < 0.0 or self._bytes < 0.0:
-            raise PeerError("flood", "the coordinator says more than any would")
+            raise PeerError("flood", "the coordinator sent too much data")

@@ -32,7 +32,7 @@ def unpack(octets: bytes) -> tuple[str, bytes, bytes]:
     start = len(MAGIC) + SUM_BYTES
     rest = octets[start:]
     if not octets.startswith(MAGIC) or hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() != octets[len(MAGIC) : start]:
-        raise ValueError("is damaged, or no document")
+        raise ValueError("is corrupt or not a document")
     return msgspec.msgpack.decode(rest, type=tuple[str, bytes, bytes])
 
 

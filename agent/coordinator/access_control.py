@@ -144,7 +144,7 @@ class AccessControl:
             raise ApiError(401, "unauthenticated", str(error.args[0])) from None
         if tls is None or domain != tls.trust_domain:
             self.refused["certificate"] += 1
-            raise ApiError(401, "unauthenticated", f"the certificate is of the trust domain {domain!r}, which is not believed here")
+            raise ApiError(401, "unauthenticated", f"the certificate belongs to the untrusted domain {domain!r}")
         known = [prefix for prefix in tls.roles if path == prefix or path.startswith(prefix.rstrip("/") + "/")]
         role = tls.roles[max(known, key=len)] if known else ""
         return Caller(f"spiffe://{domain}{path}", role, "certificate")

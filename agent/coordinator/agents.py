@@ -153,15 +153,15 @@ class AgentsPart(Part):
     def routes(self) -> Iterable[Route]:
         filters = {
             "state": f"of {', '.join(STATES)}",
-            "region": "those of one",
-            "zone": "those of one",
-            "after": "those whose id sorts after this one",
-            "limit": f"at most so many, {ROWS_MAX}",
+            "region": "filter by this value",
+            "zone": "filter by this value",
+            "after": "only agents whose id sorts after this one",
+            "limit": f"maximum number of results (default: {ROWS_MAX})",
         }
-        listed = operation("The agents that report, by id", {200: "Agents", 400: "ApiError"}, filters)
+        listed = operation("List reporting agents, ordered by id", {200: "Agents", 400: "ApiError"}, filters)
         named = {"id": "the agent's"}
         ordered = {202: "Ordered", 404: "ApiError", 409: "ApiError"}
-        drained = operation("Have an agent finish what is under way and end", ordered, path=named)
+        drained = operation("Drain an agent: finish in-flight requests and exit", ordered, path=named)
         return (
             Route("GET", "/v1/agents", "viewer", self.listed, listed),
             Route("GET", "/v1/agents/{id}", "viewer", self.one, operation("One agent", {200: "Agent", 404: "ApiError"}, path=named)),

@@ -163,7 +163,7 @@ class Audit:
                 if not await self._is_there(sent):  # a try before this one may have come through while the term stood
                     raise
             return self._done(sent)
-        raise StoreUnavailable(f"no place in the audit log in {TRIES_MAX} tries: {note.action} {note.subject} was not done")
+        raise StoreUnavailable(f"cannot append to the audit log after {TRIES_MAX} attempts: {note.action} {note.subject} was not done")
 
     def _sealed(self, note: Note, head: Head) -> Record:
         return seal(

@@ -56,10 +56,10 @@ def verify(records: Iterable[Record], after: int = 0, previous: str = GENESIS) -
     for record in records:
         number = record.number
         if number in known:
-            faults.append(Fault(number, "repeated", f"record {number} is there twice"))
+            faults.append(Fault(number, "repeated", f"record {number} appears twice"))
             continue
         if number < highest:
-            faults.append(Fault(number, "reordered", f"record {number} stands behind record {highest}"))
+            faults.append(Fault(number, "reordered", f"record {number} appears after record {highest}"))
         highest = max(highest, number)
         known[number] = record
     last, tip = after, previous
@@ -67,7 +67,7 @@ def verify(records: Iterable[Record], after: int = 0, previous: str = GENESIS) -
         if number > last + 1:
             faults.append(missing(last + 1, number - 1))
         elif record.previous != tip and not any(fault.number == last for fault in faults):
-            faults.append(Fault(last, "changed", f"record {last} is not the one after which record {number} was written"))
+            faults.append(Fault(last, "changed", f"record {last} is not the original predecessor of record {number}"))
         if hash_of(record) != record.hash:
             faults.append(Fault(number, "changed", f"record {number} was changed after it was written"))
         last, tip = number, record.hash

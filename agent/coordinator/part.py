@@ -66,7 +66,7 @@ class Part:
         """The term to write under. A request's handler asks for it after the last thing that it waits for: what began while this replica
         led must change nothing once another does. Raises TermOver."""
         if self.term is None:
-            raise TermOver("this replica does not lead, or has just begun to")
+            raise TermOver("this replica is not the leader, or is still taking over")
         return self.term
 
     async def lead(self, term: Term) -> None:

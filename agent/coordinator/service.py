@@ -163,7 +163,7 @@ class Coordinator:
             with suppress(TimeoutError):  # it ends by itself then
                 async with asyncio.timeout(RESIGN_S):  # not `wait_for`, which may lose the cancellation of a stop (CPython 3.11)
                     await term.resign()
-            self._tell("leader", self.identity, f"leads no more, after term {term.number}")
+            self._tell("leader", self.identity, f"lost leadership after term {term.number}")
             self.events.close()  # so that its readers go to who leads now
             self.events = self._ring()
 

@@ -94,4 +94,4 @@ class AgentStream:
             try:
                 self._fleet.on_message(agent, from_agent(frame.payload), len(frame.payload))
             except Unreadable as error:
-                raise PeerError("malformed", f"no word of an agent's: {error}") from None
+                raise PeerError("malformed", f"malformed message from agent: {error}") from None

@@ -50,7 +50,7 @@ class Topics:
     def publish(self, name: str, body: bytes) -> int:
         """Its version. Raises ValueError for one too large."""
         if len(body) > DOCUMENT_BYTES_MAX:
-            raise ValueError(f"{name}: found a document of {len(body)} octets, expected at most {DOCUMENT_BYTES_MAX}")
+            raise ValueError(f"{name}: found a document of {len(body)} bytes, expected at most {DOCUMENT_BYTES_MAX}")
         self._last += 1
         made = Topic(name, self._last, body)
         old = self.latest.get(name)

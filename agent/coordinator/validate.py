@@ -18,7 +18,7 @@ def problems(config: CoordinatorConfig, has_state: bool, on_loopback: bool) -> l
         found.append(("store.endpoints", "found none, expected URLs of etcd's members, such as http://10.0.0.1:2379"))
     if store.kind == "etcd":
         found += [
-            (f"store.endpoints[{index}]", f"found {text!r}, expected an URL without a path")
+            (f"store.endpoints[{index}]", f"found {text!r}, expected a URL without a path")
             for index, text in enumerate(store.endpoints)
             if not URL.fullmatch(text)
         ]
@@ -29,7 +29,7 @@ def problems(config: CoordinatorConfig, has_state: bool, on_loopback: bool) -> l
     if config.anonymous not in ("", "viewer") and not on_loopback:
         found.append(("anonymous", f"found {config.anonymous}, expected viewer or nothing where `listen` is not on loopback"))
     if config.tls is not None and config.tls.roles and not (config.tls.authorities and config.tls.trust_domain):
-        found.append(("tls.roles", "is set, but authorities and trust_domain are not both: no certificate would be believed"))
+        found.append(("tls.roles", "is set, but needs both authorities and trust_domain: otherwise no certificate is trusted"))
     if config.recovery.mode == "webhook" and not config.recovery.webhook.startswith(("http://", "https://")):
         found.append(("recovery.webhook", "found no HTTP URL, expected one because recovery.mode is webhook"))
     if config.recovery.mode == "webhook" and not config.scaling.webhook_secret_file:

@@ -40,9 +40,9 @@ def key_octets(text: str) -> bytes:
     try:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
-        raise ValueError("found text that is not base64, expected a key of 16, 24 or 32 octets in base64") from None
+        raise ValueError("found text that is not base64, expected a key of 16, 24 or 32 bytes in base64") from None
     if len(key) not in KEY_BYTES:
-        raise ValueError(f"found {len(key)} octets, expected 16, 24 or 32 in base64")
+        raise ValueError(f"found {len(key)} bytes, expected 16, 24 or 32 in base64")
     return key
 
 
@@ -58,7 +58,7 @@ def security_problems(config: StreamSecurity, may_be_plain: bool) -> list[tuple[
     if len(named) > 1:
         found.append((named[1], f"is set, and {named[0]} is too: one of them expected"))
     if not named and not may_be_plain:
-        text = "found neither keys nor tls, nor a `cluster` to take them from, beyond loopback; plaintext says that it is meant so"
+        text = "a non-loopback address needs keys, tls, or a `cluster` to take them from; set plaintext to run without encryption"
         found.append(("", text))
     return found
 

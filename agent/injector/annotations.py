@@ -88,7 +88,7 @@ def contradictions(wanted: SidecarConfig) -> list[tuple[str, str]]:
     if wanted.allow_callers and wanted.mtls == "disabled":
         found.append(("allow_callers", "is set, but mTLS is disabled, so it would not be enforced"))
     if wanted.inbound_port in OWN_PORTS:
-        found.append(("inbound_port", f"found {wanted.inbound_port}, which the agent has itself"))
+        found.append(("inbound_port", f"found {wanted.inbound_port}, which the agent itself uses"))
     if wanted.cache_size < CACHE_SIZE_MIN:
         found.append(("cache_size", f"found {wanted.cache_size}, expected at least 8MiB"))
     return found

@@ -52,11 +52,11 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
     annotations = metadata.get("annotations") or {}
     if not is_wanted(annotations, metadata.get("labels") or {}):
         return Injected(pod, f"{constants.INJECT} is false")
-    reason = "it is the mirror of a pod that its node made" if MIRROR in annotations else _unfit(pod["spec"])
+    reason = "it is the mirror of a static pod" if MIRROR in annotations else _unfit(pod["spec"])
     if reason:
         return Injected(pod, reason, (f"pilotfish: no agent: {reason}",))
     if constants.AGENT_CONFIG in annotations and constants.INJECTED not in annotations:
-        raise BadPod(f"annotation {constants.AGENT_CONFIG} is the injector's to write; name a ConfigMap with {constants.PREFIX}config")
+        raise BadPod(f"annotation {constants.AGENT_CONFIG} is reserved for the injector; name a ConfigMap with {constants.PREFIX}config")
     if constants.INJECTED not in annotations and _is_copy(pod["spec"]):
         annotations = {**_saved_annotations(pod["spec"]), **annotations, constants.INJECTED: __version__}
     wanted = parse_annotations(annotations, config.defaults)
@@ -69,7 +69,7 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
     if constants.INJECTED in annotations:
         _strip(spec)
         if not spec.get("containers"):
-            raise BadPod("the pod has no container of its own beside the agent's")
+            raise BadPod("the pod has no container other than the agent")
     _refuse_conflicts(spec, constants.OWN_PORTS if wanted.config else constants.OWN_PORTS | bound_ports(agent_config))
     native = _minor(config) >= NATIVE_SINCE if wanted.sidecar == "auto" else wanted.sidecar == "native"
     wanted, warnings = fit(wanted, annotations, spec, limits)
@@ -123,7 +123,7 @@ def _all(spec: dict[str, Any]) -> list[dict[str, Any]]:
 def _unfit(spec: dict[str, Any]) -> str:
     """Why a pod cannot have an agent, though nobody did anything wrong."""
     if spec.get("hostNetwork"):
-        return "the pod is in its node's network, whose ports and connections are not its own"
+        return "the pod is in its node's network (hostNetwork), so it shares the node's ports and connections"
     nodes = spec.get("nodeSelector") or {}
     if "windows" in ((spec.get("os") or {}).get("name"), *(nodes.get(label) for label in OS_LABELS)):
         return "the agent runs on Linux"
@@ -169,10 +169,10 @@ def _refuse_conflicts(spec: dict[str, Any], ports: frozenset[int]) -> None:
     ):
         for one in taken:
             if one["name"] in own:
-                raise BadPod(f"a {kind} of the pod is called {one['name']}, as the agent's is")
+                raise BadPod(f"a {kind} of the pod is called {one['name']}, a name that the agent needs")
     for container in _all(spec):
         if container["name"] == "istio-proxy":  # its container does not declare them
-            raise BadPod("the pod has Istio's proxy (istio-proxy), which listens on the agent's ports: one of them has to stay away")
+            raise BadPod("the pod has Istio's proxy (istio-proxy), which listens on the agent's ports: inject only one of them")
         for port in container.get("ports") or ():
             if port.get("containerPort") in ports:
                 raise BadPod(f"container {container['name']} has port {port['containerPort']}, which the agent needs in the same pod")
@@ -188,7 +188,7 @@ def _application(spec: dict[str, Any], config: InjectorConfig, wanted: SidecarCo
         if wanted.mode == "proxy":
             taken = tell_of_proxy(container)
             if taken:
-                warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests do not pass the agent")
+                warnings.append(f"pilotfish: container {container['name']} sets {taken[0]} itself, so its requests bypass the agent")
         if wanted.mtls != "disabled":
             rewrite_all_probes(container)
         elif wanted.mode == "transparent" and wanted.inbound_port:

@@ -128,7 +128,7 @@ class Webhook:
         found = inject(pod, alone, self._agent_configs[1], self.limits(namespace))
         if found.reason:
             return found
-        why = f"pilotfish: the agent is none of the fleet: namespace {namespace[:63]} does not have its keys (fleet.namespaces)"
+        why = f"pilotfish: the agent will not join the fleet: namespace {namespace[:63]} does not have its keys (fleet.namespaces)"
         return structs.replace(found, warnings=(*found.warnings, why))
 
     async def _healthz(self, request: web.Request) -> web.Response:

@@ -66,7 +66,7 @@ class ObjectsApi:
         repeat: of the request, where it may come again."""
         if len(self.works) >= WORKS_MAX:
             work.close()
-            raise ApiError(429, "busy", f"{WORKS_MAX} requests wait for tiers or loads already: try again a little later", NO)
+            raise ApiError(429, "busy", f"{WORKS_MAX} requests are already waiting for tiers or loads: try again later", NO)
         task = self.loop.create_task(self._do(call, work))
         self.works.add(task)
         task.add_done_callback(self.works.discard)
@@ -85,7 +85,7 @@ class ObjectsApi:
             call.fail(_error(refused))
         except Exception as error:  # our own fault: who asked must not wait for ever, nor those behind it on the connection
             self.loop.call_exception_handler({"message": "a request of objects failed", "exception": error})
-            call.fail(ApiError(500, "fault", f"a fault of the agent's own, which its log has: {type(error).__name__}", UNKNOWN))
+            call.fail(ApiError(500, "fault", f"internal error, see the agent's log: {type(error).__name__}", UNKNOWN))
 
     def _stop(self) -> None:
         for task in list(self.works):
@@ -135,14 +135,16 @@ class ObjectsApi:
     def miss(self, call: Call, answer: ReadResult) -> None:
         fields = b"Pilotfish-Cache: %b\r\n" % answer.layer.encode("ascii")
         if answer.record is not None and answer.record.negative:
-            error = ApiError(404, "known_absent", "there is no such object: a loader said so, and that is still remembered")
+            error = ApiError(404, "known_absent", "there is no such object: a loader's negative result is still cached")
             fields += b"Pilotfish-Version: %b\r\n" % versions.text(answer.record.version).encode("ascii")
         elif answer.token:
             error = ApiError(
-                404, "not_found", "it is yours to load: PUT it with the header Pilotfish-Fill, or DELETE ?fill=… if you cannot"
+                404,
+                "not_found",
+                "you hold the fill lease: load the object and PUT it with the Pilotfish-Fill header, or DELETE ?fill=… if you cannot",
             )
         elif answer.left_ms:
-            error = ApiError(404, "not_found", "another is loading it, and took longer than you waited: ask again, or load it for yourself")
+            error = ApiError(404, "not_found", "timed out waiting for another client to load the object: retry, or load it yourself")
         else:
             error = ApiError(404, "not_found", "there is no such object in any layer")
         if answer.token:
@@ -306,7 +308,9 @@ def batch(api: ObjectsApi, call: Call) -> None:
             now_ms = round(service.wall_s() * 1000)
             size = sum(len(answer.record.payload) for answer in found.values() if answer.record is not None)
             if size > BATCH_BYTES_MAX:
-                raise ApiError(413, "too_large", f"{size} octets of values; at most {BATCH_BYTES_MAX} a batch: ask for fewer at a time", NO)
+                raise ApiError(
+                    413, "too_large", f"{size} bytes of values; at most {BATCH_BYTES_MAX} per batch: request fewer at a time", NO
+                )
             call.answer({"objects": [answer_json(key, found[key], now_ms) for key in gets]})
             return
         works = [service.put(part, key, wish) for key, wish in puts] or [service.delete(part, key) for key in deletes]

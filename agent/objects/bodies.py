@@ -78,7 +78,7 @@ class BatchBody(Body):
         """Raises ApiError (400)."""
         given = [name for name, items in (("get", self.get), ("put", self.put), ("delete", self.delete)) if items]
         if len(given) != 1:
-            raise bad("body", ", ".join(given) or "nothing", "one of get, put, delete, with something in it")
+            raise bad("body", ", ".join(given) or "nothing", "one of get, put, delete, not empty")
         if len(self.get) + len(self.put) + len(self.delete) > BATCH_MAX:
             raise bad(given[0], "more", f"at most {BATCH_MAX} at a time")
 

@@ -33,7 +33,7 @@ class Zstd:
         try:
             size = zstandard.frame_content_size(octets)
             if not 0 <= size <= self._max:
-                raise ValueError(f"a value that says it is of {size} octets")
+                raise ValueError(f"the value declares a size of {size} bytes")
             found: bytes = self._decompressor.decompress(octets)
         except zstandard.ZstdError as error:
             raise ValueError(str(error)) from None

@@ -49,5 +49,5 @@ class IdempotencyCache:
                 self._known.popitem(last=False)
             known = self._known[sender.idempotency] = IdempotentRequest(digest, now + sender.idempotency_ttl_ms / 1000)
         elif known.digest != digest:
-            raise ApiError(422, "idempotency_mismatch", "this idempotency key came with another request before: use a new one", NO)
+            raise ApiError(422, "idempotency_mismatch", "this idempotency key was already used for another request: use a new one", NO)
         return known

@@ -82,4 +82,4 @@ class LinearizableAccess:
                 outcome = writer.settled(part, key, record, [], [])
                 await writer.tell(part, key, record.version, record.affinity)
                 return outcome
-        raise Refused("compare_failed", "others write it at this moment: read it again")
+        raise Refused("compare_failed", "the object is being written concurrently: read it again")

@@ -96,7 +96,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
 }
 _OBJECT: Final = {
     "namespace": "1 to 64 letters, digits, dots, dashes, underscores",
-    "key": "the whole rest of the path, percent-encoded octets",
+    "key": "the rest of the path, percent-encoded",
 }
 _SPACE: Final = {"namespace": _OBJECT["namespace"]}
 
@@ -108,65 +108,70 @@ def _answers(good: str, *statuses: int) -> dict[int, str]:
 PATHS: Final[dict[str, Any]] = {
     "/v1/hot": {
         "get": operation(
-            "The objects that the fleet asks for most; asks nobody",
+            "The fleet's most requested objects, from local data",
             {200: "HotObjects", 400: "ObjectError", 403: "ObjectError", 421: "ObjectError"},
-            {"limit": "so many at most; 20"},
+            {"limit": "maximum number of objects (default: 20)"},
         )
     },
-    "/v1/objects": {"get": operation("What this agent holds; asks nobody", {200: "Objects", 403: "ObjectError", 421: "ObjectError"})},
+    "/v1/objects": {"get": operation("Statistics of this agent's object cache", {200: "Objects", 403: "ObjectError", 421: "ObjectError"})},
     "/v1/objects/{namespace}": {
-        "post": operation("Get, put or delete many", _answers("ObjectBatchDone"), None, "ObjectBatch", _SPACE),
+        "post": operation("Get, put or delete a batch of objects", _answers("ObjectBatchDone"), None, "ObjectBatch", _SPACE),
         "delete": operation(
             "Purge a tag, or the namespace",
             _answers("ObjectsPurged", 422),
-            {"tag": "those with it", "all": "true: everything"},
+            {"tag": "purge objects with this tag", "all": "true: everything"},
             path=_SPACE,
         ),
     },
     "/v1/objects/{namespace}/{key}": {
         "get": operation(
-            "An object, or the right to load it",
+            "Get an object, or a fill lease to load it",
             _answers("application/octet-stream,application/json,application/msgpack"),
             {
-                "lease": "if it is missing, ask for the right to load it, for so long; empty: as configured",
-                "wait": "if another is loading it, wait so long at most",
-                "refresh": "true: ask to load it anew, fresh as it may be",
-                "fresh": "true: nothing stale",
-                "timeout": "of the request; 5s",
+                "lease": "on a miss, request a fill lease of this duration; empty: the configured duration",
+                "wait": "maximum time to wait while another client loads the object",
+                "refresh": "true: request a reload even if the object is fresh",
+                "fresh": "true: never return a stale object",
+                "timeout": "request timeout (default: 5s)",
             },
             path=_OBJECT,
         ),
         "put": operation(
-            "Put an object; with Pilotfish-Fill: what was loaded under a lease; with If-Match or If-None-Match: *, compare and set",
+            "Put an object; Pilotfish-Fill completes a fill lease; If-Match or If-None-Match: * makes it a compare-and-set",
             _answers("ObjectWritten", 409, 412, 422),
             {
                 "ttl": "how long it is fresh",
-                "stale": "how long after that it may still serve",
+                "stale": "how long it may be served stale after that",
                 "tags": "separated by commas",
                 "type": "its data type",
                 "affinity": "where it belongs: empty, local, or a region",
-                "cost": "what loading it took",
+                "cost": "how long the object took to load",
                 "negative": "true: there is no such object",
             },
             path=_OBJECT,
         ),
         "delete": operation(
-            "Delete an object, or (fill) give the right to load it up",
+            "Delete an object, or (fill) release its fill lease",
             _answers("ObjectGone", 422),
-            {"fill": "the number of Pilotfish-Fill"},
+            {"fill": "the lease number from Pilotfish-Fill"},
             path=_OBJECT,
         ),
     },
 }
 for _method in ("put", "delete"):
     PATHS["/v1/objects/{namespace}/{key}"][_method].setdefault("parameters", []).append(
-        {"name": "Idempotency-Key", "in": "header", "description": "the same again is answered as before, by this agent", "schema": TEXT}
+        {
+            "name": "Idempotency-Key",
+            "in": "header",
+            "description": "this agent replays its response to a request with the same key",
+            "schema": TEXT,
+        }
     )
 PATHS["/v1/objects/{namespace}/{key}"]["put"]["requestBody"] = {
     "required": True,
     "content": {kind: {"schema": {}} for kind in ("application/octet-stream", "application/json", "application/msgpack")},
 }
-PATHS["/v1/objects/{namespace}/{key}"]["get"]["responses"]["304"] = {"description": "It is of the version that If-None-Match names"}
+PATHS["/v1/objects/{namespace}/{key}"]["get"]["responses"]["304"] = {"description": "The object's version matches If-None-Match"}
 _IN_NAMES: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
 for _path, _methods in PATHS.items():
     for _method, _one in _methods.items():

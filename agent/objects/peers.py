@@ -70,7 +70,7 @@ class PeerTier:
         outcome = given if given is not None else await self._fellows.fill(SPACE, place, 0.0)
         if outcome.kind == FOUND:
             if seen is not None and _version(outcome.body) == seen:
-                raise TierError("busy", "the key's home has the same")  # the asker's own lease decides, then
+                raise TierError("busy", "the key's owner has the same version")  # the asker's own lease decides, then
             return Found(outcome.body)
         if outcome.kind in (LEASED, ALONE):
             if outcome.kind == LEASED:

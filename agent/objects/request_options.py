@@ -55,7 +55,9 @@ def parse_path(service: ObjectService, name: bytes) -> RequestOptions:
     if NAMESPACE.fullmatch(space) is None:
         raise bad("namespace", space.decode("latin-1"), "1 to 64 letters, digits, dots, dashes and underscores")
     if space.startswith(RESERVED.encode("ascii")):
-        raise bad("namespace", space.decode("ascii"), f"a name that does not begin with {RESERVED}: those are of the agent's own responses")
+        raise bad(
+            "namespace", space.decode("ascii"), f"a name that does not begin with {RESERVED}: the prefix is reserved for cached responses"
+        )
     return RequestOptions(service.open(space.decode("ascii")), checked_key(key) if key else b"")
 
 
@@ -63,7 +65,7 @@ def checked_key(key: bytes) -> bytes:
     """Raises ApiError where it cannot be a key."""
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         raise ApiError(
-            413 if key else 400, "too_large" if key else "bad_request", f"a key of {len(key)} octets; expected 1 to {KEY_BYTES_MAX}", "no"
+            413 if key else 400, "too_large" if key else "bad_request", f"a key of {len(key)} bytes; expected 1 to {KEY_BYTES_MAX}", "no"
         )
     return key
 
@@ -95,7 +97,7 @@ def version_of(name: str, octets: bytes) -> Version:
     try:
         return versions.parse(octets.decode("ascii"))
     except (VersionError, UnicodeDecodeError):
-        raise bad(name, octets.decode("latin-1"), "a version as Pilotfish-Version says it") from None
+        raise bad(name, octets.decode("latin-1"), "a version from a Pilotfish-Version header") from None
 
 
 def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
@@ -123,13 +125,13 @@ def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
     if plan.sender.conditional:
         wish.expect = _expected(head.get(b"if-match"), head.get(b"if-none-match"))
         if wish.expect is not None and wish.token:
-            raise bad("Pilotfish-Fill", "If-Match or If-None-Match beside it", "one of them")
+            raise bad("Pilotfish-Fill", "If-Match or If-None-Match as well", "one of them")
     return wish
 
 
 def checked_value(value: bytes, most: int) -> bytes:
     if len(value) > most:
-        raise ApiError(413, "too_large", f"a value of {len(value)} octets; objects.value_bytes_max is {most}", "no")
+        raise ApiError(413, "too_large", f"a value of {len(value)} bytes; objects.value_bytes_max is {most}", "no")
     return value
 
 
@@ -137,14 +139,14 @@ def checked_token(octets: bytes) -> int:
     """Raises ApiError (400)."""
     if octets.isdigit() and len(octets) <= 20 and 0 < int(octets) <= TOKEN_MAX:
         return int(octets)
-    raise bad("Pilotfish-Fill", octets.decode("latin-1"), "the number that an answer's Pilotfish-Fill had")
+    raise bad("Pilotfish-Fill", octets.decode("latin-1"), "the number from a Pilotfish-Fill response header")
 
 
 def checked_tags(tags: list[bytes]) -> tuple[bytes, ...]:
     """Raises ApiError (400)."""
     found = tuple(dict.fromkeys(tags))
     if len(found) > TAGS_MAX or any(not 0 < len(tag) <= TAG_BYTES_MAX or b"," in tag for tag in found):
-        raise bad("tags", b",".join(found).decode("latin-1"), f"at most {TAGS_MAX}, of 1 to {TAG_BYTES_MAX} octets each, without commas")
+        raise bad("tags", b",".join(found).decode("latin-1"), f"at most {TAGS_MAX}, of 1 to {TAG_BYTES_MAX} bytes each, without commas")
     return found
 
 
@@ -170,7 +172,7 @@ def _expected(match: bytes | None, none_match: bytes | None) -> Expect:
     if match is None:
         return None
     if len(match) < 3 or match[:1] != b'"' or match[-1:] != b'"':
-        raise bad("If-Match", match.decode("latin-1"), "one entity tag, as ETag said it")
+        raise bad("If-Match", match.decode("latin-1"), "one entity tag from an ETag header")
     return version_of("If-Match", match[1:-1])
 
 

@@ -21,7 +21,7 @@ from agent.objects.stats import ObjectStats
 from agent.objects.write_behind import WriteBehindQueue
 from agent.runtime.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError, Void
 
-DIFFERS: Final = "it is not of the version that was expected"
+DIFFERS: Final = "the object does not have the expected version"
 Newest = Callable[[Namespace, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
 """The newest record that these tiers have and that counts, and which has it."""
 
@@ -353,9 +353,7 @@ class Writer:
 
     def _refuse_fill(self) -> NoReturn:
         self.figures.fills_void += 1
-        raise Refused(
-            "fill_void", "not stored: the lease to load it has ended, or a write came meanwhile; use what you loaded, or read again"
-        )
+        raise Refused("fill_void", "not stored: the fill lease expired or a concurrent write occurred; use the loaded value, or read again")
 
     def settled(self, part: Namespace, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> WriteResult:
         """Have it here as well, and wake who waits for it."""
@@ -384,7 +382,7 @@ def check(expect: Expect, there: Record | None) -> None:
 
 
 def _unavailable(tier: Tier, error: TierError) -> str:
-    return f"{tier.name} does not answer ({error.reason}), and nobody knows whether it has the write: read, or try again"
+    return f"{tier.name} does not respond ({error.reason}), so the write's outcome is unknown: read the object, or try again"
 
 
 def _nobody(part: Namespace, key: bytes) -> None:

@@ -90,7 +90,7 @@ class EventRing:
     async def stream(self, request: web.Request) -> web.StreamResponse:
         """One reader's answer, for as long as it stays."""
         if self.is_full:
-            return web.json_response({"error": f"{READERS_MAX} readers are there already"}, status=503)
+            return web.json_response({"error": f"the limit of {READERS_MAX} readers is reached"}, status=503)
         wake = asyncio.Event()
         self._wakes.add(wake)
         try:

@@ -102,7 +102,7 @@ class Streams:
         except WireError as error:
             self._links.drop(error.reason, connection.source, error.text)
         except TimeoutError:
-            self._links.drop("stream_timeout", connection.source, f"not over in {self._bounds.incoming_timeout_s} s")
+            self._links.drop("stream_timeout", connection.source, f"not finished within {self._bounds.incoming_timeout_s} s")
         except ssl.SSLError as error:
             self._links.drop("tls", connection.source, str(error))
         except OSError as error:
@@ -128,7 +128,7 @@ class Streams:
             self._incoming_bytes += len(data)
             self._links.bytes_in += len(data)
             if self._incoming_bytes > self._bounds.incoming_bytes_max:
-                raise WireError("too_large", "streams hold more than their bound")
+                raise WireError("too_large", "stream buffers exceed their limit")
             message = await read_some(reader, data)
         if isinstance(message, Foreign):
             self._links.foreign += 1

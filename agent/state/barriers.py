@@ -105,7 +105,9 @@ class Entry:
         if reason:
             self.call.fail(of_reason(reason, True))
         else:
-            self.call.fail(ApiError(409, "waiting", "not all parties came in time; this one was taken out again", "no", lease=self.lease))
+            self.call.fail(
+                ApiError(409, "waiting", "not all parties arrived in time; this party was removed from the barrier", "no", lease=self.lease)
+            )
 
     def _gone(self) -> None:
         if self.wait is not None:
@@ -129,7 +131,7 @@ def enter(api: StateContext, call: Call) -> None:
     lease, ttl_ms = lease_of(call, body)
     parties = counted("parties", body.parties)
     if not parties:
-        raise bad("parties", body.parties, "how many enter together, 1 or more")
+        raise bad("parties", body.parties, "the number of parties, 1 or more")
     call.on_gone = still_wanted
     command = c.BarrierEnter(call.plan.name, lease, parties, body.owner, ttl_ms)
     api.writes.submit(call, command, Entry(api, call, body, wait_s).on_outcome)
@@ -156,7 +158,7 @@ def leave(api: StateContext, call: Call) -> None:
             return True
 
         def late() -> None:
-            call.fail(ApiError(409, "waiting", "this one has left; others are still inside", "no"))
+            call.fail(ApiError(409, "waiting", "this party has left; others are still inside", "no"))
 
         if wait_s <= 0.0 or api.waits.full or api.service.client_only:
             late()

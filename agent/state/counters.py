@@ -33,7 +33,7 @@ def add(api: StateContext, call: Call) -> None:
             raise bad("add", text, "a whole number")
         delta = int(text)
     if not -SIGNED_MAX - 1 <= delta <= SIGNED_MAX:
-        raise bad("add", delta, "a whole number of 64 bits")
+        raise bad("add", delta, "a 64-bit integer")
     read = body.value if isinstance(body.value, bool) else plan.flag("value", True)
     api.writes.submit(call, c.CounterAdd(plan.name, delta, read), _added)
 

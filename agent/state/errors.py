@@ -8,16 +8,16 @@ from agent.runtime.api.json_bytes import octets_json
 from agent.state.record_encoding import item_json
 
 _REASONS: Final[dict[str, tuple[int, str, str]]] = {
-    "not_leader": (503, "no_leader", "the group has no leader that can be reached now; try again"),
-    "transferring": (503, "no_leader", "leadership is changing hands; try again"),
+    "not_leader": (503, "no_leader", "the group has no leader that is reachable; try again"),
+    "transferring": (503, "no_leader", "a leadership transfer is in progress; try again"),
     "lost": (503, "no_leader", "the leader changed meanwhile; try again"),
-    "read_only": (503, "read_only", "the leader's disk takes nothing (full or failed); free space there, then try again"),
-    "stopped": (503, "stopped", "this agent's replica has stopped; ask another agent, and see this one's log"),
-    "busy": (429, "busy", "too many commands are under way; try again a little later"),
-    "too_large": (413, "too_large", "the command is greater than the log takes with all its values: 1 MiB, or 256 KiB of global state"),
+    "read_only": (503, "read_only", "the leader cannot write to its disk (full or failed); free space there, then try again"),
+    "stopped": (503, "stopped", "this agent's replica has stopped; use another agent, and check this agent's log"),
+    "busy": (429, "busy", "too many commands are in flight; try again later"),
+    "too_large": (413, "too_large", "the command and its values exceed the log entry limit: 1 MiB, or 256 KiB for global state"),
     "pending_change": (503, "no_leader", "the group is changing its members; try again"),
-    "invalid": (400, "bad_request", "the group does not take this command"),
-    "off": (503, "stopped", "this agent takes no part in its group (GET /v1/status says why): ask another agent"),
+    "invalid": (400, "bad_request", "the group rejected this command"),
+    "off": (503, "stopped", "this agent is not participating in its group (GET /v1/status shows why): use another agent"),
     "no_copy": (
         503,
         "not_ready",
@@ -31,13 +31,13 @@ def of_reason(reason: str, command: bool) -> ApiError:
     """Why the group gave no outcome or no leave to read."""
     if reason in ("timeout", "unknown"):
         if command and reason == "timeout":
-            return ApiError(504, "timeout", "nobody took it in time: is there a leader? (GET /v1/status)", NO)
+            return ApiError(504, "timeout", "the command was not accepted in time: is there a leader? (GET /v1/status)", NO)
         if command:
             text = _UNKNOWN_TEXT
             return ApiError(504, "timeout", text, UNKNOWN)
         return ApiError(504, "timeout", "no answer in time: is there a leader? (GET /v1/status)")
     if reason == "too_large" and not command:
-        return ApiError(413, "too_large", "the answer is greater than agents tell each other; ask for less at once (limit)")
+        return ApiError(413, "too_large", "the response is too large to forward between agents; request fewer items (limit)")
     status, code, detail = _REASONS.get(reason, (503, "not_ready", f"the group does not answer: {reason}"))
     return ApiError(status, code, detail, NO if command else "")
 
@@ -49,16 +49,16 @@ _UNKNOWN_TEXT: Final = (
 _OUTCOMES: Final[dict[str, tuple[int, str]]] = {
     "malformed": (400, "the command was not understood"),
     "not_found": (404, "there is nothing of that name"),
-    "compare_failed": (412, "it is not as the condition says; `current` is what it is"),
+    "compare_failed": (412, "the condition failed; `current` has the current state"),
     "too_large": (413, ""),
     "full": (507, ""),
-    "lease_not_found": (404, "there is no such lease (any more): make one, and keep it alive"),
-    "session_not_found": (404, "there is no such session (any more): not executed; whether an earlier try was is unknown"),
+    "lease_not_found": (404, "the lease does not exist or has expired: create one and keep it alive"),
+    "session_not_found": (404, "the session does not exist or has expired: not executed; the outcome of any earlier attempt is unknown"),
     "request_too_old": (422, "the request is no longer in the session's window: not executed (again), its outcome is not kept"),
-    "idempotency_mismatch": (422, "this idempotency key came with another command before: use a new key for a new command"),
-    "locked": (409, "another holds it: `holder`; wait for it (`wait`), or try again later"),
+    "idempotency_mismatch": (422, "this idempotency key was already used for another command: use a new key for each command"),
+    "locked": (409, "held by another owner (`holder`); wait for it (`wait`), or try again later"),
     "not_owner": (409, "it is not held (or entered) by that owner"),
-    "conflict": (409, "the barrier is of other parties, or full"),
+    "conflict": (409, "the barrier is full or has a different number of parties"),
     "invalid": (400, ""),
 }
 

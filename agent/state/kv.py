@@ -79,7 +79,7 @@ def ttl_of(value: Any) -> int:
     """A time to live in ms. Raises ApiError (400), for none as well: commands have 0 for "without an end"."""
     ttl_ms = round(duration("ttl", value, TTL_S_MAX) * 1000)
     if not ttl_ms:
-        raise bad("ttl", value, "a duration above 0; without a ttl there is no end")
+        raise bad("ttl", value, "a duration above 0; omit ttl for no expiry")
     return ttl_ms
 
 
@@ -136,7 +136,7 @@ def bounds(plan: Plan) -> tuple[bytes, bytes]:
     prefix = parameters.get("prefix")
     if prefix is not None:
         if "start" in parameters or "end" in parameters:
-            raise bad("prefix", "start or end beside it", "either prefix, or start and end")
+            raise bad("prefix", "start or end as well", "either prefix, or start and end")
         return prefix, end_of_prefix(prefix)
     return parameters.get("start", b""), parameters.get("end", b"")
 
@@ -154,7 +154,7 @@ def _after(plan: Plan) -> bytes:
     text = plan.text("after")
     key = from_base64(text)
     if key is None or (text and not key):
-        raise bad("after", text, "what `next` said")
+        raise bad("after", text, "the `next` value of the previous page")
     return key
 
 

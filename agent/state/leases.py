@@ -68,7 +68,7 @@ def one_lease(api: StateContext, call: Call) -> None:
 def _lease(machine: Machine, call: Call) -> None:
     lease = machine.leases.table.get(_id(call, "lease"))
     if lease is None:
-        raise ApiError(404, "lease_not_found", "there is no such lease (any more)", revision=machine.revision)
+        raise ApiError(404, "lease_not_found", "the lease does not exist or has expired", revision=machine.revision)
     keys = sorted(machine.kv.leased.get(lease.id, ()))
     document = _told(machine, lease)
     document["keys"] = [octets_json("key", key) for key in keys[:KEYS_MAX]]
@@ -130,7 +130,7 @@ def _session(machine: Machine, call: Call) -> None:
     id = _id(call, "session")
     session = machine.sessions.table.get(id)
     if session is None:
-        raise ApiError(404, "session_not_found", "there is no such session (any more)", revision=machine.revision)
+        raise ApiError(404, "session_not_found", "the session does not exist or has expired", revision=machine.revision)
     lease = session.lease
     document = {
         "session": id,

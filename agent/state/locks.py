@@ -39,7 +39,7 @@ def lease_of(call: Call, body: HoldBody | BarrierBody) -> tuple[int, int]:
     """By which lease something is held, or the time to live of one that is to be made: (lease, ttl in ms). Raises ApiError (400)."""
     lease = counted("lease", body.lease)
     if lease and body.ttl is not None:
-        raise bad("lease", "ttl beside it", "either lease or ttl")
+        raise bad("lease", "ttl as well", "either lease or ttl")
     if body.ttl is not None:
         return 0, ttl_of(body.ttl)
     lease = lease or call.plan.sender.session
@@ -81,7 +81,7 @@ class LockRequest:
             answer_outcome(call, document, outcome, 202)
         elif self.api.waits.full:
             self._give_up()
-            raise ApiError(429, "busy", "too many requests wait at this agent", "no")
+            raise ApiError(429, "busy", "too many requests are waiting on this agent", "no")
         else:
             if self.wait is None:
                 call.on_gone = self._gone
@@ -190,7 +190,7 @@ class LockRequest:
             self._seen = True
             return False
         if self._seen:
-            self.call.fail(ApiError(404, "lease_not_found", "the lease ended, or the wait was given up elsewhere", "no"))
+            self.call.fail(ApiError(404, "lease_not_found", "the lease ended, or another request cancelled the wait", "no"))
         return self._seen
 
     def _late(self) -> None:
@@ -215,7 +215,7 @@ class LockRequest:
 
     def _refuse(self, holder: dict[str, Any] | None) -> None:
         if not self.call.answered:
-            self.call.fail(ApiError(409, "locked", "another holds it, and the wait is over", "no", holder=holder))
+            self.call.fail(ApiError(409, "locked", "timed out waiting for the current holder", "no", holder=holder))
 
     def _gone(self) -> None:
         if self.wait is not None:

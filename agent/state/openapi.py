@@ -113,20 +113,20 @@ COMPONENTS: Final[dict[str, Schema]] = {
 }
 
 _CONDITIONS: Final = {
-    "if_revision": "only where the key's revision of the last change is this; 0: there is no such key",
-    "if_version": "only where the key has been written so many times; 0: there is no such key",
-    "if_value": "only where this is the value",
-    "if_absent": "true: only where there is no such key; false: only where there is",
+    "if_revision": "only if the key was last modified at this revision; 0: the key does not exist",
+    "if_version": "only if the key has this version (number of writes); 0: the key does not exist",
+    "if_value": "only if the key has this value",
+    "if_absent": "true: only if the key does not exist; false: only if it exists",
 }
-_BETWEEN: Final = {"prefix": "keys that begin with this", "start": "keys from this on", "end": "keys before this"}
+_BETWEEN: Final = {"prefix": "key prefix", "start": "start of the key range (inclusive)", "end": "end of the key range (exclusive)"}
 _WATCHED: Final = {"key": "this key", **_BETWEEN, "after": "events after this revision", "values": "false: without values"}
 _FRESH: Final = {
-    "consistency": f"{', '.join(CONSISTENCIES)}: how fresh what is read must be",
-    "max_staleness": "a duration; what is read is no older, and consistency is stale",
+    "consistency": f"{', '.join(CONSISTENCIES)}: read consistency",
+    "max_staleness": "maximum age of the data, as a duration; implies stale consistency",
 }
 _TIMEOUT: Final = {
-    "timeout": "a duration; no answer after so long is an answer too (504)",
-    "scope": "local: the own group's state; global: that of all regions, where the agent has a global group",
+    "timeout": "request timeout, as a duration; returns 504 when exceeded",
+    "scope": "local: this group's state; global: state shared by all regions (requires a global group)",
 }
 
 
@@ -163,22 +163,22 @@ def _write(
 
 
 _COMMAND_FIELDS: Final = {
-    "Pilotfish-Session": "the session under which it is done once",
-    "Pilotfish-Request": "its number in the session",
+    "Pilotfish-Session": "the session that deduplicates this request",
+    "Pilotfish-Request": "the request's sequence number in the session",
     "Pilotfish-Acked": "the outcomes of all requests up to this number are known",
-    "Idempotency-Key": "done once for this key",
-    "Idempotency-TTL": "for how long the key is remembered; 1h unless given, at most 24h",
+    "Idempotency-Key": "requests with the same key are executed once",
+    "Idempotency-TTL": "how long the key is remembered (default: 1h, at most 24h)",
 }
 
 
 def _put_value() -> dict[str, Any]:
     made = _write(
-        "Put a value, as it stands in the body",
+        "Store the request body as the key's value",
         "Put",
         404,
         412,
-        query={"ttl": "a duration, after which the key goes", "lease": "a lease, with whose end the key goes", **_CONDITIONS},
-        path="the key, percent-encoded; slashes may stand",
+        query={"ttl": "a duration after which the key expires", "lease": "the key is deleted when this lease ends", **_CONDITIONS},
+        path="the key, percent-encoded; slashes need no encoding",
     )
     made["requestBody"] = {"required": False, "content": {OCTETS: {"schema": TEXT}}}
     for name in ("If-Match", "If-None-Match"):
@@ -187,14 +187,14 @@ def _put_value() -> dict[str, Any]:
 
 
 def _get_value() -> dict[str, Any]:
-    made = _read("The value of a key, as it is, or as JSON if that is accepted", "Item", 404, path="the key")
+    made = _read("Get a key's raw value, or JSON if the client accepts it", "Item", 404, path="the key")
     made["responses"]["200"]["content"][OCTETS] = {"schema": TEXT}
     return made
 
 
 def _stream(summary: str, query: dict[str, str], path: str = "") -> dict[str, Any]:
     made = _read(summary, "text/event-stream", 404, query=query, path=path)
-    made["responses"]["101"] = {"description": "a WebSocket, where it was asked for"}
+    made["responses"]["101"] = {"description": "a WebSocket, if the client requested an upgrade"}
     return made
 
 
@@ -204,74 +204,80 @@ _COUNTER: Final = "the counter's name, percent-encoded"
 _BARRIER: Final = "the barrier's name, percent-encoded"
 _PAGE: Final = {
     **_BETWEEN,
-    "limit": "at most so many",
-    "after": "what `next` said",
+    "limit": "maximum number of results",
+    "after": "the `next` value of the previous page",
     "keys_only": "without values",
-    "count": "only how many",
+    "count": "return only the count",
 }
-_WHO: Final = {"lease": "the holder's lease", "owner": "the holder's word", "token": "the holder's token"}
+_WHO: Final = {"lease": "the holder's lease", "owner": "the holder's owner string", "token": "the holder's token"}
 
 PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/v1/kv": {
-        "get": _read("Keys in their order, in pages", "Page", query=_PAGE),
-        "delete": _write("Delete keys, at most 1000 at once", "Deleted", query={**_BETWEEN, "limit": "at most so many"}),
+        "get": _read("List keys in order, paginated", "Page", query=_PAGE),
+        "delete": _write("Delete keys, at most 1000 at once", "Deleted", query={**_BETWEEN, "limit": "maximum number of results"}),
     },
     "/v1/kv/{name}": {
         "get": _get_value(),
         "put": _put_value(),
         "delete": _write("Delete a key", "Deleted", 412, query=_CONDITIONS, path="the key"),
     },
-    "/v1/cas": {"post": _write("Put a value where the key is as expected", "Put", 404, 412, body="Cas")},
-    "/v1/txn": {"post": _write("Compare, then do one list of operations or the other, as one", "Txned", 404, body="Txn")},
-    "/v1/watch": {"get": _stream("Changes as they happen, as server-sent events or over a WebSocket", _WATCHED)},
+    "/v1/cas": {"post": _write("Compare and set a value", "Put", 404, 412, body="Cas")},
+    "/v1/txn": {"post": _write("Run a transaction: compare, then apply one of two operation lists atomically", "Txned", 404, body="Txn")},
+    "/v1/watch": {"get": _stream("Watch changes as server-sent events or over a WebSocket", _WATCHED)},
     "/v1/events": {
         "get": _read(
             "Changes after a revision",
             "Events",
             410,
-            query={**_WATCHED, "limit": "at most so many", "wait": "so long for the first"},
+            query={**_WATCHED, "limit": "maximum number of results", "wait": "how long to wait for the first event"},
         )
     },
     "/v1/sessions": {"post": _write("Open a session", "SessionOpened", body="SessionWish", status=201)},
     "/v1/sessions/{name}": {
         "get": _read("A session", "Session", 404, path="its number"),
-        "delete": _write("End a session, and what it holds", "SessionEnded", 404, path="its number"),
+        "delete": _write("Close a session and release its resources", "SessionEnded", 404, path="its number"),
     },
     "/v1/sessions/{name}/keepalive": {
-        "post": _write("A sign of life", "Kept", 404, query={"acked": "as Pilotfish-Acked"}, path="the session's number")
+        "post": _write("Send a keep-alive", "Kept", 404, query={"acked": "as Pilotfish-Acked"}, path="the session's number")
     },
     "/v1/leases": {
-        "get": _read("Leases", "Leases", query={"after": "those with greater numbers"}),
+        "get": _read("Leases", "Leases", query={"after": "only ids greater than this"}),
         "post": _write("Grant a lease", "LeaseGranted", body="LeaseWish", status=201),
     },
     "/v1/leases/{name}": {
         "get": _read("A lease and its keys", "Lease", 404, path="its number"),
-        "delete": _write("Revoke a lease; what it holds goes with it", "Revoked", 404, path="its number"),
+        "delete": _write("Revoke a lease, deleting its keys and releasing its locks", "Revoked", 404, path="its number"),
     },
-    "/v1/leases/{name}/keepalive": {"post": _write("A sign of life", "Kept", 404, path="the lease's number")},
+    "/v1/leases/{name}/keepalive": {"post": _write("Send a keep-alive", "Kept", 404, path="the lease's number")},
     "/v1/locks/{name}": {
-        "get": _read("Who holds a lock and who waits", "Lock", path=_LOCK),
-        "post": _write("Hold a lock, or wait for it", "Held", 404, 409, body="Hold", path=_LOCK),
-        "delete": _write("Give a lock up, or the wait for it", "Released", 404, 409, query=_WHO, body="Release", path=_LOCK),
+        "get": _read("Get a lock's holder and waiters", "Lock", path=_LOCK),
+        "post": _write("Acquire a lock, optionally waiting for it", "Held", 404, 409, body="Hold", path=_LOCK),
+        "delete": _write("Release a lock, or cancel a wait", "Released", 404, 409, query=_WHO, body="Release", path=_LOCK),
     },
     "/v1/elections/{name}": {
         "get": _read("Who leads", "Election", path=_ELECTION),
-        "post": _write("Stand for election", "Held", 404, 409, body="Hold", path=_ELECTION),
-        "put": _write("Say another value as the leader", "Held", 404, 409, body="Hold", path=_ELECTION),
-        "delete": _write("Lead no more, or stand no more", "Resigned", 404, 409, query=_WHO, body="Release", path=_ELECTION),
+        "post": _write("Campaign for leadership", "Held", 404, 409, body="Hold", path=_ELECTION),
+        "put": _write("Update the leader's value", "Held", 404, 409, body="Hold", path=_ELECTION),
+        "delete": _write(
+            "Resign leadership, or withdraw from the election", "Resigned", 404, 409, query=_WHO, body="Release", path=_ELECTION
+        ),
     },
-    "/v1/elections/{name}/observe": {"get": _stream("Who leads, and each change of it, as server-sent events", {}, _ELECTION)},
+    "/v1/elections/{name}/observe": {"get": _stream("Observe the leader and its changes as server-sent events", {}, _ELECTION)},
     "/v1/counters/{name}": {
         "get": _read("A counter", "Counter", path=_COUNTER),
         "post": _write(
-            "Add to a counter", "Added", query={"add": "how much; 1", "value": "false: do not tell the sum"}, body="Add", path=_COUNTER
+            "Add to a counter", "Added", query={"add": "how much; 1", "value": "false: do not return the sum"}, body="Add", path=_COUNTER
         ),
-        "delete": _write("End a counter", "CounterDeleted", path=_COUNTER),
+        "delete": _write("Delete a counter", "CounterDeleted", path=_COUNTER),
     },
     "/v1/barriers/{name}": {"get": _read("A barrier", "Barrier", path=_BARRIER)},
-    "/v1/barriers/{name}/enter": {"post": _write("Wait until so many have come", "Entered", 404, 409, body="Enter", path=_BARRIER)},
-    "/v1/barriers/{name}/leave": {"post": _write("Wait until all have left", "Left", 404, 409, body="Leave", path=_BARRIER)},
-    "/v1/status": {"get": operation("What this agent knows of the group; asks nobody", {200: "Status", 403: "Error", 421: "Error"})},
+    "/v1/barriers/{name}/enter": {
+        "post": _write("Enter a barrier and wait for all parties", "Entered", 404, 409, body="Enter", path=_BARRIER)
+    },
+    "/v1/barriers/{name}/leave": {
+        "post": _write("Leave a barrier and wait for all parties to leave", "Left", 404, 409, body="Leave", path=_BARRIER)
+    },
+    "/v1/status": {"get": operation("Group status from this agent's local view", {200: "Status", 403: "Error", 421: "Error"})},
 }
 PATHS["/v1/elections/{name}"]["post"]["responses"]["202"] = {
     "description": "Queued",

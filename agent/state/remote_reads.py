@@ -114,7 +114,7 @@ class RemoteReads:
             raise ValueError(str(found)) from None
         route = self._routes.get(question.operation)
         if route is None or route.handler is None or machine is None:
-            raise ValueError(f"{question.operation} cannot be asked for")
+            raise ValueError(f"{question.operation} is not supported as a remote read")
         head = RequestHead(1, [], 0, b"GET", b"/")
         sender = Sender(head)
         sender.json = question.json

@@ -112,7 +112,7 @@ class EventStream:
 
     def end(self) -> None:
         """The agent stops."""
-        self.say("closed", {"error": "stopped", "detail": "the agent stops; go on at another, or later"})
+        self.say("closed", {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"})
         self.finish()
 
     def finish(self) -> None:

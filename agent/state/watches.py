@@ -51,7 +51,7 @@ def _after(plan: Plan) -> int:
 
 def check_room(api: StateContext) -> None:
     if api.hub.full:
-        raise ApiError(503, "busy", f"this agent has its {api.config.watches_max} watches")
+        raise ApiError(503, "busy", f"this agent has reached its limit of {api.config.watches_max} watches")
 
 
 def watch(api: StateContext, call: Call) -> None:
@@ -188,7 +188,7 @@ def _tell(call: Call, events: list[Event], values: bool, revision: int = -1, mor
 
 
 def _gone(oldest: int, revision: int) -> ApiError:
-    text = "what happened after that revision is no longer kept: read the range anew, then go on after the revision that it tells"
+    text = "events after that revision are no longer kept: read the range again, then resume after the returned revision"
     return ApiError(410, "compacted", text, oldest=oldest, revision=revision)
 
 
@@ -198,7 +198,7 @@ def _gone(oldest: int, revision: int) -> ApiError:
 def observe(api: StateContext, call: Call) -> None:
     check_room(api)
     if api.service.client_only:
-        raise ApiError(503, "not_ready", "this agent has no copy of the state: observe at one that has, or ask for the election")
+        raise ApiError(503, "not_ready", "this agent has no copy of the state: observe on an agent that has one, or poll the election")
     api.reads.add(call, lambda machine, call: _observe(api, call))
 
 

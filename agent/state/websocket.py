@@ -66,7 +66,7 @@ class WatchSocket(WebSocket):
             watch = self.watches.pop(body.cancel.id, None)
             if watch is not None:
                 self._drop(watch)
-            self._say({"id": body.cancel.id, "closed": {"error": "cancelled", "detail": "as was asked"}})
+            self._say({"id": body.cancel.id, "closed": {"error": "cancelled", "detail": "cancelled by the client"}})
         if body.watch is not None:
             try:
                 self._open(body.watch.id, self._query(body.watch))
@@ -167,8 +167,8 @@ class WatchSocket(WebSocket):
     def end(self) -> None:
         """The agent stops."""
         for id in list(self.watches):
-            self._say({"id": id, "closed": {"error": "stopped", "detail": "the agent stops; go on at another, or later"}})
-        self.close(1001, "the agent stops")
+            self._say({"id": id, "closed": {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"}})
+        self.close(1001, "the agent is shutting down")
 
     def _say(self, document: Any) -> None:
         if not self.over:

@@ -65,7 +65,7 @@ class Auth(Plugin):
         if any(_exempt(scope, request) for scope in config.exempt):
             return RequestChanges(remove_headers=tuple(removed)) if removed else None
         if request.method == "CONNECT" and request.service and (self.own_headers or config.rules):
-            return self._refuse(403, "in a tunnel to this service nobody could be judged", "")
+            return self._refuse(403, "requests in a tunnel to this service cannot be authenticated", "")
         try:
             caller = self._caller(request)
         except TokenError as error:
@@ -177,7 +177,7 @@ def _own_headers(config: AuthConfig) -> frozenset[str]:
         names += [(name, f"jwt.claims_to_headers.{claim}") for claim, name in config.jwt.claims_to_headers.items()]
     for name, at in names:
         if name and (_TOKEN.fullmatch(name) is None or name.lower() in REQUEST_RESERVED):
-            raise ValueError(f"{at}: found {name!r}, expected the name of a header that is free to set")
+            raise ValueError(f"{at}: found {name!r}, expected a header name that is not reserved")
     return frozenset(name.lower() for name, _ in names if name)
 
 

@@ -157,7 +157,7 @@ def _read(path: str, at: str) -> bytes:
 
 def _secret(secret: bytes, at: str) -> Key:
     if len(secret) < SECRET_BYTES_MIN:
-        raise ValueError(f"{at}: found {len(secret)} octets, expected at least {SECRET_BYTES_MIN}")
+        raise ValueError(f"{at}: found {len(secret)} bytes, expected at least {SECRET_BYTES_MIN}")
     if b"-----BEGIN" in secret:
         raise ValueError(f"{at}: found a PEM key, which belongs in jwt.public_key_file")
     return Key(secret, _FAMILIES["oct"], None)

@@ -114,9 +114,9 @@ def _check(edit: Edit, reserved: frozenset[str], at: str) -> None:
     """Raises ValueError where a name or template is not usable."""
     for name, template in edit.set.items():
         if name.lower() in reserved:
-            raise ValueError(f"{at}.set: found {name}, which is the agent's own to write")
+            raise ValueError(f"{at}.set: found {name}, which only the agent may set")
         if not re.fullmatch(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+", name) or re.search(r"[\x00-\x08\x0a-\x1f\x7f]", template):
-            raise ValueError(f"{at}.set: found {name!r} with a value that makes no header field of it")
+            raise ValueError(f"{at}.set: found {name!r} with a value that does not form a valid header")
         for hole in _HOLE.findall(template):
             kind, colon, rest = hole.partition(":")
             if not ((kind in _PLAIN and not colon) or (kind in ("header", "cookie") and rest)):
@@ -124,4 +124,4 @@ def _check(edit: Edit, reserved: frozenset[str], at: str) -> None:
                 raise ValueError(f"{at}.set: found {{{hole}}} in {name}, expected {known}, {{header:NAME}} or {{cookie:NAME}}")
     for name in edit.remove:
         if name.lower() in reserved:
-            raise ValueError(f"{at}.remove: found {name}, which is the agent's own to write")
+            raise ValueError(f"{at}.remove: found {name}, which only the agent may set")

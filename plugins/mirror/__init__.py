@@ -44,7 +44,7 @@ class Mirroring(Plugin):
         super().__init__(config)
         for index, mirror in enumerate(config.mirrors):
             if mirror.to in mirror.match.services:
-                raise ValueError(f"mirrors[{index}].to: found {mirror.to!r}, which is one of the services that are copied")
+                raise ValueError(f"mirrors[{index}].to: found {mirror.to!r}, which is itself a mirrored service")
         self._context: Context | None = None
         self._number = 0
 

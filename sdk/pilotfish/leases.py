@@ -50,7 +50,7 @@ class Lease:
         if not self._ended and time.monotonic() >= self._confirmed + self.ttl_s:
             self.lose()
         if self.lost.is_set() or self._ended:
-            raise LeaseLost(f"lease {self.id} ended: its keys are deleted and its locks are passed on", "lease_lost")
+            raise LeaseLost(f"lease {self.id} ended: its keys are deleted and its locks are released", "lease_lost")
 
     def keep_alive(self) -> None:
         """Renew the lease in the background until it is revoked or lost."""
@@ -125,7 +125,7 @@ class Lease:
             try:
                 call()
             except Exception as error:  # the remaining callbacks must still run
-                context = {"message": f"{call!r}, called because lease {self.id} is lost, failed", "exception": error}
+                context = {"message": f"callback {call!r} failed after lease {self.id} was lost", "exception": error}
                 asyncio.get_running_loop().call_exception_handler(context)
 
     async def __aenter__(self: L) -> L:

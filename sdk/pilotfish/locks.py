@@ -47,7 +47,7 @@ class Lock:
 
     async def __aenter__(self) -> Held:
         if self._held is not None:
-            raise RuntimeError(f"the lock {self.name!r} is entered already: another claim needs another object")
+            raise RuntimeError(f"the lock {self.name!r} is entered already: create a separate lock object for each acquisition")
         self._held = await self.acquire()
         return self._held
 

@@ -23,7 +23,7 @@ class Portal:
 
     def _running(self) -> asyncio.AbstractEventLoop:
         if self.is_anothers:
-            raise RuntimeError("this Sidecar was used before a fork: make one in each process")
+            raise RuntimeError("this Sidecar was used before a fork: create one in each process")
         with self._starting:
             if self._loop is None:
                 self._process = os.getpid()
@@ -46,12 +46,12 @@ class Portal:
             raise
         if threading.current_thread() is self._thread:
             work.close()
-            raise RuntimeError("a callback of the Sidecar's own may not wait for it: hand the work to another thread")
+            raise RuntimeError("a Sidecar callback must not block on the same Sidecar: hand the work to another thread")
         future = asyncio.run_coroutine_threadsafe(work, loop)
         try:
             return future.result()
         except CancelledError:
-            raise RuntimeError("the Sidecar was closed meanwhile") from None
+            raise RuntimeError("the Sidecar was closed during the call") from None
         except BaseException:
             future.cancel()
             raise

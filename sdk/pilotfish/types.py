@@ -28,7 +28,7 @@ def octets(value: Octets) -> bytes:
 def each_octets(values: Iterable[Octets]) -> list[bytes]:
     """Convert each value to bytes. Raises TypeError if given a single value instead of a collection."""
     if isinstance(values, str | bytes):
-        raise TypeError(f"found {values!r}, expected a list of such")
+        raise TypeError(f"found {values!r}, expected a list")
     return [octets(value) for value in values]
 
 
@@ -50,7 +50,7 @@ def from_json(fields: dict[str, Any], name: str) -> bytes:
 def tag_names(tags: Iterable[str]) -> tuple[str, ...]:
     """Validate tags. Raises TypeError for a bare string and ValueError for a tag with a comma."""
     if isinstance(tags, str):
-        raise TypeError(f"tags: found the text {tags!r}, expected a list of texts")
+        raise TypeError(f"tags: found the string {tags!r}, expected a list of strings")
     found = tuple(tags)
     if any("," in tag for tag in found):
         raise ValueError(f"tags: found {found!r}, expected them without commas")

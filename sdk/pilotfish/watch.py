@@ -26,7 +26,7 @@ async def server_sent(response: aiohttp.ClientResponse) -> AsyncGenerator[tuple[
     async for piece in response.content.iter_any():
         *lines, rest = (rest + piece).split(b"\n")
         if len(rest) > LINE_BYTES_MAX:
-            raise SidecarError("the agent's stream has a line without an end", "bad_answer")
+            raise SidecarError("the agent's stream has an unterminated line", "bad_answer")
         for line in lines:
             text = line.decode().rstrip("\r")
             name, _, value = text.partition(":")
@@ -144,7 +144,7 @@ class Watch:
     def _refuse(self, event: str, data: str) -> None:
         if event == "compacted":
             fields = json.loads(data)
-            text = f"changes after revision {self.revision} are not kept any more: read the range, then watch after that revision"
+            text = f"changes after revision {self.revision} are no longer kept: read the range, then watch after that revision"
             raise Compacted(text, int(fields["oldest"]), int(fields["revision"]))
 
     async def _read_revision(self) -> None:

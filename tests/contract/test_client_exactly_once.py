@@ -122,7 +122,7 @@ def test_a_command_that_nobody_took_in_time_certainly_had_no_effect(state: State
         async with client(state, timeout_s=0.3) as sidecar:
             await sidecar.kv.put("a", "1")
             state.service.refuse = "timeout"
-            with pytest.raises(Unavailable, match="nobody took it in time"):
+            with pytest.raises(Unavailable, match="not accepted in time"):
                 await sidecar.kv.put("a", "2")
 
     run(test)

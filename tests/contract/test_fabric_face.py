@@ -131,7 +131,7 @@ def test_an_invalidation_reaches_the_other_once_and_is_acknowledged(net: Any) ->
             assert len(seen) == 1 and result.context
             with pytest.raises(ValueError, match="context"):
                 await a.invalidate_and_wait("all", b"", b"", True, 1.0, "?")
-            with pytest.raises(ValueError, match="octets"):
+            with pytest.raises(ValueError, match="bytes"):
                 a.invalidate("tag", b"", b"t" * 5000, True)
 
     asyncio.run(run())

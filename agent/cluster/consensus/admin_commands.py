@@ -21,8 +21,8 @@ LEADER_S: Final = 5.0
 """For so long a leader is waited for,"""
 AGAIN_S: Final = 0.2
 """and looked for so often."""
-NO_LEADER: Final = "the group has no leader that this agent knows: see `pilotfish consensus status`"
-CHANGED: Final = "the leader has just changed; ask again"
+NO_LEADER: Final = "this agent knows of no leader: see `pilotfish consensus status`"
+CHANGED: Final = "the leader has just changed; try again"
 
 
 class Answer(Protocol):
@@ -51,7 +51,7 @@ class AdminCommands:
         """Have it done; what comes with the answer. Raises OrderError, TimeoutError."""
         service = self._service
         if service.off:
-            raise AdminCommandError(f"this agent takes no part in the group: {service.off}")
+            raise AdminCommandError(f"this agent is not participating in the group: {service.off}")
         end_at = self._loop.time() + LEADER_S
         problem, detail = await self._give(what, name, pinned)
         while problem in (NO_LEADER, CHANGED) and self._loop.time() < end_at:
@@ -89,7 +89,7 @@ class AdminCommands:
         if member is None or member.host.broken:
             raise AdminCommandError("this agent holds no state")
         if member.host.mode == BYZANTINE:
-            raise AdminCommandError("in a Byzantine epoch snapshots are taken by all at the same place, and at no other")
+            raise AdminCommandError("in a Byzantine epoch, snapshots are taken only at checkpoints shared by all members")
         future: asyncio.Future[tuple[str, int]] = self._loop.create_future()
         member.snapshots.take(lambda reason, index: None if future.done() else future.set_result((reason, index)))
         async with asyncio.timeout(WAIT_S * 6):
@@ -105,7 +105,7 @@ class AdminCommands:
             return
         ticket, host = message.ticket, self._service.host()
         if message.what == "mode" and host is not None and host.mode == BYZANTINE:
-            self._answer(name, ticket, "a Byzantine epoch is in force: say it at each voter", b"")
+            self._answer(name, ticket, "a Byzantine epoch is active: run the command on each voter", b"")
         else:
             self._obey(message, lambda problem, detail=b"": self._answer(name, ticket, problem, detail))
 
@@ -133,14 +133,14 @@ class AdminCommands:
             answer("", msgspec.json.encode(modes.chooser.status()))
             return
         if host.mode == BYZANTINE and what != "transfer":
-            answer("a Byzantine epoch keeps its members: go over to another mode first (`pilotfish consensus mode`)")
+            answer("membership is fixed during a Byzantine epoch: switch to another mode first (`pilotfish consensus mode`)")
             return
         try:
             if what == "transfer":
                 host.transfer(_voter(host.members, name) if name else 0, lambda reason, index: answer(_refused(reason)))
                 return
             if what not in ("add", "remove"):
-                raise AdminCommandError(f"this version knows no order {what!r}")
+                raise AdminCommandError(f"this version does not support the command {what!r}")
             members = _added(host, self._seen(), name) if what == "add" else _removed(host, name)
         except AdminCommandError as error:
             answer(str(error))
@@ -153,19 +153,19 @@ class AdminCommands:
     def stop(self) -> None:
         for future in self._waiting.values():
             if not future.done():
-                future.set_result(("the agent stops", b""))
+                future.set_result(("the agent is shutting down", b""))
 
 
 def _refused(reason: str) -> str:
     if reason == "pending_change":
-        return "another change of the members is under way; ask again when `pilotfish consensus members` shows it done"
+        return "another membership change is in progress; retry when `pilotfish consensus members` shows it has finished"
     return f"the leader refused: {reason}" if reason else ""
 
 
 def _id(members: Members, name: str) -> int:
     found = [peer.id for peer in members.peers if peer.name == name]
     if not found:
-        raise AdminCommandError(f"{name!r} is no member of the group")
+        raise AdminCommandError(f"{name!r} is not a member of the group")
     return found[0]
 
 
@@ -181,7 +181,7 @@ def _removed(host: Host, name: str) -> Members:
     member = _id(members, name)
     voters = tuple(voter for voter in members.voters if voter != member)
     if not voters:
-        raise AdminCommandError(f"{name!r} is the only voter; a group cannot be without one")
+        raise AdminCommandError(f"{name!r} is the only voter; a group needs at least one")
     return replace(
         members,
         voters=voters,
@@ -198,7 +198,7 @@ def _added(host: Host, seen: dict[str, ObservedMember], name: str) -> Members:
         raise AdminCommandError(f"{name!r} is a voter already")
     row = seen.get(name)
     if row is None or not row.alive or not row.seat.member or row.seat.wants != VOTER:
-        raise AdminCommandError(f"{name!r} is no agent that is there and may vote (consensus.role: voter)")
+        raise AdminCommandError(f"{name!r} is not a live agent that is eligible to vote (consensus.role: voter)")
     member = row.seat.member
     peers = {peer.id: peer for peer in members.peers}
     peers[member] = peer_of(row, peers.get(member))

@@ -29,7 +29,7 @@ class Advertiser:
             groups.setdefault(life.group_id, []).append(service.name)
         if len(groups) > 1 and self.groups <= 1:
             service.log.error("consensus_split", groups={f"{group:x}": names for group, names in groups.items()})
-            service.tell("consensus", f"{len(groups)} groups of the name {service.config.group} are there")
+            service.tell("consensus", f"found {len(groups)} groups named {service.config.group}")
         self.groups = len(groups)
         group_id = life.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
         service.leader_seat = leader_of(seen, group_id) if group_id else ""

@@ -59,7 +59,7 @@ class Bootstrap:
         self.voters: Set = ()
         self.ballot = 0
         self.promised = False
-        self.why = "nobody has been looked at"
+        self.why = "no agents have been checked yet"
         """For people: what it waits for."""
         self._since = 0.0
 
@@ -90,11 +90,11 @@ class Bootstrap:
         if ballot != self.ballot:
             self.voters, self.floor, self.ballot, self._since = voters, floor, ballot, now
         if now - self._since < self._settle_s:
-            self.why = f"{len(voters)} agents are there; whether they stay is waited for"
+            self.why = f"found {len(voters)} agents; waiting for membership to stabilize"
             return "wait"
         missing = [name for name, _ in voters if name != self._name and others[name].ballot != ballot]
         if missing:
-            self.why = f"{', '.join(missing)} would found it with others, so far"
+            self.why = f"{', '.join(missing)} currently propose different bootstrap members"
             return "wait"
         return "promise"
 
@@ -104,16 +104,16 @@ class Bootstrap:
         if self._names:
             missing = [name for name in self._names if name not in able]
             if missing:
-                self.why = f"{', '.join(missing)} of `bootstrap` are not there, or are configured otherwise"
+                self.why = f"{', '.join(missing)} in `bootstrap` are missing or configured differently"
                 return ()
             chosen = list(self._names)
         else:
             if len(able) < self._expect:
-                self.why = f"{len(able)} agents with bootstrap_expect {self._expect} are there"
+                self.why = f"found {len(able)} agents with bootstrap_expect {self._expect}"
                 return ()
             chosen = sorted(able)[: self._expect]
             if self._name not in chosen:
-                self.why = f"{', '.join(chosen)} found the group; this agent joins it"
+                self.why = f"{', '.join(chosen)} bootstrap the group; this agent joins it"
                 return ()
         return tuple((name, able[name]) for name in chosen)
 

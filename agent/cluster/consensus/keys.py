@@ -31,10 +31,10 @@ def kept_key(folder: Path, log: Logger) -> bytes:
         return _made(folder)
     if len(key) != KEY_BYTES:
         raise MemberStateError(
-            f"{path}: found {len(key)} octets, expected {KEY_BYTES}: put it back, or move the whole folder away; the agent then joins anew"
+            f"{path}: found {len(key)} bytes, expected {KEY_BYTES}: restore it, or move the whole directory away to rejoin as a new member"
         )
     if mode & 0o077:
-        log.warning("consensus_key_readable", file=str(path), mode=f"{mode:o}", text="others can read it: expected mode 600")
+        log.warning("consensus_key_readable", file=str(path), mode=f"{mode:o}", text="readable by other users: expected mode 600")
     return key
 
 
@@ -55,7 +55,7 @@ def keys_of(me: int, own: bytes) -> Callable[[EpochState], Keys]:
         keys = Ed25519Keys(own, {peer.id: peer.key for peer in state.members.peers if peer.key})
         mine = next((peer.key for peer in state.members.peers if peer.id == me), b"")
         if mine and mine != keys.public:
-            raise ValueError(f"the group knows another key of this agent than that of its {FILE}: it cannot take part in a Byzantine epoch")
+            raise ValueError(f"the group's key for this agent does not match its {FILE}: it cannot participate in a Byzantine epoch")
         return Keys(keys.sign, keys.verify)
 
     return found

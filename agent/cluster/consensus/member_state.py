@@ -53,13 +53,13 @@ def read(folder: Path) -> MemberState | None:
     except FileNotFoundError:
         if (folder / WAL).is_dir() and any((folder / WAL).iterdir()):
             raise MemberStateError(
-                f"{path}: is gone, and there is a log beside it: put it back, or move the whole folder away; the agent then joins anew"
+                f"{path}: is missing, but a log exists: restore it, or move the whole directory away to rejoin as a new member"
             ) from None
         return None
     try:
         return msgspec.json.decode(content, type=MemberState)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise MemberStateError(f"{path}: {error}; put it back, or move the whole folder away: the agent then joins anew") from None
+        raise MemberStateError(f"{path}: {error}; restore it, or move the whole directory away to rejoin as a new member") from None
 
 
 def write(folder: Path, standing: MemberState) -> None:

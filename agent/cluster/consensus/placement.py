@@ -106,7 +106,9 @@ def _given_up(view: View, wish: VoterPolicy) -> Plan | None:
     """A change waits for a learner to catch up that is not there any more."""
     for member in view.members.target:
         if member in view.members.learners and (view.gone_s(member) > wish.replace_after_s or view.leaving(member)):
-            return _plan(view, set(view.members.voters), drop={member}, why=f"{_name(view, member)} was to vote and is gone")
+            return _plan(
+                view, set(view.members.voters), drop={member}, why=f"{_name(view, member)} disappeared before its promotion to voter"
+            )
     return None
 
 
@@ -116,7 +118,7 @@ def _gone_learners(view: View, wish: VoterPolicy) -> Plan | None:
         gone_s = view.gone_s(learner)
         unwanted = row is not None and row.alive and row.seat.member == learner and row.seat.wants not in (LEARNER, VOTER)
         if gone_s == FOR_GOOD_S or gone_s > wish.replace_after_s or view.leaving(learner) or unwanted:
-            return _plan(view, set(view.members.voters), drop={learner}, why=f"{_name(view, learner)} holds the state no more")
+            return _plan(view, set(view.members.voters), drop={learner}, why=f"{_name(view, learner)} no longer replicates the state")
     return None
 
 
@@ -184,7 +186,7 @@ def _too_many(view: View, wish: VoterPolicy) -> Plan | None:
         return None
     zones = Counter(view.peers[voter].zone for voter in voters)
     going = max(voters - {view.me}, key=lambda voter: (zones[view.peers[voter].zone], -view.peers[voter].priority, _name(view, voter)))
-    return _checked(view, voters - {going}, f"{len(voters)} voters, {wish.voters} wanted: {_name(view, going)} stands back")
+    return _checked(view, voters - {going}, f"{len(voters)} voters, {wish.voters} wanted: {_name(view, going)} is demoted")
 
 
 def _zones(view: View, wish: VoterPolicy) -> Plan | None:

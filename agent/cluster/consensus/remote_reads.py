@@ -107,4 +107,4 @@ class RemoteReader:
 
 
 def _nobody(question: bytes) -> bytes:
-    raise ValueError("nothing here answers questions")
+    raise ValueError("this agent does not serve remote reads")

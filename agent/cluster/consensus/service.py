@@ -274,7 +274,7 @@ class Consensus(GroupState):
 
     async def _begin_again(self, member: Membership) -> None:
         """The group goes on without the member that this agent was: as another, it may come in again."""
-        self.tell("consensus", "is no member any more, and asks to be let in as a new one")
+        self.tell("consensus", "is no longer a member and is asking to rejoin")
         self.log.info("consensus_removed", member=member.host.me)
         self.post.detach()
         self.modes.detach()

@@ -23,9 +23,9 @@ def problems(config: ConsensusConfig, cluster: ClusterConfig | None, member: str
     elif config.bind == cluster.bind and not config.bind.endswith(":0"):
         found.append(("bind", f"found {config.bind}, which is cluster.bind's"))
     if config.role != "client" and not config.data and not config.memory:
-        found.append(("data", "expected a folder, or memory: true where nothing may be kept"))
+        found.append(("data", "expected a directory, or memory: true to run without persistence"))
     if config.data and config.memory:
-        found.append(("memory", "found beside data, expected one of them"))
+        found.append(("memory", "is set together with data, expected only one of them"))
     found.extend(_founding(config, member))
     timing = config.timing
     if timing.heartbeat <= 0:
@@ -73,10 +73,10 @@ def _hierarchy(config: ConsensusConfig, found_in: HierarchyConfig, cluster: Clus
 def _founding(config: ConsensusConfig, member: str) -> list[tuple[str, str]]:
     found = []
     if config.bootstrap and config.bootstrap_expect:
-        found.append(("bootstrap_expect", "found beside bootstrap, expected one of them"))
+        found.append(("bootstrap_expect", "is set together with bootstrap, expected only one of them"))
     if config.role != "voter" and (config.bootstrap or config.bootstrap_expect):
         name = "bootstrap" if config.bootstrap else "bootstrap_expect"
-        found.append((name, f"is set, but role is {config.role}: who founds a group is a voter of it"))
+        found.append((name, f"is set, but role is {config.role}: only voters can bootstrap a group"))
     if len(config.bootstrap) > BOOTSTRAP_MAX:
         found.append(("bootstrap", f"found {len(config.bootstrap)} names, expected at most {BOOTSTRAP_MAX}"))
     if len(set(config.bootstrap)) != len(config.bootstrap):

@@ -21,7 +21,7 @@ AGAIN_S: Final = 0.25
 """and looked for so often."""
 RELAYS_MAX: Final = 256
 NO_LEADER: Final = "no region leads the global group, or it cannot be reached: see `pilotfish consensus regions`"
-CHANGED: Final = "the leading region has just changed; ask again"
+CHANGED: Final = "the leading region has just changed; try again"
 
 Answer = Callable[[str], None]
 """Hears "" or what is wrong."""
@@ -114,7 +114,7 @@ class RegionCommands:
             elif order.what == "remove":
                 wanted = removed(members, order.region)
             else:
-                raise RegionCommandError(f"{order.what!r} is no order")
+                raise RegionCommandError(f"unknown command {order.what!r}")
         except RegionCommandError as error:
             answer(str(error))
             return
@@ -127,24 +127,22 @@ class RegionCommands:
         doors = shared.doors.get(region, {})
         member = member_of(doors)
         if not member:
-            raise RegionCommandError(
-                f"no agents of a region {region!r} are seen, or not all of them say the same: is consensus.hierarchy set there?"
-            )
+            raise RegionCommandError(f"no agents of region {region!r} are visible, or they disagree: is consensus.hierarchy set there?")
         part = shared.part
         groups = {door.group_id for door in doors.values() if door.group_id}
         if part is None or groups - {part.group}:
-            raise RegionCommandError(f"{region!r} is of another global group: give its agents empty folders, and they join this one")
+            raise RegionCommandError(f"{region!r} belongs to another global group: give its agents empty data directories to join this one")
         return added(members, region, member)
 
     def stop(self) -> None:
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():
-            answer("the agent stops")
+            answer("the agent is shutting down")
 
 
 def _refused(reason: str) -> str:
     if reason == "pending_change":
-        return "another change of the regions is under way; ask again when `pilotfish consensus regions` shows it done"
+        return "another region change is in progress; retry when `pilotfish consensus regions` shows it has finished"
     if reason in ("not_leader", "transferring"):
         return CHANGED
     return f"the leading region refused: {reason}" if reason else ""
@@ -153,7 +151,7 @@ def _refused(reason: str) -> str:
 def _id(members: Members, region: str) -> int:
     found = [peer.id for peer in members.peers if peer.name == region]
     if not found:
-        raise RegionCommandError(f"{region!r} is no member of the global group")
+        raise RegionCommandError(f"{region!r} is not a member of the global group")
     return found[0]
 
 
@@ -178,7 +176,7 @@ def removed(members: Members, region: str) -> Members:
     gone = _id(members, region)
     voters = tuple(voter for voter in members.voters if voter != gone)
     if not voters:
-        raise RegionCommandError(f"{region!r} is the only member; a group cannot be without one")
+        raise RegionCommandError(f"{region!r} is the only member; a group needs at least one")
     return replace(
         members,
         voters=voters,

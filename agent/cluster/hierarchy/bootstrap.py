@@ -63,7 +63,7 @@ class GlobalBootstrap:
                 self.why = ""
                 return None
             # Its log was begun anew from what was left of the old one, and may lack what the member had promised.
-            self.why = "the region's group was recovered, and is another member: let it in (`pilotfish consensus regions add`)"
+            self.why = "the region's group was recovered and counts as a new member: add it (`pilotfish consensus regions add`)"
             return Found(home, Members(), part.group, home, True)
         wish = self._wished(home, regions)
         if wish is None or self._wish is None or wish != self._wish:
@@ -78,18 +78,18 @@ class GlobalBootstrap:
         if members is not None:
             group = id_of(self._cluster, self._group, members)
             if not groups or group in groups:
-                self.why = f"{', '.join(self._regions)} are there; whether they stay is waited for"
+                self.why = f"found {', '.join(self._regions)}; waiting for membership to stabilize"
                 return Found(home, members, group, home)
         if len(groups) > 1:
-            self.why = f"regions are of {len(groups)} global groups: {', '.join(f'{group:x}' for group in sorted(groups))}"
+            self.why = f"regions belong to {len(groups)} global groups: {', '.join(f'{group:x}' for group in sorted(groups))}"
         elif groups:
-            self.why = f"there is a global group already: let this region in (`pilotfish consensus regions add {self._region}`)"
+            self.why = f"a global group already exists: add this region (`pilotfish consensus regions add {self._region}`)"
             return Found(home, Members(), groups.pop(), home)
         return None
 
     def _members(self, home: int, regions: Regions) -> Members | None:
         if self._region not in self._regions:
-            self.why = "no global group is there yet, and this region founds none (consensus.hierarchy.regions)"
+            self.why = "no global group exists yet, and this region is not configured to create one (consensus.hierarchy.regions)"
             return None
         found = {self._region: home}
         for region in self._regions:
@@ -97,7 +97,7 @@ class GlobalBootstrap:
                 found[region] = member_of(regions.get(region, {}))
         missing = [region for region, member in found.items() if not member]
         if missing:
-            self.why = f"{', '.join(missing)} of `regions` are not seen, or have no group of their own yet"
+            self.why = f"{', '.join(missing)} in `regions` are not visible, or have no regional group yet"
             return None
         peers = tuple(sorted((Peer(member, region, "", region) for region, member in found.items()), key=lambda peer: peer.id))
         return Members(voters=tuple(peer.id for peer in peers), peers=peers)

@@ -35,7 +35,7 @@ class _Decided(Job):
         self._tell("the region has changed its global group meanwhile" if outcome.error else "")
 
     def fail(self, reason: str, leader: int) -> None:
-        self._tell(f"the region's group refused: {reason}; ask again")
+        self._tell(f"the region's group refused: {reason}; try again")
 
     def _tell(self, problem: str) -> None:
         if not self._future.done():
@@ -46,9 +46,9 @@ async def regroup(shared: GlobalState, what: str) -> None:
     """`recover`: begin anew with this region alone; `join`: be ready to be let in elsewhere. Raises OrderError."""
     host, part, consensus = shared.consensus.host(), shared.part, shared.consensus
     if host is None or part is None or not host.leads:
-        raise RegionCommandError(f"say it at the agent that leads this region: {consensus.leader_name() or 'nobody does now'}")
+        raise RegionCommandError(f"run the command on the agent that leads this region: {consensus.leader_name() or 'nobody does now'}")
     if not part.me or part.home != consensus.life.group_id:
-        raise RegionCommandError("this region is of no global group: there is nothing to recover")
+        raise RegionCommandError("this region is not in a global group: there is nothing to recover")
     if shared.without_s() <= shared.config.timing.election:
         raise RegionCommandError("a region leads the global group, or did a moment ago: `add` and `remove` change its regions")
     me = draw_id()
@@ -59,7 +59,7 @@ async def regroup(shared: GlobalState, what: str) -> None:
     else:
         groups = groups_of(shared.doors) - {part.group}
         if len(groups) != 1:
-            raise RegionCommandError(f"{len(groups)} other global groups are seen, expected one: another region is to `recover` first")
+            raise RegionCommandError(f"found {len(groups)} other global groups, expected one: run `recover` in another region first")
         group = groups.pop()
     command = encode_command(Regroup(me, members, group, consensus.life.group_id))
     future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -68,5 +68,5 @@ async def regroup(shared: GlobalState, what: str) -> None:
     if problem:
         raise RegionCommandError(problem)
     consensus.tell(
-        "consensus", f"region {shared.region} begins the global group anew" if members.voters else "this region waits to be let in"
+        "consensus", f"region {shared.region} recreates the global group" if members.voters else "this region is waiting to be added"
     )

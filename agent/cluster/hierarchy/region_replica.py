@@ -199,7 +199,7 @@ class RegionReplica:
             job.fail("unknown", 0)
         wishes, self._wishes = self._wishes, {}
         for answer in wishes.values():
-            answer("the region's leader has just changed; ask again")
+            answer("the region's leader has just changed; try again")
 
     # -- turns
 

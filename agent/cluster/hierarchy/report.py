@@ -30,7 +30,7 @@ def reason(shared: GlobalState, leader: int) -> str:
     if leader or shared.client_only:
         return ""
     if part is None or not part.me:
-        return "the region's leader has not written down who founds the global group"
+        return "the region's leader has not recorded which regions bootstrap the global group"
     return "no region leads: this one is cut off, or a majority of the regions is gone"
 
 

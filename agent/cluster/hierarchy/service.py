@@ -225,7 +225,7 @@ class Hierarchy(GlobalState):
     def _on_broken(self, why: str) -> None:
         """The core is in a state that is not understood: it ends with this leader's term."""
         self.log.error("global_stopped", text=why)
-        self.consensus.tell("consensus", "the global group's core has stopped here; another agent is to lead the region")
+        self.consensus.tell("consensus", "the global replica has stopped here; another agent must lead the region")
         self._end_seat()
         host = self.consensus.host()
         if host is not None and host.leads:

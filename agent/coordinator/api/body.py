@@ -13,7 +13,7 @@ from agent.runtime.api.errors import NO, ApiError
 
 T = TypeVar("T", bound=Struct)
 MISFIT: Final = re.compile(r"Expected `(float|int)`(?:, got `str`| ([<>]=?) ([0-9.e+-]+)) - at `\$\.(.+)`")
-WANTED: Final = {"float": "a number (a length of time may be written as 10s, a share as 20%)", "int": "a whole number"}
+WANTED: Final = {"float": "a number (a duration may be written as 10s, a fraction as 20%)", "int": "a whole number"}
 BOUNDS: Final = {"<=": "at most", ">=": "at least", "<": "less than", ">": "more than"}
 
 
@@ -21,7 +21,7 @@ def check_edition(request: web.Request, policy: Struct | None) -> None:
     """Raises ApiError (412) where the request names another policy than there is now. With what keeps others from changing it."""
     read = request.headers.get("If-Match")
     if read is not None and (policy is None or read != edition(policy)):
-        raise ApiError(412, "changed", "somebody has changed the policy since it was read", NO)
+        raise ApiError(412, "changed", "the policy has changed since it was read", NO)
 
 
 async def read_body(request: web.Request, kind: type[T]) -> T:

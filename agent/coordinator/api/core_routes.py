@@ -62,8 +62,11 @@ class CoreRoutes:
         self._coordinator = coordinator
 
     def routes(self) -> Iterable[Route]:
-        audited = {"after": "records after this number; the latest ones where absent", "limit": f"at most so many, {RECORDS_DEFAULT}"}
-        events = {"recent": "so many of the latest events first"}
+        audited = {
+            "after": "records after this number (default: the latest records)",
+            "limit": (f"maximum number of results (default: {RECORDS_DEFAULT})"),
+        }
+        events = {"recent": "number of recent events to replay first"}
         return (
             Route("GET", "/healthz", "anyone", self.healthz, operation("The process is alive", {200: "Alive"}), True),
             Route(
@@ -71,14 +74,23 @@ class CoreRoutes:
                 "/readyz",
                 "anyone",
                 self.readyz,
-                operation("A replica leads, and this one knows it", {200: "Readiness", 503: "Readiness"}),
+                operation("Readiness: this replica knows the leader", {200: "Readiness", 503: "Readiness"}),
                 True,
             ),
             Route("GET", "/v1/openapi.json", "anyone", self.openapi, operation("This document", {200: "OpenApi"}), True),
-            Route("GET", "/v1/status", "viewer", self.status, operation("This replica, the others, who leads", {200: "Status"}), True),
-            Route("GET", "/v1/events", "viewer", self.events, operation("What happens, as it does", {200: "text/event-stream"}, events)),
+            Route(
+                "GET",
+                "/v1/status",
+                "viewer",
+                self.status,
+                operation("Status of the replicas and the current leader", {200: "Status"}),
+                True,
+            ),
+            Route("GET", "/v1/events", "viewer", self.events, operation("Stream events", {200: "text/event-stream"}, events)),
             Route("GET", "/v1/audit", "viewer", self.audit, operation("The audit log", {200: "AuditPage", 400: "ApiError"}, audited), True),
-            Route("POST", "/v1/leader/resign", "operator", self.resign, operation("Let another replica lead", {202: "Resigned"})),
+            Route(
+                "POST", "/v1/leader/resign", "operator", self.resign, operation("Transfer leadership to another replica", {202: "Resigned"})
+            ),
         )
 
     async def healthz(self, request: web.Request) -> web.Response:
@@ -98,7 +110,7 @@ class CoreRoutes:
     async def events(self, request: web.Request) -> web.StreamResponse:
         ring = self._coordinator.events
         if ring.is_full:
-            raise ApiError(429, "too_many_streams", f"{ring.readers} readers are there already")
+            raise ApiError(429, "too_many_streams", f"the limit of {ring.readers} readers is reached")
         return await ring.stream(request)
 
     async def audit(self, request: web.Request) -> web.Response:

@@ -12,12 +12,12 @@ COMMON: Final[dict[str, Schema]] = {
     "ApiError": {**fields(error=TEXT, detail=TEXT, applied_=one_of("no", "unknown")), "additionalProperties": True},
 }
 _REFUSALS: Final = {
-    "401": "Who asks is not known",
-    "403": "Who asks may not, or a page of another site does",
-    "421": "The Host is not ours",
+    "401": "The caller is not authenticated",
+    "403": "The caller lacks permission, or the request is cross-site",
+    "421": "The Host header is not allowed",
     "429": "Too many wrong tokens, or too many streams",
-    "503": "No replica leads now, or the storage does not answer; nothing was done",
-    "504": "Whether it was done is not known",
+    "503": "There is no leader, or the store is unavailable; nothing was changed",
+    "504": "The outcome is unknown",
 }
 _WORDS: Final = re.compile(r"[^A-Za-z0-9]+")
 _PATTERN: Final = re.compile(r"\{(\w+):[^{}]*\}")

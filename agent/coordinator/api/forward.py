@@ -64,12 +64,12 @@ class Forwarder:
             return None
         text, _, mac = given.partition(".")
         if not self._secret() or not hmac.compare_digest(self._mac(text).encode(), _octets(mac)):
-            raise ApiError(401, "unauthenticated", f"{HEADER} is not of a replica of this coordinator")
+            raise ApiError(401, "unauthenticated", f"{HEADER} was not issued by a replica of this coordinator")
         word = msgspec.json.decode(base64.urlsafe_b64decode(text), type=CallerAssertion)
         if abs(self._wall() - word.at) > AGE_S_MAX:
             raise ApiError(401, "unauthenticated", f"{HEADER} is {self._wall() - word.at:.0f} s old: do the replicas' clocks agree?")
         if (word.method, word.target, word.body) != (request.method, request.path_qs, _digest(await request.read())):
-            raise ApiError(401, "unauthenticated", f"{HEADER} is of another request")
+            raise ApiError(401, "unauthenticated", f"{HEADER} belongs to another request")
         return Caller(word.name, word.role, word.by)
 
     def _mac(self, text: str) -> str:
@@ -105,10 +105,10 @@ class Forwarder:
                 await response.write_eof()
                 return response
         except aiohttp.ClientConnectorError as error:
-            raise no_leader(f"{leader.id} leads, and does not answer at {leader.address}: {error.strerror}") from None
+            raise no_leader(f"the leader {leader.id} does not respond at {leader.address}: {error.strerror}") from None
         except (aiohttp.ClientError, TimeoutError) as error:
             if response is None:
-                text = f"{leader.id}, which leads, gave no answer: {type(error).__name__}"
+                text = f"the leader {leader.id} did not respond: {type(error).__name__}"
                 raise (no_leader(text) if request.method == "GET" else ApiError(504, "no_answer", text, UNKNOWN)) from None
             if request.transport is not None:
                 request.transport.abort()  # so that half an answer is not taken for a whole one
@@ -117,7 +117,7 @@ class Forwarder:
 
 def no_leader(text: str) -> ApiError:
     """503: it was not done, and may be asked again soon."""
-    return ApiError(503, "no_leader", f"{text}; another does so within 10 s", NO)
+    return ApiError(503, "no_leader", f"{text}; another replica takes over within 10 s", NO)
 
 
 def _octets(text: str) -> bytes:

@@ -79,7 +79,7 @@ class Api:
             request[CALLER] = who
             if not route.anywhere and not self._leads():
                 if vouched is not None:
-                    raise no_leader("this replica leads no more")
+                    raise no_leader("this replica is no longer the leader")
                 return await self._forwarder.forward(request, who, self._leader())
             if route.method == "GET" or who.role == "agent":
                 return await route.handler(request)
@@ -123,7 +123,7 @@ class Api:
             raise ApiError(421, "wrong_host", f"Host: found {request.host!r}, expected an address, localhost or one of coordinator.hosts")
         site = foreign_site(request.method, request.host, request.headers)
         if site:
-            raise ApiError(403, "foreign_origin", f"a request of another site ({site}) is not taken")
+            raise ApiError(403, "foreign_origin", f"cross-site requests ({site}) are not allowed")
 
 
 def of_store(error: StoreError) -> ApiError:
@@ -134,7 +134,7 @@ def of_store(error: StoreError) -> ApiError:
     if isinstance(error, OutcomeUnknown):
         return ApiError(504, "outcome_unknown", text, UNKNOWN)
     if isinstance(error, Conflict):
-        return ApiError(409, "conflict", f"{text}: somebody changed it meanwhile", NO)
+        return ApiError(409, "conflict", f"{text}: it was modified concurrently", NO)
     if isinstance(error, TermOver):
         return no_leader(text)
     if isinstance(error, TooLarge):

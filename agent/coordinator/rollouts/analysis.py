@@ -84,7 +84,7 @@ class CanaryAnalysis:
             return Look(hindrance="not every agent has the step yet")
         wanted = ALONE_REQUESTS if rollout.plan.shares()[0] == 1.0 and now - self.since < rollout.plan.step_for else BEGIN_REQUESTS
         if not rollout.share and self._seen.requests < wanted:
-            return Look(hindrance=f"{wanted} requests of {rollout.service} are counted first: {self._seen.requests} so far")
+            return Look(hindrance=f"collecting a baseline of {wanted} requests to {rollout.service}: {self._seen.requests} so far")
         if now > self.since:  # else they came before the step
             self._weigh(rollout, new, old, now - self.since >= rollout.plan.warm_s())
         slow_s = self._bounds_s[min(self._slow(), len(self._bounds_s)) - 1] if self.slow_from else 0.0

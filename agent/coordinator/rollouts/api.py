@@ -61,25 +61,25 @@ class RolloutRoutes:
 
     def routes(self) -> Iterable[Route]:
         """All of them."""
-        one = {"service": "whose requests go over"}
+        one = {"service": "the service whose traffic is shifted"}
         wrong = {400: "ApiError", 409: "ApiError"}
         act = f"One of {', '.join(ACTIONS)}"
         return (
-            Route("GET", "/v1/rollouts", "viewer", self.all, operation("Rollouts, also those that ended", {200: "Rollouts"})),
+            Route("GET", "/v1/rollouts", "viewer", self.all, operation("List rollouts, including finished ones", {200: "Rollouts"})),
             Route("GET", "/v1/rollouts/{service}", "viewer", self.show, operation("One", {200: "Rollout", 404: "ApiError"}, path=one)),
             Route(
                 "PUT",
                 "/v1/rollouts/{service}",
                 "operator",
                 self.start,
-                operation("Begin to send a service's requests to another one", {200: "Rollout", **wrong}, body="RolloutPlan", path=one),
+                operation("Start shifting a service's traffic to another service", {200: "Rollout", **wrong}, body="RolloutPlan", path=one),
             ),
             Route(
                 "POST",
                 "/v1/rollouts/{service}/{action}",
                 "operator",
                 self.act,
-                operation("Take it in hand", {200: "Rollout", 404: "ApiError", **wrong}, path={**one, "action": act}),
+                operation("Apply a manual action", {200: "Rollout", 404: "ApiError", **wrong}, path={**one, "action": act}),
             ),
             Route("GET", "/v1/restart", "viewer", self.restart, operation("The latest restart of agents", {200: "Restart"})),
             Route(
@@ -94,7 +94,7 @@ class RolloutRoutes:
                 "/v1/restart/{action}",
                 "operator",
                 self.act_on_restart,
-                operation("Take it in hand", {200: "Restart", **wrong}, path={"action": f"One of {', '.join(RESTART_ACTIONS)}"}),
+                operation("Apply a manual action", {200: "Restart", **wrong}, path={"action": f"One of {', '.join(RESTART_ACTIONS)}"}),
             ),
         )
 
@@ -127,7 +127,7 @@ class RolloutRoutes:
             elif action == "back":
                 await part.change(rollout, "back", 0.0, "back", "", who)
             elif action == "end":
-                await part.change(rollout, rollout.phase, 0.0, "ended", "the configuration decides again", who)
+                await part.change(rollout, rollout.phase, 0.0, "ended", "routing follows the configuration again", who)
             else:
                 phase: Phase = "paused" if action == "pause" else "running"
                 await part.change(rollout, phase, rollout.share, f"{action}d", "", who)

@@ -109,7 +109,7 @@ class RolloutsPart(Part):
     def _begins(self, rollout: Rollout, found: Look) -> tuple[Move, str]:
         """Before the first request goes over."""
         if not found.hindrance:
-            return "next", "both versions are there, and the old one's figures are known"
+            return "next", "both versions are available, and the baseline is measured"
         late = self.context.wall() - rollout.history[-1].at > rollout.plan.longest_s()  # since it began, or was resumed
         return ("pause" if late else "stay"), found.hindrance
 
@@ -156,18 +156,19 @@ class RolloutsPart(Part):
         known = self.rollouts.get(service)
         if known is not None and known.phase in ("running", "paused"):
             raise ApiError(
-                409, "conflict", f"{service}: a rollout to {known.plan.to} is {known.phase}: take it back or finish it first", NO
+                409, "conflict", f"{service}: a rollout to {known.plan.to} is {known.phase}: roll it back or finish it first", NO
             )
         if known is not None and known.share:  # the new one begins with none, and the old version would have all at once
             raise ApiError(
-                409, "conflict", f"{service}: {known.plan.to} has all requests since the last rollout: end that or take it back first", NO
+                409,
+                "conflict",
+                f"{service}: {known.plan.to} has received all requests since the last rollout: end it or roll it back first",
+                NO,
             )
         over = [one for one in self.rollouts.values() if one.phase in ("done", "back") and not one.share]
         full = known is None and len(self.rollouts) >= ROLLOUTS_MAX
         if full and not over:
-            raise ApiError(
-                409, "conflict", f"found {ROLLOUTS_MAX} rollouts, and that is the most there may be: end those that are done", NO
-            )
+            raise ApiError(409, "conflict", f"the limit of {ROLLOUTS_MAX} rollouts is reached: end the finished ones", NO)
         services = {name for record in self.context.fleet.agents.values() for name in (record.sections.get("services") or {})}
         wrong = [f"{name}: no agent reports a service of this name" for name in (service, plan.to) if name not in services]
         wrong += problems(plan)

@@ -26,7 +26,7 @@ def chosen(plan: RestartPlan, agents: Agents) -> dict[str, int]:
         and plan.zone in ("", record.zone)
     }
     if not found:
-        raise ValueError("found no agent that is alive and as the plan says")
+        raise ValueError("found no live agent that matches the plan")
     return found
 
 
@@ -92,7 +92,7 @@ def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: fl
     room = max(int(plan.at_once * len(of)), 1) - len(away) - missing
     ready = sorted((name for name in left if name in here), key=lambda name: (agents[name].region, agents[name].zone, name))
     following = ready[: max(room, 0)]  # a zone at a time, as far as it goes
-    why = f"{missing} agents are not ready by themselves: waiting for them" if missing and not away and not following else ""
+    why = f"{missing} agents are not ready for other reasons: waiting for them" if missing and not away and not following else ""
     for name in following:
         of[name] = agents[name].instance
         watch.told(name, now)

@@ -61,10 +61,12 @@ class ScalingRoutes:
         """All of them."""
         one, wrong = "/v1/scaling/{service}", {400: "ApiError", 404: "ApiError"}
         shown = {200: "Scaling", 404: "ApiError"}
-        changed = operation("Scale a service so", {200: "Scaling", 400: "ApiError", 412: "ApiError"}, body="ScalingPolicy", path=_PATH)
-        removed = operation("Leave a service's replicas alone", {200: "ScalingGone", 404: "ApiError"}, path=_PATH)
+        changed = operation(
+            "Set a service's scaling policy", {200: "Scaling", 400: "ApiError", 412: "ApiError"}, body="ScalingPolicy", path=_PATH
+        )
+        removed = operation("Stop scaling a service", {200: "ScalingGone", 404: "ApiError"}, path=_PATH)
         plan = operation("The next day's capacity, by the hour: low, expected, high", {200: "ScalingPlan", **wrong}, path=_PATH)
-        wake = operation("Give a service that has no replica its first one", {200: "Scaling", **wrong}, path=_PATH)
+        wake = operation("Scale a service up from zero replicas", {200: "Scaling", **wrong}, path=_PATH)
         return (
             Route("GET", "/v1/scaling", "viewer", self.all, operation("Services that are scaled", {200: "ScalingServices"})),
             Route("GET", one, "viewer", self.show, operation("A service: its policy, decisions and their reasons", shown, path=_PATH)),

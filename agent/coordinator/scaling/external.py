@@ -72,7 +72,7 @@ class _Metrics:
         if not items:
             return _status(404, "NotFound", f"no fresh decision of the coordinator for {wanted.get(LABEL, 'any service')}")
         if len(items) > 1:  # an HPA would take their sum
-            text = f"labelSelector: found none, expected such as {LABEL}={next(iter(found))}: there are {len(items)} services"
+            text = f"labelSelector: found none, expected a selector such as {LABEL}={next(iter(found))}: there are {len(items)} services"
             return _status(400, "BadRequest", text)
         return web.json_response({"kind": "ExternalMetricValueList", "apiVersion": VERSION, "metadata": {}, "items": items})
 
@@ -96,7 +96,7 @@ def selector(text: str) -> dict[str, str]:
     for term in text.split(",") if text.strip() else ():
         match = _TERM.fullmatch(term)
         if match is None:
-            raise ValueError(f"labelSelector: found {text[:200]!r}, expected such as {LABEL}=web")
+            raise ValueError(f"labelSelector: found {text[:200]!r}, expected a selector such as {LABEL}=web")
         found[match.group(1)] = match.group(2)
     return found
 

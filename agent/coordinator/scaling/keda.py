@@ -105,7 +105,7 @@ class Scaler:
         if self._names:
             shown = {name.decode() for name in context.auth_context().get("x509_common_name", ())}
             if not shown.intersection(self._names):
-                await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the certificate's common name is not one that is served")
+                await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the certificate's common name is not allowed")
 
     async def _standing(self, asked: Any, context: Any) -> ScalingStatus:
         """An error makes KEDA keep what there is, or go to the trigger's fallback."""

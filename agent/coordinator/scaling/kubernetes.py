@@ -36,7 +36,7 @@ class Scales:
 
     async def _call(self, method: str, scaled: Scaled, name: str, body: Any = None) -> dict[str, Any]:
         if not self._server:
-            raise KubernetesError("no Kubernetes API: this is no pod, and coordinator.scaling.kubernetes.server is not set")
+            raise KubernetesError("no Kubernetes API: not running in a pod, and coordinator.scaling.kubernetes.server is not set")
         path = f"/apis/apps/v1/namespaces/{scaled.namespace}/{scaled.kind}/{name}/scale"
         found: dict[str, Any] = await self._cluster.ask(method, path, body)
         if (
@@ -44,7 +44,7 @@ class Scales:
             or not isinstance(found.get("spec", {}).get("replicas", 0), int)
             or "name" not in found.get("metadata", {})
         ):
-            raise KubernetesError(f"{method} {path}: what came is no Scale")
+            raise KubernetesError(f"{method} {path}: the response is not a Scale object")
         return found
 
 

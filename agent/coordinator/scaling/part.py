@@ -128,7 +128,7 @@ class ScalingPart(Part):
                     name, lenient.read(entry.value, ScalingPolicy), standing, self.context.now(), self._may_train(found)
                 )
             except msgspec.MsgspecError as error:  # one service's, and no other's
-                self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it anew: {error}")
+                self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it again: {error}")
         return found
 
     async def _learn(self, keepers: list[Autoscaler], after: "asyncio.Task[None] | None" = None) -> None:
@@ -146,7 +146,7 @@ class ScalingPart(Part):
                         await asyncio.sleep(0)
                 keeper.stored()
             except (StoreError, msgspec.MsgspecError) as error:
-                self._trouble(keeper, f"goes on without what was known of its load: {error}")
+                self._trouble(keeper, f"continuing without its load history: {error}")
             keeper.learnt = True
             if self.keepers is not None and self.keepers.get(keeper.name) is keeper:
                 self._set_model(keeper.name, keeper.lifecycle)

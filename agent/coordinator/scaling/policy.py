@@ -75,7 +75,7 @@ def contradictions(policy: ScalingPolicy) -> list[tuple[str, str]]:
     if scaled is not None:
         names = {"namespace": scaled.namespace, "name": scaled.name, **{f"pools.{pool}": name for pool, name in scaled.pools.items()}}
         found += [
-            (f"kubernetes.{path}", f"found {name[:80]!r}, expected a name as Kubernetes has them")
+            (f"kubernetes.{path}", f"found {name[:80]!r}, expected a valid Kubernetes name")
             for path, name in names.items()
             if NAME.fullmatch(name) is None
         ]
@@ -83,5 +83,5 @@ def contradictions(policy: ScalingPolicy) -> list[tuple[str, str]]:
         if set(scaled.pools) != others:
             found.append(("kubernetes.pools", f"found {sorted(scaled.pools)}, expected those after the first: {sorted(others)}"))
     if policy.webhook and URL.fullmatch(policy.webhook) is None:
-        found.append(("webhook", f"found {policy.webhook[:80]!r}, expected an URL"))
+        found.append(("webhook", f"found {policy.webhook[:80]!r}, expected a URL"))
     return found

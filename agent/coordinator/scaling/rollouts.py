@@ -26,7 +26,7 @@ def floors(rollouts: Iterable[Rollout], count: Callable[[str], int]) -> dict[str
         service, to, share = rollout.service, rollout.plan.to, rollout.share
         coming = _coming(rollout)
         if coming:
-            found.setdefault(to, Floor(whole(count(service) * coming), f"up to {coming:.0%} of the requests of {service} are to come here"))
+            found.setdefault(to, Floor(whole(count(service) * coming), f"up to {coming:.0%} of the requests to {service} will shift here"))
         if share:
             found[service] = Floor(None, f"{to} has {share:.0%} of its requests, which may come back")
     return found

@@ -26,7 +26,7 @@ def secret_of(text: str) -> bytes:
     text = text.strip()
     secret = base64.b64decode(text.removeprefix(PREFIX), validate=True) if text.startswith(PREFIX) else text.encode()
     if len(secret) < 16:
-        raise ValueError(f"found a secret of {len(secret)} octets, expected at least 16")
+        raise ValueError(f"found a secret of {len(secret)} bytes, expected at least 16")
     return secret
 
 

@@ -55,33 +55,43 @@ class ShardRoutes:
         ) -> Route:
             return Route(method, path, role, handler, told)
 
-        key = {"key": "also say which slot this key is in, and whose it is"}
+        key = {"key": "also return this key's slot and owner"}
         wrong = {400: "ApiError", 404: "ApiError"}
         return (
-            one("GET", "/v1/shards", "viewer", self.sets, operation("Shard sets, and agents that are to own nothing", {200: "ShardSets"})),
+            one("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
             one("GET", "/v1/shards/{set}", "viewer", self.show, operation("A set", {200: "ShardSet", 404: "ApiError"}, key, path=_SET)),
-            one("GET", "/v1/shards/{set}/plan", "viewer", self.plan, operation("What is due now", {200: "ShardPlan", **wrong}, path=_SET)),
-            one("POST", "/v1/shards/{set}/plan", "operator", self.apply, operation("Do it", {200: "ShardPlan", **wrong}, path=_SET)),
+            one(
+                "GET",
+                "/v1/shards/{set}/plan",
+                "viewer",
+                self.plan,
+                operation("Pending shard moves", {200: "ShardPlan", **wrong}, path=_SET),
+            ),
+            one(
+                "POST", "/v1/shards/{set}/plan", "operator", self.apply, operation("Apply the plan", {200: "ShardPlan", **wrong}, path=_SET)
+            ),
             one(
                 "PUT",
                 "/v1/shards/{set}/policy",
                 "operator",
                 self.policy,
-                operation("How the set is placed", {200: "ShardPolicy", 400: "ApiError", 412: "ApiError"}, body="ShardPolicy", path=_SET),
+                operation(
+                    "Set the placement policy", {200: "ShardPolicy", 400: "ApiError", 412: "ApiError"}, body="ShardPolicy", path=_SET
+                ),
             ),
             one(
                 "POST",
                 "/v1/shards/{set}/move",
                 "operator",
                 self.move,
-                operation("Give slots to an agent", {200: "ShardPlan", **wrong}, body="ShardMove", path=_SET),
+                operation("Move slots to an agent", {200: "ShardPlan", **wrong}, body="ShardMove", path=_SET),
             ),
             one(
                 "POST",
                 "/v1/shards/{set}/forgive",
                 "operator",
                 self.forgive,
-                operation("Let slots go on that killed their hosts", {200: "ShardSet", 404: "ApiError"}, path=_SET),
+                operation("Release slots that were quarantined for crashing their owners", {200: "ShardSet", 404: "ApiError"}, path=_SET),
             ),
             one(
                 "PUT",
@@ -89,7 +99,7 @@ class ShardRoutes:
                 "operator",
                 self.agent,
                 operation(
-                    "Let an agent own no shards (drained), or say that a silent one is gone for good (buried)",
+                    "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (buried)",
                     {200: "ShardOwner", 409: "ApiError", **wrong},
                     body="ShardOwner",
                     path={"agent": "its id"},

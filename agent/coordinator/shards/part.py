@@ -237,7 +237,7 @@ class ShardsPart(Part):
         """What somebody says of an agent; None leaves it as it is. Raises ApiError for one that is to be buried alive, and
         for one that nobody knows."""
         if buried and self._is_heard(agent):
-            raise ApiError(409, "conflict", f"{agent} was heard within the last seconds: it is not gone", NO)
+            raise ApiError(409, "conflict", f"{agent} reported within the last few seconds: it is not gone", NO)
         if (drained or buried) and agent not in self.context.fleet.agents and not steward.has_place(agent):
             raise ApiError(404, "no_such_agent", f"no agent {agent[:80]!r} reports here, or has shards", NO)
         now = self.context.wall()

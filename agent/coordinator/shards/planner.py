@@ -92,7 +92,7 @@ class ShardPlanner:
         """Slots from `start` up to `end` are to be that agent's, whatever the load says. None: they are. Raises ValueError where that
         cannot be."""
         if self.map is None or not self.map.rows or self.policy.mode == "affinity":
-            raise ValueError(f"{self.name} has no slices that can be moved: in mode affinity each key is where the ring has it")
+            raise ValueError(f"{self.name} has no slices that can be moved: in affinity mode the hash ring places every key")
         able = [name for name, one in owners.items() if one.there and one.up and not one.member.draining and name not in hands.drained]
         if to not in able:  # the next plan would take it from there again
             known = "one that can own shards now" if to in owners else "an agent of this set"

@@ -120,7 +120,7 @@ class EtcdStore(RemoteStore[Granted]):
             async for result in self._gateway.watch({**create, "start_revision": str(after + 1)}):
                 if int(result.get("compact_revision", 0)):
                     raise Compacted(
-                        f"etcd has no changes before revision {result['compact_revision']} any more, and {after} was the last seen"
+                        f"etcd has compacted changes before revision {result['compact_revision']}; the last one seen was {after}"
                     )
                 if result.get("canceled"):
                     break

@@ -89,7 +89,7 @@ class EtcdClient:
                     last = f"{url}: {type(error).__name__}"
                 self._next(url)
                 if writes:
-                    raise OutcomeUnknown(f"no answer of etcd: {last}") from None
+                    raise OutcomeUnknown(f"no response from etcd: {last}") from None
                 continue
             if any(text in last for text in _TOKEN) and self._token:
                 self._token = ""
@@ -99,7 +99,7 @@ class EtcdClient:
                 raise OutcomeUnknown(last)
             else:
                 self._next(url)
-        raise StoreUnavailable(f"etcd does not serve: {last}")
+        raise StoreUnavailable(f"etcd is unavailable: {last}")
 
     def _next(self, url: str) -> None:
         """Ask another than this one from now on, unless somebody has seen to that."""
@@ -117,7 +117,7 @@ class EtcdClient:
                     text = await response.read()
                 self._token = msgspec.json.decode(text, type=_Login).token
             except msgspec.DecodeError:
-                raise StoreUnavailable(f"{url} does not know {self._config.user}: {text[:200]!r}") from None
+                raise StoreUnavailable(f"{url} rejected the user {self._config.user}: {text[:200]!r}") from None
             except (aiohttp.ClientError, TimeoutError) as error:
                 raise StoreUnavailable(f"{url}: {type(error).__name__}") from None
         return {"Authorization": self._token}

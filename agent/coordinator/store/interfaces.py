@@ -53,7 +53,7 @@ class Conflict(StoreError):
 
     def __init__(self, found: Mapping[str, int]) -> None:
         told = ", ".join(f"{key} is at revision {revision}" if revision else f"{key} is absent" for key, revision in found.items())
-        super().__init__(told or "an expectation did not hold")
+        super().__init__(told or "a precondition failed")
         self.found = dict(found)
 
 
@@ -129,13 +129,13 @@ def check_commit(puts: Mapping[str, bytes], deletes: Collection[str], expect: Ma
         size = len(key.encode())
         total += size
         if not 0 < size <= KEY_BYTES_MAX:
-            raise TooLarge(f"found a key of {size} octets, expected 1 to {KEY_BYTES_MAX}: {key[:80]!r}")
+            raise TooLarge(f"found a key of {size} bytes, expected 1 to {KEY_BYTES_MAX}: {key[:80]!r}")
     for key, value in puts.items():
         total += len(value)
         if len(value) > VALUE_BYTES_MAX:
-            raise TooLarge(f"{key}: found {len(value)} octets, expected at most {VALUE_BYTES_MAX}")
+            raise TooLarge(f"{key}: found {len(value)} bytes, expected at most {VALUE_BYTES_MAX}")
     if total > COMMIT_BYTES_MAX:
-        raise TooLarge(f"found {total} octets, expected at most {COMMIT_BYTES_MAX} in a commit")
+        raise TooLarge(f"found {total} bytes, expected at most {COMMIT_BYTES_MAX} in a commit")
     both = set(puts).intersection(deletes)
     if both:
         raise ValueError(f"found {sorted(both)} both put and deleted")

@@ -70,7 +70,7 @@ class MemoryStore:
     async def watch(self, prefix: str, after: int) -> AsyncIterator[Change]:
         while True:
             if after < self._forgotten:
-                raise Compacted(f"changes after revision {after} are not kept any more, the oldest is of {self._forgotten + 1}")
+                raise Compacted(f"changes after revision {after} are no longer kept; the oldest revision is {self._forgotten + 1}")
             upto = self.revision
             for change in [one for one in self._changes if one.revision > after and one.key.startswith(prefix)]:
                 yield change

@@ -77,7 +77,7 @@ def selected(entry: Entry, head: RequestHead) -> tuple[int, list[bytes], Field |
     if entry.first >= 0:
         piece = piece_of_part(entry, head)
         if piece is None:
-            raise ValueError("the part does not hold what is asked for")
+            raise ValueError("the stored part does not contain the requested range")
         first, last, octets = piece
         return 206, octets, make_field(b"Content-Range", b"bytes %d-%d/%d" % (first, last, entry.complete))
     span = range_of(entry, head)

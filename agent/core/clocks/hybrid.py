@@ -49,7 +49,7 @@ def encode(stamp: int) -> bytes:
 def decode(octets: bytes) -> int:
     """The stamp that `encode` wrote. ValueError: not eight octets."""
     if len(octets) != STAMP_BYTES:
-        raise ValueError(f"a stamp has {STAMP_BYTES} octets, not {len(octets)}")
+        raise ValueError(f"a stamp has {STAMP_BYTES} bytes, not {len(octets)}")
     return int.from_bytes(octets, "big")
 
 

@@ -162,7 +162,7 @@ encode = _encoder.encode
 def from_agent(octets: bytes) -> FromAgent:
     """Raises Unreadable."""
     if len(octets) > REPORT_BYTES_MAX:
-        raise Unreadable(f"found {len(octets)} octets, expected at most {REPORT_BYTES_MAX}")
+        raise Unreadable(f"found {len(octets)} bytes, expected at most {REPORT_BYTES_MAX}")
     try:
         message: FromAgent = _of_agents.decode(octets)
     except _UNREADABLE as error:
@@ -173,7 +173,7 @@ def from_agent(octets: bytes) -> FromAgent:
 def from_coordinator(octets: bytes) -> FromCoordinator:
     """Raises Unreadable."""
     if len(octets) > MESSAGE_BYTES_MAX:
-        raise Unreadable(f"found {len(octets)} octets, expected at most {MESSAGE_BYTES_MAX}")
+        raise Unreadable(f"found {len(octets)} bytes, expected at most {MESSAGE_BYTES_MAX}")
     try:
         message: FromCoordinator = _of_coordinators.decode(octets)
     except _UNREADABLE as error:

@@ -31,4 +31,4 @@ def decode_context(text: str) -> tuple[Stream, ...]:
         octets = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
         return msgspec.msgpack.decode(octets, type=tuple[Stream, ...])
     except (ValueError, *UNREADABLE):
-        raise ValueError("not a context that an agent gave out") from None
+        raise ValueError("not a context issued by an agent") from None

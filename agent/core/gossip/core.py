@@ -180,9 +180,9 @@ class GossipCore:
         limits, own = self.config.limits, self.nodes.own
         for key, value in order.items:
             if not 0 < len(key.encode()) <= limits.key_bytes_max:
-                raise ValueError(f"a key has 1 to {limits.key_bytes_max} octets, not {len(key.encode())}")
+                raise ValueError(f"a key has 1 to {limits.key_bytes_max} bytes, not {len(key.encode())}")
             if value is not None and len(value) > limits.value_bytes_max:
-                raise ValueError(f"the value of {key} has {len(value)} octets, more than {limits.value_bytes_max}")
+                raise ValueError(f"the value of {key} has {len(value)} bytes, more than {limits.value_bytes_max}")
         if len(own.items.keys() | {key for key, _ in order.items}) > limits.keys_max:
             raise ValueError(f"more than {limits.keys_max} keys (those deleted within {limits.tombstone_grace:g} s count)")
         told: list[NodeDelta] = []

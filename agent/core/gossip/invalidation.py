@@ -131,14 +131,14 @@ class Invalidator:
         if kind not in KINDS:
             raise ValueError(f"an invalidation is of a kind among {', '.join(KINDS)}, not {kind}")
         if len(order.after) > CONTEXT_MAX or context_bytes(order.after) > CONTEXT_BYTES_MAX:
-            raise ValueError(f"a context names at most {CONTEXT_MAX} streams in {CONTEXT_BYTES_MAX} octets")
+            raise ValueError(f"a context names at most {CONTEXT_MAX} streams in {CONTEXT_BYTES_MAX} bytes")
         own = self.own
         ack = order.wait_s > 0.0
         item = Invalidation(self.name, own.generation, own.highest + 1, kind, order.soft, host, b"", ack, order.after)
         room = min(ITEM_BYTES_MAX - invalidation_bytes(item), SUBJECT_BYTES_MAX - len(host))
         if len(value) > room:
             if kind not in ("url", "prefix") or room < 0:
-                raise ValueError(f"what an invalidation names has at most {room + len(host)} octets, not {len(host) + len(value)}")
+                raise ValueError(f"an invalidation target has at most {room + len(host)} bytes, not {len(host) + len(value)}")
             kind, value = "prefix", value[:room]
         return msgspec.structs.replace(item, kind=kind, value=value)
 
@@ -262,7 +262,7 @@ class Invalidator:
             stream = self.stream(position.origin, position.generation, now)
             if stream is not None:
                 stream.adopt(position.sequence, now)
-        self.effects.append(MarkStale(now, "", "joined: invalidations until now are not known one by one"))
+        self.effects.append(MarkStale(now, "", "joined: earlier invalidations are unknown"))
         self._context_may_be_complete(now)
 
     def _reborn(self, generation: int, now: float) -> None:

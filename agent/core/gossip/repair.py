@@ -63,7 +63,7 @@ class Repairs:
             stream.next_ask_at = min(stream.missing.values()) + config.gap_patience
             return
         if stream.asks >= config.asks_max and BORDER not in stream.origin:
-            self._lose(stream, due, "nobody answered with what is missing", now)
+            self._lose(stream, due, "no peer supplied the missing invalidations", now)
             return
         old = [number for number in due if now - stream.missing[number] >= config.give_up]
         if old:
@@ -109,7 +109,7 @@ class Repairs:
         if stream is None or not stream.missing:
             return
         if lost.final:
-            self._lose(stream, list(lost.sequences), "they fell off its ring before we could ask", now, lost.hosts)
+            self._lose(stream, list(lost.sequences), "they left the origin's ring buffer before they could be requested", now, lost.hosts)
         elif BORDER not in stream.origin:  # what is of another region may not have come here yet
             stream.next_ask_at = min(stream.next_ask_at, now + ASK_NEXT_S)
 

@@ -118,9 +118,9 @@ class ChunkedDecoder:
             raise BadMessage(400, "bare LF in chunked framing; lines end in CRLF")
         # One more than a whole line may have: its CR may have come before its LF.
         if self._state == _SIZE_LINE and len(data) - at > SIZE_LINE_MAX + 1:
-            raise BadMessage(400, f"a chunk size line of more than {SIZE_LINE_MAX} octets")
+            raise BadMessage(400, f"a chunk size line of more than {SIZE_LINE_MAX} bytes")
         if self._state == _TRAILERS and len(data) - at > self._trailer_bytes_max + 1:
-            raise BadMessage(431, f"trailers of more than {self._trailer_bytes_max} octets")
+            raise BadMessage(431, f"trailers of more than {self._trailer_bytes_max} bytes")
 
     def _size_line(self, line: bytes) -> None:
         match = _SIZE.fullmatch(line)
@@ -129,7 +129,7 @@ class ChunkedDecoder:
         digits = match.group(1)
         self._extension_bytes += len(line) - len(digits)
         if len(line) > SIZE_LINE_MAX or self._extension_bytes > EXTENSION_BYTES_MAX:
-            raise BadMessage(400, f"chunk extensions of more than {EXTENSION_BYTES_MAX} octets")
+            raise BadMessage(400, f"chunk extensions of more than {EXTENSION_BYTES_MAX} bytes")
         self._left = int(digits, 16)
         self._state = _DATA if self._left else _TRAILERS
 
@@ -139,7 +139,7 @@ class ChunkedDecoder:
             return
         self._trailer_bytes += len(line) + 2
         if self._trailer_bytes > self._trailer_bytes_max or len(self.trailers) >= self._trailer_count_max:
-            raise BadMessage(431, f"trailers of more than {self._trailer_bytes_max} octets or {self._trailer_count_max} fields")
+            raise BadMessage(431, f"trailers of more than {self._trailer_bytes_max} bytes or {self._trailer_count_max} fields")
         field = parse_line(line)
         if field.name not in FORBIDDEN_TRAILERS:
             self.trailers.append(field)
@@ -161,7 +161,7 @@ class RequestBody:
         if length < 0:
             self._decoder = ChunkedDecoder(trailer_bytes_max, trailer_count_max)
         elif bytes_max and length > bytes_max:
-            raise BadMessage(413, f"body of {length} octets; at most {bytes_max} are accepted")
+            raise BadMessage(413, f"body of {length} bytes; at most {bytes_max} are accepted")
 
     def feed(self, data: bytes) -> list[bytes]:
         """The next octets from the wire, unframed. Raises `BadMessage`: 400 for bad framing, 413 past the limit."""
@@ -181,7 +181,7 @@ class RequestBody:
         for piece in pieces:
             self._bytes += len(piece)
         if self._bytes_max and self._bytes > self._bytes_max:
-            raise BadMessage(413, f"body of more than {self._bytes_max} octets")
+            raise BadMessage(413, f"body of more than {self._bytes_max} bytes")
         if decoder.done:
             self.done = True
             self.rest = decoder.rest

@@ -115,7 +115,7 @@ class Head:
         if lengths > 1:
             raise BadMessage(400, f"{lengths} Content-Length fields")
         if not length.isdigit() or len(length) > LENGTH_DIGITS_MAX:
-            raise BadMessage(400, f"Content-Length {length[:40]!r} is not a number of octets")
+            raise BadMessage(400, f"Content-Length {length[:40]!r} is not a number of bytes")
         self.content_length = int(length)
         if not length.startswith(b"0") or len(length) == 1:
             self.length_line = line

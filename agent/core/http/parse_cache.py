@@ -69,7 +69,7 @@ def _request_line(line: bytes, target_bytes_max: int) -> tuple[bytes, bytes, int
     else:
         raise BadMessage(400, f"request line {line[:60]!r} does not end in an HTTP version")
     if len(target) > target_bytes_max:
-        raise BadMessage(414, f"target of {len(target)} octets; at most {target_bytes_max} are accepted")
+        raise BadMessage(414, f"target of {len(target)} bytes; at most {target_bytes_max} are accepted")
     if _TARGET.fullmatch(target) is None:
         target = _escape_path(target)
     return method, target, minor

@@ -42,10 +42,10 @@ def hear(kind: str, host: bytes, value: bytes) -> Invalidation:
     try:
         namespace = host.decode()
     except UnicodeDecodeError:
-        raise VersionError("a namespace that is no UTF-8") from None
+        raise VersionError("the namespace is not valid UTF-8") from None
     if kind == OBJECT:
         version, end = v.decode(value)
         return Invalidation(namespace, value[end:], version)
     if kind != OBJECTS or len(value) < _STAMP.size:
-        raise VersionError(f"nothing that is said of objects: {kind}, {len(value)} octets")
+        raise VersionError(f"unknown object invalidation: {kind}, {len(value)} bytes")
     return Invalidation(namespace, b"", None, _STAMP.unpack_from(value)[0], value[_STAMP.size :])

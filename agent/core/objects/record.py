@@ -130,7 +130,7 @@ class Record:
         return hash(self.version)
 
     def __repr__(self) -> str:
-        return f"Record({v.text(self.version)}, {len(self.payload)} octets, flags {self.flags})"
+        return f"Record({v.text(self.version)}, {len(self.payload)} bytes, flags {self.flags})"
 
 
 def tombstone(version: Version, now_ms: int, ttl_ms: int) -> Record:
@@ -170,7 +170,7 @@ def encode(record: Record) -> bytes:
 def version_of(octets: bytes) -> Version:
     """The version alone of a record's octets. RecordError: they are none."""
     if len(octets) < VERSION_AT or octets[0] != MAGIC or octets[1] != FORMAT:
-        raise RecordError("octets that do not begin as a record does")
+        raise RecordError("invalid record header")
     try:
         return v.decode(octets, VERSION_AT)[0]
     except VersionError as error:
@@ -180,7 +180,7 @@ def version_of(octets: bytes) -> Version:
 def decode(octets: bytes) -> Record:
     """The record that `encode` wrote. RecordError: octets that it cannot have written."""
     if len(octets) < VERSION_AT or octets[0] != MAGIC or octets[1] != FORMAT:
-        raise RecordError("octets that do not begin as a record does")
+        raise RecordError("invalid record header")
     flags = octets[2]
     if flags & ~_FLAGS or octets[3]:
         raise RecordError(f"a record with flags {flags} that this agent does not know")
@@ -200,11 +200,11 @@ def decode(octets: bytes) -> Record:
     except RecordError:
         raise
     except Exception as error:  # struct.error, IndexError, UnicodeDecodeError, VersionError
-        raise RecordError(f"octets that are no record: {error}") from None
+        raise RecordError(f"malformed record: {error}") from None
     if created > TIME_MS_MAX or not fresh <= stale <= TIME_MS_MAX or not _tags_fit(record.tags):
         raise RecordError("a record whose parts are out of range")
     if record.absent and record.payload:
-        raise RecordError("a record of nothing that has a payload")
+        raise RecordError("a record without a value has a payload")
     return record
 
 

@@ -17,14 +17,16 @@ def problems(config: ObjectsConfig) -> list[tuple[str, str]]:
         found.append(("value_bytes_max", f"found {config.value_bytes_max}, expected at most objects.size"))
     quotas = sum(space.quota for space in config.namespaces.values())
     if quotas > config.size:
-        found.append(("namespaces", f"their quotas are {quotas} together, expected at most objects.size, {config.size}"))
+        found.append(("namespaces", f"their quotas total {quotas}, expected at most objects.size, {config.size}"))
     if config.default.quota:
-        found.append(("default.quota", "found one, expected none: a quota is for a namespace that is named"))
+        found.append(("default.quota", "found one, expected none: only a named namespace can have a quota"))
     for name, space in config.namespaces.items():
         if NAME.fullmatch(name) is None:
             found.append((f"namespaces.{name[:80]}", "expected 1 to 64 letters, digits, dots, dashes and underscores"))
         elif name.startswith(RESERVED):
-            found.append((f"namespaces.{name}", f"expected a name that does not begin with {RESERVED}: those are of services' responses"))
+            found.append(
+                (f"namespaces.{name}", f"expected a name that does not begin with {RESERVED}: the prefix is reserved for cached responses")
+            )
         found.extend((f"namespaces.{name}.{path}", message) for path, message in _space(space))
     found.extend((f"default.{path}", message) for path, message in _space(config.default))
     if config.ahead is not None:

@@ -145,7 +145,7 @@ def decode(octets: bytes, start: int = 0) -> tuple[Version, int]:
         at = start + HEAD_BYTES
         end = at + length
         if end > len(octets):
-            raise VersionError(f"a version of {length} octets, of which {len(octets) - at} are there")
+            raise VersionError(f"truncated version: expected {length} bytes, found {len(octets) - at}")
         origin, at = _name(octets, at)
         count = octets[at]
         at += 1
@@ -158,7 +158,7 @@ def decode(octets: bytes, start: int = 0) -> tuple[Version, int]:
     except VersionError:
         raise
     except Exception as error:  # struct.error, IndexError, UnicodeDecodeError: all say that the octets end or make no sense here
-        raise VersionError(f"octets that are no version: {error}") from None
+        raise VersionError(f"malformed version: {error}") from None
     version = Version(stamps, origin)
     if at != end or version.newest != newest or version.stamps != tuple(stamps):
         raise VersionError("a version whose parts contradict each other")
@@ -195,7 +195,7 @@ def _octets(pair: tuple[str, int]) -> bytes:
     try:
         return pair[0].encode()
     except UnicodeEncodeError:
-        raise VersionError("a name that UTF-8 cannot say") from None
+        raise VersionError("the name cannot be encoded as UTF-8") from None
 
 
 def _name(octets: bytes, at: int) -> tuple[str, int]:
@@ -212,9 +212,9 @@ def _check(pairs: tuple[tuple[str, int], ...], origin: str) -> None:
     for pair in pairs:
         name = _octets(pair)
         if len(name) > NAME_BYTES_MAX or name == previous:
-            raise VersionError(f"the region {pair[0]!r:.80} is named twice, or in more than {NAME_BYTES_MAX} octets")
+            raise VersionError(f"the region {pair[0]!r:.80} is named twice, or in more than {NAME_BYTES_MAX} bytes")
         if not 0 < pair[1] <= STAMP_MAX:
             raise VersionError(f"a stamp is of 1 to {STAMP_MAX}, not {pair[1]}")
         previous = name
     if not 1 <= len(_octets((origin, 0))) <= NAME_BYTES_MAX:
-        raise VersionError(f"an origin is named in 1 to {NAME_BYTES_MAX} octets")
+        raise VersionError(f"an origin is named in 1 to {NAME_BYTES_MAX} bytes")

@@ -105,14 +105,14 @@ def decode(octets: bytes) -> ShardMap:
             unpacker = decompressobj()
             octets = unpacker.decompress(octets, DOCUMENT_BYTES_MAX)
             if unpacker.unconsumed_tail:
-                raise MapError(f"found more than {DOCUMENT_BYTES_MAX} octets")
+                raise MapError(f"found more than {DOCUMENT_BYTES_MAX} bytes")
         found = _decoder.decode(octets)
     except (error, msgspec.MsgspecError, UnicodeDecodeError) as problem:
         raise MapError(f"found no shard map: {problem}") from None
     at = 0
     for row in found.rows:
         if not at < row.end <= SLOTS or any(not 0 <= index < len(found.places) for index in (*row.owners, *row.to)):
-            raise MapError(f"{found.name}: found a slice up to {row.end} after {at}, or an owner that is no place")
+            raise MapError(f"{found.name}: found a slice up to {row.end} after {at}, or an invalid owner")
         at = row.end
     if found.rows and at != SLOTS:
         raise MapError(f"{found.name}: found slices up to {at}, expected all {SLOTS} slots")

@@ -107,7 +107,7 @@ def plan_ring(
     members = sorted(members, key=lambda member: member.id)
     present = {member.id: member for member in members if not member.draining} or {member.id: member for member in members}
     if not present:
-        return Plan("no member is there: every slot stays with who had it last", slices)
+        return Plan("no members are available: every slot keeps its last owner", slices)
     if not spread and _is_settled(slices, present):
         return Plan("nothing to move", slices)
     ring = Ring(present.values())
@@ -130,9 +130,11 @@ def plan_ring(
     if forced:
         reasons.append(f"{percent(forced / SLOTS)} of the keys had an owner that is gone or leaving, or none")
     if given:
-        reasons.append(f"{percent(given / SLOTS)} of the keys go home to new members, which had nothing")
+        reasons.append(f"{percent(given / SLOTS)} of the keys move to new members")
     if moved:
-        reasons.append(f"{percent(moved / SLOTS)} of the keys go home to members that have room, or away from those beyond their bound")
+        reasons.append(
+            f"{percent(moved / SLOTS)} of the keys move to preferred members with spare capacity, or away from overloaded members"
+        )
     why = "; ".join(reasons) or f"nothing to move: the most loaded member carries {after:.2f} times the mean"
     made = tuple(Slice(start, end, (had,) if had else (), 0, () if had == owner else (owner,)) for start, end, had, owner in runs)
     moves = tuple(

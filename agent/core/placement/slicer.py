@@ -43,7 +43,7 @@ def plan_slices(
     slices = tuple(slices)
     members = tuple(members)
     if not members:
-        return Plan("no member is there: every slice stays with who had it last", slices)
+        return Plan("no members are available: every slice keeps its last owner", slices)
     if not slices:
         slices = first_cut(len(members), rules)
     desk = Draft(slices, members, loads, pinned, version)
@@ -57,7 +57,7 @@ def plan_slices(
     given = _welcome(desk, rules)
     if given:
         forced += given
-        reasons.append(f"{percent(given)} of the keys go to {_names(desk.new)}, new here")
+        reasons.append(f"{percent(given)} of the keys move to new members: {_names(desk.new)}")
     moved = 0.0
     if spread:
         hottest = desk.order[-1]
@@ -90,7 +90,7 @@ def _rehouse(desk: Draft, members: Collection[Member], rules: Rules) -> float:
         gone = [owner for owner in piece.owners if owner not in desk.members]
         why = f"{', '.join(gone)} {'is leaving' if leaving.issuperset(gone) else 'is gone'}" if gone else "had no owner"
         if not gone and piece.owners:
-            why = f"{wanted} owners are wanted, and it had {len(piece.owners)}"
+            why = f"{wanted} owners are required, and it had {len(piece.owners)}"
         if gone or len(stay) < wanted:
             forced += piece.share
         desk.set_owners(piece, stay[:wanted], why)
@@ -184,7 +184,7 @@ def _welcome(desk: Draft, rules: Rules) -> float:
         if found is None:
             waiting.remove(name)
             continue
-        _carry_out(desk, *found, f"{name} is new, and had nothing")
+        _carry_out(desk, *found, f"{name} is new and had no slices")
         moved += found[0].end - found[0].start
     return moved / SLOTS
 

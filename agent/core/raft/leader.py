@@ -183,7 +183,7 @@ class Leader:
             # The group is without us from here on (4.2.2).
             self._replication.send_commit()
             self._handover.say_good_bye()
-            desk.resign = "not of the group any more"
+            desk.resign = "no longer a member of the group"
 
     def on_stored(self) -> None:
         desk = self._desk
@@ -239,7 +239,7 @@ class Leader:
         if desk.now >= self._quorum_check_at and self._quorum_heard_at() < desk.now - desk.election_s:
             if not any(progress.heard for progress in self.progress.values()):
                 desk.came_late()
-            desk.resign = "no majority is heard"
+            desk.resign = "lost contact with the majority"
             return
         self._beat()
         self._near = self._quickest()

@@ -74,7 +74,7 @@ class Elections:
         # Who cannot be elected waits for others to be, and names no leader that is gone.
         self._lost_leader = desk.leader
         desk.leader = 0
-        desk.why = "no leader is heard"
+        desk.why = "no contact with a leader"
         self.leader_changed()
 
     @property
@@ -175,7 +175,7 @@ class Elections:
             desk.send(sender, VoteReply(message.term if granted else desk.term, granted, True))
             return
         if message.term > desk.term:
-            self.become_follower(message.term, 0, "another stands for election")
+            self.become_follower(message.term, 0, "another member started an election")
         free = desk.vote == sender or (not desk.vote and not desk.leader)
         if free and desk.log.is_as_new(message.last_index, message.last_term):
             if desk.vote != sender:

@@ -52,7 +52,7 @@ def encode(message: Message) -> bytes:
 def decode(data: bytes) -> Message:
     """Raises `WireError`."""
     if len(data) > MESSAGE_BYTES_MAX:
-        raise WireError(f"a message of {len(data)} octets, at most {MESSAGE_BYTES_MAX} expected")
+        raise WireError(f"a message of {len(data)} bytes, at most {MESSAGE_BYTES_MAX} expected")
     try:
         message: Message = _decoder.decode(data)
     except UNREADABLE as error:
@@ -174,7 +174,7 @@ def check_members(members: Members) -> None:
         if len(peer.name) > NAME_CHARS_MAX or len(peer.zone) > NAME_CHARS_MAX or len(peer.region) > NAME_CHARS_MAX:
             raise WireError("a peer's name, zone or region beyond 255 characters")
         if len(peer.key) > KEY_BYTES_MAX:
-            raise WireError(f"a peer's key of {len(peer.key)} octets, at most {KEY_BYTES_MAX} expected")
+            raise WireError(f"a peer's key of {len(peer.key)} bytes, at most {KEY_BYTES_MAX} expected")
 
 
 def check_meta(meta: SnapshotMeta) -> None:
@@ -183,5 +183,5 @@ def check_meta(meta: SnapshotMeta) -> None:
     number(meta.epoch, "meta.epoch")
     number(meta.size, "meta.size")
     if len(meta.digest) > 64:
-        raise WireError("a digest beyond 64 octets")
+        raise WireError("a digest beyond 64 bytes")
     check_members(meta.members)

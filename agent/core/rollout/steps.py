@@ -112,11 +112,11 @@ def judge(plan: Plan, look: Look) -> tuple[Move, str]:
     """What to do now, and why."""
     worst = max(look.errors, look.slow)
     if worst >= bar(plan):
-        why = f"the new version {_worse(look)}: evidence {worst:.1f}, {bar(plan):.1f} suffices"
+        why = f"the new version {_worse(look)}: evidence {worst:.1f}, threshold {bar(plan):.1f}"
         return ("back" if plan.on_failure == "back" else "pause"), why
     waits = _waits(plan, look, worst)
     if not waits:
-        return "next", f"{look.new.requests} requests in {look.since_s:.0f} s show the new version no worse"
+        return "next", f"{look.new.requests} requests in {look.since_s:.0f} s show that the new version is no worse"
     if look.since_s >= plan.longest_s():
         return "pause", f"no decision after {plan.longest_s():g} s: {waits}"
     return "stay", waits
@@ -129,7 +129,7 @@ def _worse(look: Look) -> str:
         return f"fails more often ({_share(new.errors, new)}; the old one {_share(old.errors, old, look.old_rates[0])})"
     new, old = look.new, look.old
     before = _share(old.slow, old, look.old_rates[1])
-    return f"is slow more often ({_share(new.slow, new)} took over {look.slow_s * 1000:g} ms; of the old one's {before})"
+    return f"is slow more often ({_share(new.slow, new)} took over {look.slow_s * 1000:g} ms; the old one {before})"
 
 
 def _share(bad: int, of: Window, before: float = 0.0) -> str:
@@ -143,7 +143,7 @@ def _waits(plan: Plan, look: Look, worst: float) -> str:
     if look.since_s < plan.step_for:
         return f"the step lasts {plan.step_for:g} s at least"
     if look.new.requests < plan.requests_min:
-        return f"the new version had {look.new.requests} requests, {plan.requests_min} are wanted"
+        return f"the new version had {look.new.requests} requests, {plan.requests_min} are required"
     if worst >= UNSURE:
-        return f"more requests have to show whether the new version {_worse(look)}: evidence {worst:.1f} of {bar(plan):.1f}"
+        return f"more requests are needed to decide whether the new version {_worse(look)}: evidence {worst:.1f} of {bar(plan):.1f}"
     return ""

@@ -32,8 +32,8 @@ def reason_text(reason: int) -> tuple[str, str]:
     if reason == BREAKER_OPEN:
         return "CB", "the service's circuit breaker is open"
     if reason == CONCURRENCY_LIMIT:
-        return "LS", "more requests wait for an answer than the adaptive concurrency limit allows"
-    return "UO", "as many requests are under way as limits.requests_max allows"
+        return "LS", "pending requests exceed the adaptive concurrency limit"
+    return "UO", "in-flight requests have reached limits.requests_max"
 
 
 class Cluster(EndpointSet):

@@ -23,7 +23,7 @@ def obstacle(services: Mapping[str, Service], name: str, shift: Shift) -> str:
     if name not in services or shift.share <= 0.0:
         return ""
     if shift.to not in services:
-        return f"there is no service {shift.to!r} to send requests of {name} to"
+        return f"there is no service {shift.to!r} to receive the requests for {name}"
     return "" if takes_requests(services[shift.to]) else f"the service {shift.to!r} has no endpoints of its own"
 
 

@@ -301,11 +301,11 @@ def _edit_conflicts(rules: HeaderRules | None, path: str) -> list[tuple[str, str
             try:
                 HeaderEdits({name: value}, {}, ())
             except (BadMessage, UnicodeEncodeError):  # whose words have the value, which may be a secret, and go into logs
-                text = "found a name that is no token, or a value with a line's end, a control character or one past U+00FF"
+                text = "found an invalid header name, or a value with a line break, a control character or a character above U+00FF"
                 found.append((f"{path}.{part}.{name}", f"{text}, expected a legal field"))
     for name in [*rules.set, *rules.add, *rules.remove]:
         if name.lower() in _UNTOUCHABLE:
-            found.append((f"{path}.{name}", "framing and routing fields are the agent's own; use rewrite.host for Host"))
+            found.append((f"{path}.{name}", "framing and routing headers are managed by the agent; use rewrite.host for Host"))
     return found
 
 
@@ -320,7 +320,7 @@ def _route_conflicts(route: Route, path: str, services: Mapping[str, Service]) -
         if value and not value.startswith("/"):
             found.append((f"{path}.match.{kind}", f"found {value!r}, expected it to begin with /"))
     if route.rewrite is not None and route.rewrite.prefix and not match.prefix:
-        found.append((f"{path}.rewrite.prefix", "found without match.prefix, which it takes the place of"))
+        found.append((f"{path}.rewrite.prefix", "requires match.prefix, which it replaces"))
     ends = [kind for kind in ("redirect", "respond", "split") if getattr(route, kind)]
     if len(ends) > 1:
         found.append((path, f"found {' and '.join(ends)}, expected at most one of redirect, respond and split"))

@@ -81,17 +81,17 @@ class Engine:
         wants = tuple(want(target, current, seen.readings, policy.behavior, seen.each) for target in policy.metrics)
         reasons = [one.why for one in wants]
         if current == 0 and policy.min_replicas:
-            return Decision(0, 0, 0, wants, seen.load, None, ("switched off: somebody set it to 0 replicas, and min_replicas is more",))
+            return Decision(0, 0, 0, wants, seen.load, None, ("disabled: scaled to 0 replicas externally, below min_replicas",))
         if not policy.min_replicas and (current == 0 or (seen.stalled_s >= policy.idle and not seen.least)):
             return self._at_zero(seen, wants)
         known = [one.replicas for one in wants if one.replicas is not None]
         asked = max(known, default=current)
         if len(known) < len(wants) and asked < current:
             asked = current
-            reasons.append("not fewer while a metric is missing")
+            reasons.append("no scale-down while a metric is missing")
         if seen.silent and asked < current:
             asked = current
-            reasons.append(f"not fewer while {seen.silent} of them are silent")
+            reasons.append(f"no scale-down while {seen.silent} replicas are not reporting")
         ahead = self._ahead(seen, wants, reasons) if policy.forecast.enabled else None
         if ahead is not None:
             asked = max(asked, ahead[0])
@@ -100,7 +100,7 @@ class Engine:
             reasons.append(f"{seen.least} at least: {seen.because}")
         steady = self.pace.steady(now, current, asked, policy.behavior)
         if steady != asked:
-            reasons.append(f"{asked} asked for, {steady} after the stabilization window")
+            reasons.append(f"{asked} recommended, {steady} after the stabilization window")
         # Rounding up exaggerates a small rise, so it is measured before rounding. A latency target or a rollout never waits.
         demand = max(0.0, *(one.exact for one in wants), ahead[2] if ahead is not None else 0.0)
         urgent = seen.least > current or any(not one.exact and (one.replicas or 0) > current for one in wants)
@@ -110,7 +110,7 @@ class Engine:
             steady = current
         limited = self.pace.limited(now, current, steady, policy.behavior)
         if limited != steady:
-            reasons.append(f"{limited} by the policies of behavior")
+            reasons.append(f"limited to {limited} by the behavior policies")
         return self._within(seen, limited, asked, wants, ahead[1] if ahead is not None else None, reasons)
 
     def _within(
@@ -119,7 +119,7 @@ class Engine:
         policy = self.policy
         replicas = max(min(wished, policy.max_replicas), policy.min_replicas, 1)
         if replicas != wished:
-            reasons.append(f"{replicas} by min_replicas and max_replicas")
+            reasons.append(f"limited to {replicas} by min_replicas and max_replicas")
         chosen = mix(replicas, policy.pools, policy.spot_share) if policy.pools else None
         return Decision(seen.replicas, replicas, asked, wants, seen.load, load_ahead, tuple(reasons), chosen)
 
@@ -130,7 +130,7 @@ class Engine:
             return Decision(seen.replicas, 0, 0, wants, seen.load, None, (why,), none)
         asked = max(whole((seen.load or 0.0) / self.carried) if self.carried else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"
-        why = f"{seen.load:.3g} requests a second" if counted else seen.because or "somebody asks for it"
+        why = f"{seen.load:.3g} requests per second" if counted else seen.because or "a wake-up request"
         return self._within(seen, asked, asked, wants, None, [f"woken: {why} and no replica"])
 
     def _learn(self, wall: float, load: float) -> None:
@@ -160,5 +160,5 @@ class Engine:
         current = seen.replicas
         replicas = current if current and tolerated(exact / current, self.policy.behavior) else whole(exact)
         told = "no forecast yet" if coming is None else f"{coming:.3g} in {horizon(self.policy)} minutes"
-        reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {told}, {self.carried:.3g} a replica: {exact:.1f}")
+        reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {told}, {self.carried:.3g} per replica: {exact:.1f}")
         return replicas, load, exact

@@ -127,7 +127,7 @@ def problems(policy: Policy) -> list[tuple[str, str]]:
         if not 0 < target.value < float("inf"):
             found.append((f"metrics[{place}].value", f"found {target.value}, expected more than 0"))
         if target.metric in names[:place]:
-            found.append((f"metrics[{place}].metric", f"{target.metric!r} is there twice"))
+            found.append((f"metrics[{place}].metric", f"{target.metric!r} appears twice"))
     for direction, rules in (("scale_up", policy.behavior.scale_up), ("scale_down", policy.behavior.scale_down)):
         path = f"behavior.{direction}"
         if rules.stabilization_window > 3600:
@@ -155,7 +155,7 @@ def _pool_problems(policy: Policy) -> list[tuple[str, str]]:
     for place, pool in enumerate(policy.pools):
         path = f"pools[{place}]"
         if not pool.name or pool.name in names[:place]:
-            found.append((f"{path}.name", f"found {pool.name!r}, expected a name of its own"))
+            found.append((f"{path}.name", f"found {pool.name!r}, expected a unique name"))
         if not 0 <= pool.price_hour < float("inf"):
             found.append((f"{path}.price_hour", f"found {pool.price_hour}, expected 0 or more"))
         if not 0 < pool.capacity < float("inf"):
@@ -163,5 +163,5 @@ def _pool_problems(policy: Policy) -> list[tuple[str, str]]:
         if not 0 <= pool.interruptions_hour < float("inf"):
             found.append((f"{path}.interruptions_hour", f"found {pool.interruptions_hour}, expected 0 or more"))
     if policy.pools and all(pool.spot for pool in policy.pools) and policy.spot_share < 1:
-        found.append(("spot_share", f"found {policy.spot_share:g} and spot pools alone, expected a pool on demand, or 1"))
+        found.append(("spot_share", f"found {policy.spot_share:g} with only spot pools, expected an on-demand pool, or 1"))
     return found

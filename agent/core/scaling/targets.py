@@ -57,7 +57,7 @@ def want(target: Target, current: int, readings: tuple[Reading, ...], behavior: 
         return Want(name, target.value, None, None, f"{name}: no ready replica reports it")
     mean = sum(values) / len(values)
     replicas, why = _in_proportion(mean / target.value, known, ready - known, current, max(round(current - ready, 6), 0), behavior)
-    told = f"{name}: {mean:.3g} on average, {target.value:g} is aimed at: {why}"
+    told = f"{name}: {mean:.3g} on average, target {target.value:g}: {why}"
     return Want(name, target.value, mean, replicas, told, mean / target.value * ready)
 
 
@@ -94,7 +94,7 @@ def latency(target: Target, current: int, usual: float, behavior: Behavior) -> W
     if ratio > 1 and not tolerated(ratio, behavior):
         replicas, why = whole(min(ratio, LATENCY_STEP_MAX) * max(current, 1)), "more replicas"
     elif ratio < CALM:
-        replicas, why = max(current - max(current // 10, 1), 0), "some may go"
+        replicas, why = max(current - max(current // 10, 1), 0), "can scale down"
     else:
-        replicas, why = current, "as it is"
-    return Want(target.metric, target.value, usual, replicas, f"{target.metric}: {usual:.3g} s, {target.value:g} s is promised: {why}")
+        replicas, why = current, "no change"
+    return Want(target.metric, target.value, usual, replicas, f"{target.metric}: {usual:.3g} s, objective {target.value:g} s: {why}")

@@ -121,7 +121,7 @@ class Broadcasts:
         message = Foreign(payload) if foreign else User(payload)
         size = self._size_of(message)
         if size + PACKED_BYTES > self._config.packet_bytes // 2:
-            raise ValueError(f"broadcast of {len(payload)} octets: expected at most {self._config.packet_bytes // 2 - PACKED_BYTES - 4}")
+            raise ValueError(f"broadcast of {len(payload)} bytes: expected at most {self._config.packet_bytes // 2 - PACKED_BYTES - 4}")
         if self.users.count >= self._config.user_queue_max:
             self.users.drop_stalest()
         self.users.push(key, message, size)

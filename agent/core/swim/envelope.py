@@ -95,7 +95,7 @@ class Envelope:
     def see(self, sealed: bytes) -> None:
         """A sealed frame that verified. Raises `WireError` where it came before."""
         if not self._window.is_new(bytes(sealed[NONCE_START:NONCE_END])):
-            raise WireError("replayed", "a frame that came before")
+            raise WireError("replayed", "a replayed frame")
 
     def without_label(self, data: bytes) -> bytes:
         if not data:

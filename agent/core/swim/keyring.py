@@ -45,11 +45,11 @@ class KeyRing:
     def install(self, key: bytes) -> None:
         """From now on what `key` sealed is opened. The first key is the primary."""
         if len(key) not in KEY_BYTES:
-            raise KeyRingError(f"a key is 16, 24 or 32 octets, not {len(key)}")
+            raise KeyRingError(f"a key is 16, 24 or 32 bytes, not {len(key)}")
         if key in self._keys:
             return
         if len(self._keys) == KEYS_MAX:
-            raise KeyRingError(f"{KEYS_MAX} keys are installed; remove one before")
+            raise KeyRingError(f"{KEYS_MAX} keys are installed; remove one first")
         self._keys.append(key)
         self._ciphers.append(AESGCM(key))
 
@@ -63,7 +63,7 @@ class KeyRing:
         """From now on what `key` sealed is not opened."""
         at = self._find(key)
         if at == 0:
-            raise KeyRingError("the primary key cannot be removed; use another before")
+            raise KeyRingError("the primary key cannot be removed; use another key first")
         del self._keys[at], self._ciphers[at]
 
     def _find(self, key: bytes) -> int:
@@ -87,12 +87,12 @@ class KeyRing:
             except InvalidTag:
                 continue
             return plain if sealed[0] else unpadded(plain)
-        raise WireError("not_decrypted", "no key opens the frame")
+        raise WireError("not_decrypted", "no key decrypts the frame")
 
 
 def unpadded(plain: bytes) -> bytes:
     """Without PKCS #7's padding. It is read after the tag has verified, so that it tells nothing to who does not have the key."""
     size = plain[-1] if plain else 0
     if not 1 <= size <= 16 or size > len(plain) or plain[-size:] != bytes((size,)) * size:
-        raise WireError("malformed", "padding that is none")
+        raise WireError("malformed", "invalid padding")
     return plain[:-size]

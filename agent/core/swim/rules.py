@@ -233,7 +233,7 @@ class Rules:
     def update_meta(self, meta: bytes) -> None:
         desk = self._desk
         if len(meta) > desk.config.meta_bytes_max:
-            raise ValueError(f"metadata: found {len(meta)} octets, expected at most {desk.config.meta_bytes_max}")
+            raise ValueError(f"metadata: found {len(meta)} bytes, expected at most {desk.config.meta_bytes_max}")
         own = desk.own
         if meta != own.node.meta:
             desk.members.change(own, structs.replace(own.node, meta=meta, incarnation=own.node.incarnation + 1), desk.now)

@@ -95,7 +95,7 @@ def octets(body: Body, key: bytes, most: int) -> bytes:
     if value is None:
         return b""
     if type(value) is not bytes or len(value) > most:
-        raise WireError("out_of_bounds", f"{key.decode()} is not at most {most} octets")
+        raise WireError("out_of_bounds", f"{key.decode()} is not at most {most} bytes")
     return value
 
 

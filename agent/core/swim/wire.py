@@ -150,7 +150,7 @@ def decode_packet(data: bytes) -> list[Message]:
         if len(data) < CRC_BYTES:
             raise WireError("truncated", "a checksum without an end")
         if zlib.crc32(memoryview(data)[CRC_BYTES:]) != int.from_bytes(data[1:CRC_BYTES], "big"):
-            raise WireError("checksum", "the checksum is another")
+            raise WireError("checksum", "checksum mismatch")
         data = data[CRC_BYTES:]
     if data[:1] == b"\x09":
         data = expanded(unpack_body(data[1:]), PACKET_BYTES_MAX)

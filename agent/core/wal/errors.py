@@ -22,8 +22,8 @@ commit: what was committed is beyond the log's end. snapshot: a snapshot is need
 any segment of the log."""
 
 WAY_OUT: Final = (
-    "What this log has promised to its group may be lost, so the replica does not start from it. If the disk can be mended or the file "
-    "restored from just before, do that. Otherwise move the folder away and start again: the agent rejoins its group as a new learner "
+    "Entries that this replica acknowledged may be lost, so it will not start from this log. If possible, repair the disk or restore the "
+    "file as it was just before the damage. Otherwise move the folder away and start again: the agent rejoins its group as a new learner "
     "and gets the state from the others. `pilotfish wal verify FOLDER` shows what can still be read."
 )
 

@@ -58,7 +58,7 @@ def encode(kind: int, payload: bytes, offset: int, previous: int, synced: int, s
     """The record for this offset, and its `crc`. Raises ValueError for a payload above `PAYLOAD_BYTES_MAX`."""
     length = len(payload)
     if length > PAYLOAD_BYTES_MAX:
-        raise ValueError(f"a record of {length} octets, above {PAYLOAD_BYTES_MAX}")
+        raise ValueError(f"a record of {length} bytes, above {PAYLOAD_BYTES_MAX}")
     word = kind << 28 | length
     if ZEROS in payload:
         word |= WHITENED

@@ -108,8 +108,8 @@ def dump(disk: Disk, name: str) -> Iterator[str]:
     except (WalCorrupt, ValueError) as error:
         yield f"damaged: {str(error).partition(' (')[0]}"
         return
-    tail = f", then {reader.cut_bytes} octets of an unfinished write" if reader.cut_bytes else ""
-    yield f"{reader.end:>10} end       of {size} octets{tail}"
+    tail = f", then {reader.cut_bytes} bytes of an unfinished write" if reader.cut_bytes else ""
+    yield f"{reader.end:>10} end       of {size} bytes{tail}"
 
 
 def _shown(record: records.Record) -> str:
@@ -124,5 +124,5 @@ def _shown(record: records.Record) -> str:
         first, last = record.entries[0], record.entries[-1]
         kinds = sorted({KINDS[entry.kind] if entry.kind < len(KINDS) else str(entry.kind) for entry in record.entries})
         octets = sum(len(entry.data) for entry in record.entries)
-        parts.append(f"entries {first.index} to {last.index} of term {last.term}, {octets} octets, {', '.join(kinds)}")
+        parts.append(f"entries {first.index} to {last.index} of term {last.term}, {octets} bytes, {', '.join(kinds)}")
     return f"batch     {'; '.join(parts)}"

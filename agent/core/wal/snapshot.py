@@ -48,7 +48,7 @@ def read_trailer(disk: Disk, name: str) -> Verdict:
     length = int.from_bytes(foot[:8], "little")
     start = length + -length % frame.ALIGNMENT
     if not 0 < size - FOOT_BYTES - start <= TRAILER_BYTES_MAX:
-        return Verdict(name, None, why=f"{size} octets do not fit a snapshot of {length}")
+        return Verdict(name, None, why=f"{size} bytes do not fit a snapshot of {length}")
     read = _decode_at(disk.read(name, start, size - FOOT_BYTES - start), start)
     if read is None:
         return Verdict(name, None, why="the trailer's checksum is wrong")

@@ -93,7 +93,7 @@ class ClusterApi(AdminApi):
         if op not in ("list", "install", "use", "remove"):
             raise RequestError(400, "op: expected one of list, install, use, remove")
         if (op == "list") != (key == "") or (key and not _is_key(key)):
-            expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 octets"
+            expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 bytes"
             raise RequestError(400, f"key: expected {expected}")  # what was found may be a key with a slip in it: it is not repeated
         try:
             return json_response(await fabric.change_keys(op, key))
@@ -123,7 +123,7 @@ class ClusterApi(AdminApi):
         except LookupError:
             raise RequestError(404, f"no member is called {name!r}") from None
         except TimeoutError:
-            raise RequestError(504, f"{name} does not answer; does it live, and is its clock within 30 s of this one's?") from None
+            raise RequestError(504, f"{name} does not respond; is it running, and is its clock within 30 s of this agent's?") from None
         return json_response({"member": name, "rtt_ms": round(rtt_s * 1000, 3)})
 
     async def events(self, request: web.Request) -> web.StreamResponse:

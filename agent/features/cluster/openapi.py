@@ -122,13 +122,13 @@ COMPONENTS: Final = _components(COMMON["Clusters"])
 STATUS: Final = {"clustered": FLAG}
 PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/cluster": {"get": operation("The cluster as this agent sees it", {200: "Cluster", 404: "Error"})},
-    "/cluster/members": {"get": operation("Members, their state and what they tell of themselves", {200: "Members", 404: "Error"})},
+    "/cluster/members": {"get": operation("List members with their state and metadata", {200: "Members", 404: "Error"})},
     "/cluster/wan": {
         "get": operation(
-            "Other regions, their round trips in ms, and the gateways of all, as one of this region sees them", {200: "Wan", 404: "Error"}
+            "Other regions, their round-trip times in ms and all gateways, as seen from this region", {200: "Wan", 404: "Error"}
         )
     },
-    "/cluster/health": {"get": operation("Who is not well, and how well this agent hears", {200: "ClusterHealth", 404: "Error"})},
+    "/cluster/health": {"get": operation("Unhealthy members and this agent's local health", {200: "ClusterHealth", 404: "Error"})},
     "/cluster/keys": {
         "get": operation("Fingerprints of this agent's keys", {200: "Keys", 404: "Error"}),
         "post": operation(
@@ -137,37 +137,37 @@ PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     },
     "/cluster/holders": {
         "get": operation(
-            "Members whose digest of hot keys seems to have a URL",
+            "Members whose hot-key digest probably contains a URL",
             {200: "Holders", 400: "Error", 404: "Error"},
             {"service": "of the cache", "url": "http://host/path"},
         )
     },
     "/cluster/cache": {
         "get": operation(
-            "Who shares what it has cached, and who is home to a URL",
+            "Members that share their cache, and the owner of a URL",
             {200: "SharedCache", 400: "Error", 404: "Error"},
             {"service": "of the cache", "url": "http://host/path"},
         )
     },
-    "/cluster/leave": {"post": operation("Leave the cluster; the agent goes on alone", {200: "Left", 404: "Error"})},
+    "/cluster/leave": {"post": operation("Leave the cluster; the agent keeps running standalone", {200: "Left", 404: "Error"})},
     "/cluster/ping": {
         "post": operation("Probe a member", {200: "Ping", 400: "Error", 404: "Error", 504: "Error"}, body="PingWish"),
     },
     "/cluster/remove": {
         "post": operation(
-            "Have a member that failed, and does not come back, count as one that has left",
+            "Mark a permanently failed member as having left",
             {200: "Removed", 400: "Error", 404: "Error", 409: "Error"},
             body="PingWish",
         ),
     },
     "/cluster/events": {
         "get": operation(
-            "What happens, as server-sent events; Last-Event-ID goes on where a reader was",
+            "Stream server-sent events; resume with Last-Event-ID",
             {200: "text/event-stream", 404: "Error", 503: "Error"},
-            {"recent": "begin with so many of the latest"},
+            {"recent": "number of recent events to replay first"},
         )
     },
-    "/cluster/mesh": {"get": operation("All that the page shows: members, latency, services, caches", {200: "Mesh", 404: "Error"})},
+    "/cluster/mesh": {"get": operation("Data for the mesh page: members, latency, services, caches", {200: "Mesh", 404: "Error"})},
     "/": {"get": operation("The page that shows the mesh", {200: "text/html"})},
     "/ui/{name}": {
         "get": operation(

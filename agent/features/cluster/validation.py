@@ -27,7 +27,7 @@ def _cluster(settings: Settings) -> list[tuple[str, str]]:
     if settings.cluster.wan is not None:
         binds["cluster.wan.bind"] = settings.cluster.wan.bind
         if not 0 < len(settings.agent.region.encode()) <= REGION_BYTES_MAX or ":" in settings.agent.region:
-            text = f"needs agent.region to be 1 to {REGION_BYTES_MAX} octets without a colon, found {settings.agent.region[:80]!r}"
+            text = f"needs agent.region to be 1 to {REGION_BYTES_MAX} bytes without a colon, found {settings.agent.region[:80]!r}"
             found.append(("cluster.wan", text))
     if settings.cluster.peers is not None:
         binds["cluster.peers.bind"] = settings.cluster.peers.bind
@@ -40,7 +40,7 @@ def _cluster(settings: Settings) -> list[tuple[str, str]]:
 def _announcements(settings: Settings) -> list[tuple[str, str]]:
     found = []
     if settings.announce and settings.cluster is None:
-        found.append(("announce", "is set, but `cluster` is not: there are no members to tell"))
+        found.append(("announce", "is set, but `cluster` is not: there are no members to notify"))
     others = _elsewhere(settings.cluster)
     seen: set[tuple[str, int]] = set()
     for index, one in enumerate(settings.announce):
@@ -51,7 +51,7 @@ def _announcements(settings: Settings) -> list[tuple[str, str]]:
         if place is None or place[1] == 0 or not _is_address(place[0]):
             found.append((f"{path}.address", f"found {one.address!r}, expected the IP address of this pod and a port"))
         elif others and ipaddress.ip_address(place[0]).is_loopback:
-            text = f"found {one.address!r}, where each of the others would find itself: expected the address at which they reach this pod"
+            text = f"found {one.address!r}, which is local to each host: expected the address at which other members reach this pod"
             found.append((f"{path}.address", f"{text} (the cluster is at {others})"))
         elif (one.service, place[1]) in seen:
             found.append((path, f"port {place[1]} of {one.service} is announced twice"))

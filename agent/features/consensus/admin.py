@@ -44,7 +44,7 @@ class ConsensusApi(AdminApi):
         except consensus.orders.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
-            raise RequestError(504, "the leader has not answered in time; what came of it shows `pilotfish consensus members`") from None
+            raise RequestError(504, "the leader did not respond in time; check the outcome with `pilotfish consensus members`") from None
         return json_response({"status": "accepted", "order": what, "agent": name})
 
     def _hierarchy(self) -> "Hierarchy":
@@ -70,7 +70,7 @@ class ConsensusApi(AdminApi):
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(
-                504, "the leading region has not answered in time; what came of it shows `pilotfish consensus regions`"
+                504, "the leading region did not respond in time; check the outcome with `pilotfish consensus regions`"
             ) from None
         return json_response({"status": "accepted", "order": what, "region": region})
 
@@ -103,7 +103,7 @@ class ConsensusApi(AdminApi):
         except consensus.orders.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
-            raise RequestError(504, "the group has not answered in time; what came of it shows `pilotfish consensus mode`") from None
+            raise RequestError(504, "the group did not respond in time; check the outcome with `pilotfish consensus mode`") from None
         return json_response(
             {"status": "accepted", "order": "mode", "mode": mode, "pinned": pinned, "consent": consensus.modes.status()["consent"]}
         )
@@ -140,5 +140,5 @@ async def _mode(request: web.Request) -> tuple[str, bool]:
     if mode not in MODES:
         raise RequestError(400, f"mode: expected one of {', '.join(MODES)}")
     if mode == "auto" and pinned:
-        raise RequestError(400, "pinned: auto is what a pinned mode is not")
+        raise RequestError(400, "pinned: the mode auto cannot be pinned")
     return mode, pinned

@@ -123,43 +123,45 @@ COMPONENTS: Final[dict[str, Schema]] = {
 _ORDER: Final = {200: "ConsensusOrder", 400: "Error", 404: "Error", 409: "Error", 504: "Error"}
 _REGION_ORDER: Final = {200: "ConsensusRegionOrder", 400: "Error", 404: "Error", 409: "Error", 504: "Error"}
 PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
-    "/consensus": {"get": operation("The group of agents that agree, as this agent sees it", {200: "Consensus", 404: "Error"})},
-    "/consensus/members": {"get": operation("Its members, and agents that may become some", {200: "ConsensusMembers", 404: "Error"})},
+    "/consensus": {"get": operation("Consensus group status, as this agent sees it", {200: "Consensus", 404: "Error"})},
+    "/consensus/members": {"get": operation("List members and eligible agents", {200: "ConsensusMembers", 404: "Error"})},
     "/consensus/add": {"post": operation("Make an agent a voter", _ORDER, body="ConsensusWish")},
-    "/consensus/remove": {"post": operation("Let the group go on without a member", _ORDER, body="ConsensusWish")},
-    "/consensus/transfer": {"post": operation("Hand the leadership to a voter, or to whoever is best", _ORDER, body="ConsensusWish")},
-    "/consensus/regions": {"get": operation("The group of all regions, as this agent sees it", {200: "ConsensusRegions", 404: "Error"})},
-    "/consensus/regions/add": {"post": operation("Let a region in", _REGION_ORDER, body="ConsensusRegion")},
-    "/consensus/regions/remove": {"post": operation("Let the global group go on without a region", _REGION_ORDER, body="ConsensusRegion")},
+    "/consensus/remove": {"post": operation("Remove a member", _ORDER, body="ConsensusWish")},
+    "/consensus/transfer": {
+        "post": operation("Transfer leadership to the given voter, or to the best candidate", _ORDER, body="ConsensusWish")
+    },
+    "/consensus/regions": {"get": operation("Global group status, as this agent sees it", {200: "ConsensusRegions", 404: "Error"})},
+    "/consensus/regions/add": {"post": operation("Add a region", _REGION_ORDER, body="ConsensusRegion")},
+    "/consensus/regions/remove": {"post": operation("Remove a region", _REGION_ORDER, body="ConsensusRegion")},
     "/consensus/regions/transfer": {
-        "post": operation("Let another region lead: that one, or whichever is best", _REGION_ORDER, body="ConsensusRegion")
+        "post": operation("Transfer global leadership to the given region, or to the best candidate", _REGION_ORDER, body="ConsensusRegion")
     },
     "/consensus/regions/recover": {
         "post": operation(
-            "A majority of the regions is lost for good: begin the global group anew with this region alone, from its copy",
+            "Recreate the global group from this region's copy after permanently losing a majority of regions",
             _REGION_ORDER,
             body="ConsensusRegion",
         )
     },
     "/consensus/regions/join": {
         "post": operation(
-            "Leave a global group that has lost its majority, and wait to be let into the one that was begun anew",
+            "Leave a global group that has lost its majority and wait to be added to the recovered group",
             _REGION_ORDER,
             body="ConsensusRegion",
         )
     },
     "/consensus/mode": {
-        "get": operation("Which protocol decides, since when and why", {200: "ConsensusMode", 404: "Error"}),
+        "get": operation("The active consensus mode, and when and why it was selected", {200: "ConsensusMode", 404: "Error"}),
         "post": operation(
-            "Go over to another, or (auto) leave it to configuration and rules; in a Byzantine epoch each voter is to be told",
+            "Switch mode, or (auto) follow the configuration and rules; in a Byzantine epoch, call this on every voter",
             {200: "ConsensusModeOrder", 400: "Error", 404: "Error", 409: "Error", 504: "Error"},
             body="ConsensusModeWish",
         ),
     },
     "/consensus/limits": {
-        "get": operation("Bounds of the replicated state", {200: "ConsensusLimits", 404: "Error", 409: "Error", 504: "Error"}),
+        "get": operation("Limits of the replicated state", {200: "ConsensusLimits", 404: "Error", 409: "Error", 504: "Error"}),
         "post": operation(
-            "Set some of them, for the whole group",
+            "Set limits for the whole group",
             {200: "ConsensusLimits", 400: "Error", 404: "Error", 409: "Error", 504: "Error"},
             body="ConsensusLimits",
         ),

@@ -9,14 +9,17 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     assert config is not None
     found = [(f"objects.{path}", message) for path, message in object_problems(config)]
     if config.value_bytes_max > settings.api.body_bytes_max:
-        text = f"found {config.value_bytes_max}, expected at most api.body_bytes_max, {settings.api.body_bytes_max}, in which a value comes"
+        text = (
+            f"found {config.value_bytes_max}, expected at most api.body_bytes_max, {settings.api.body_bytes_max}, which limits the "
+            "request that carries the value"
+        )
         found.append(("objects.value_bytes_max", text))
     if settings.consensus is None:
         for path, space in (("default", config.default), *((f"namespaces.{name}", space) for name, space in config.namespaces.items())):
             if space.coherence == "linearizable":
                 found.append((f"objects.{path}.coherence", "found linearizable, which needs `consensus`"))
     if config.coherence.regions and settings.tiers.l3 is None:
-        found.append(("objects.coherence.regions", "found true, which needs `tiers.l3`: the regions tell each other of their writes there"))
+        found.append(("objects.coherence.regions", "found true, which needs `tiers.l3`: regions exchange their writes through it"))
     if config.coherence.regions and settings.agent.region in ("", "local"):
         found.append(("objects.coherence.regions", "found true, which needs `agent.region`: a name that no other region has"))
     return found

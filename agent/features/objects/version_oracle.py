@@ -54,7 +54,7 @@ class ConsensusOracle:
                 return
             if await self._put(name, known, version):
                 return
-        raise Refused("consensus_unavailable", f"the version was overtaken {RAISES_MAX} times; whether it counts is unknown")
+        raise Refused("consensus_unavailable", f"the version was superseded {RAISES_MAX} times; the outcome is unknown")
 
     async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version) -> bool:
         name = _name(namespace, key)
@@ -68,7 +68,7 @@ class ConsensusOracle:
         if outcome.error == "compare_failed":
             self._know(name, _of_item(outcome.value))
         elif outcome.error:
-            raise Refused("consensus_unavailable", f"the group does not take the version: {outcome.error} {outcome.value or ''}")
+            raise Refused("consensus_unavailable", f"the group rejected the version: {outcome.error} {outcome.value or ''}")
         return not outcome.error
 
     # -- reading
@@ -158,6 +158,4 @@ def _heard(asked: "asyncio.Future[Floor]", reason: str, told: ReadResponse | Non
 
 
 def _unavailable(reason: str) -> Refused:
-    return Refused(
-        "consensus_unavailable", f"the group gave no answer ({reason or 'no replica here'}); what was asked of it may have been done"
-    )
+    return Refused("consensus_unavailable", f"the group did not respond ({reason or 'no replica here'}); the command may have been applied")

@@ -32,7 +32,7 @@ class PrefetchApi(AdminApi):
         prefetcher = self.agent.get(PREFETCHER)
         if prefetcher is None or service not in prefetcher.services:
             known = ", ".join(sorted(prefetcher.services)) if prefetcher is not None else ""
-            return error_response(f"service: found {service!r}, expected one that fetches ahead ({known or 'there is none'})")
+            return error_response(f"service: found {service!r}, expected one with prefetch enabled ({known or 'there is none'})")
         # A piece at a time: ten thousand rows at once would hold up every request for a tenth of a second.
         answer = web.StreamResponse(headers={"Content-Type": "application/json; charset=utf-8"})
         await answer.prepare(request)
@@ -51,12 +51,12 @@ class PrefetchApi(AdminApi):
         service = request.query.get("service", "")
         prefetcher = self.agent.get(PREFETCHER)
         if prefetcher is None or service not in prefetcher.services:
-            return error_response(f"service: found {service!r}, expected one that fetches ahead")
+            return error_response(f"service: found {service!r}, expected one with prefetch enabled")
         octets = bytearray()
         async for piece in request.content.iter_any():
             octets += piece
             if len(octets) > MODEL_BYTES_MAX:
-                return error_response(f"body: found more than {MODEL_BYTES_MAX} octets, expected a ranker")
+                return error_response(f"body: found more than {MODEL_BYTES_MAX} bytes, expected a ranker")
         try:
             forest = parse(bytes(octets)) if bytes(octets).strip() not in (b"", b"null") else None
         except ModelError as error:

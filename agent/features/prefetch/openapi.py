@@ -32,17 +32,17 @@ COMPONENTS: Final[dict[str, Schema]] = {
     "PrefetchSamples": fields(service=TEXT, features=array(TEXT), rows=array(array({}))),
 }
 PATHS: Final[dict[str, Any]] = {
-    "/prefetch": {"get": operation("What fetching ahead did, by service; `objects:` is the cache of objects", {200: "Prefetch"})},
+    "/prefetch": {"get": operation("Prefetch statistics by service; `objects:` is the object cache", {200: "Prefetch"})},
     "/prefetch/samples": {
         "get": operation(
-            "What became of guesses: rows to train a ranker on (python -m agent.ml.prefetch --rows)",
+            "Prediction outcomes, as training rows for a ranker (python -m agent.ml.prefetch --rows)",
             {200: "PrefetchSamples", 400: "Error"},
             {"service": "whose"},
         )
     },
     "/prefetch/model": {
         "post": operation(
-            "Use this ranker from now on (python -m agent.ml.prefetch --watch does); null: one was trained and is no better",
+            "Install a ranker (used by python -m agent.ml.prefetch --watch); null reports that training brought no improvement",
             {200: "PrefetchModel", 400: "Error"},
             {"service": "whose"},
         )

@@ -79,7 +79,7 @@ class Sharding:
         """Why this agent is not ready yet: without a map requests would wait, or fail. After a while it is ready all the same."""
         now = self._agent.loop.time()
         missing = [name for name, member in self.members.items() if member.map is None and now - member.since < FIRST_MAP_S]
-        return f"waits for the map of {', '.join(missing)}" if missing and self._control is not None else ""
+        return f"waiting for the map of {', '.join(missing)}" if missing and self._control is not None else ""
 
     def place(self) -> None:
         """Give each service the owners' addresses as endpoints."""
@@ -178,11 +178,11 @@ class Sharding:
             if shards.tickets:
                 if not shards.keeps and now >= shards.lease_until():
                     for ticket in list(shards.tickets):
-                        ticket.cut("the agent's lease ended before the answer was there: the coordinator has not been heard")
+                        ticket.cut("the agent's lease ended before the response arrived: no contact with the coordinator")
                 elif now - member.taken_at > shards.drain_s:
                     busy = set(shards.busy())
                     for ticket in [ticket for ticket in shards.tickets if ticket.slot in busy]:
-                        ticket.cut(f"the shard moved, and the answer was not there after {shards.drain_s:g} s")
+                        ticket.cut(f"the shard moved, and no response arrived within {shards.drain_s:g} s")
             self._tell(member)
 
     async def hand_over(self) -> None:

@@ -28,7 +28,7 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
             found.append(
                 (
                     "application.cache",
-                    "is on together with shards: an owner that lost a shard must not answer for it. Cache where requests come from",
+                    "cannot be enabled with shards: a former owner must not serve a shard's responses. Cache on the calling side",
                 )
             )
     return found

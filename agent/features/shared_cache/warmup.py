@@ -40,7 +40,7 @@ class CacheWarmer:
         self.seconds = 0.0
         self.outcome = ""
         """done, alone, timeout, full or fault, once it is over."""
-        self.reason = "warming up: looking for peers" if hopes() else "warming up: looking into l2" if hot_list is not None else ""
+        self.reason = "warming up: looking for peers" if hopes() else "warming up: reading l2" if hot_list is not None else ""
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -99,7 +99,7 @@ class CacheWarmer:
         hot_list = self._hot_list
         if hot_list is None:
             return "alone"
-        self.reason = "warming up: looking into l2"
+        self.reason = "warming up: reading l2"
         until = time.monotonic() + self._config.peers_timeout
         while True:
             try:
@@ -134,5 +134,5 @@ class CacheWarmer:
                 return False
             if shelf is not None and shelf.take(key, body, shift_s):
                 self._took(len(body))
-        self.reason = f"warming up: {self.things} things, {self.bytes} bytes so far, from {', '.join(self.peers)}"
+        self.reason = f"warming up: {self.things} entries, {self.bytes} bytes so far, from {', '.join(self.peers)}"
         return True

@@ -9,5 +9,5 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     assert config is not None
     found = [(f"tracing.{path}", message) for path, message in tracing_problems(config)]
     if settings.headers.trace_sample:
-        found.append(("headers.trace_sample", "is set beside `tracing`, whose `sample` decides"))
+        found.append(("headers.trace_sample", "is set together with `tracing`, whose `sample` takes precedence"))
     return found

@@ -26,7 +26,7 @@ def _fields(headers: Mapping[str, str], reserved: frozenset[bytes]) -> list[Fiel
     for name, value in headers.items():
         field = make_field(name.encode("latin-1"), value.encode("latin-1"))
         if field.name in reserved:
-            raise ValueError(f"header {name} is the agent's own to write")
+            raise ValueError(f"header {name} can only be set by the agent")
         found.append(field)
     return found
 
@@ -95,7 +95,7 @@ class Decision:
         fields = request_fields(changes.set_headers)
         removed = names(changes.remove_headers)
         if reserved := removed & _REQUEST_RESERVED & _FRAMING:
-            raise ValueError(f"header {sorted(reserved)[0].decode()} is the agent's own to remove")
+            raise ValueError(f"header {sorted(reserved)[0].decode()} can only be removed by the agent")
         if changes.service and changes.service not in services:
             raise ValueError(f"chose the service {changes.service!r}, which is not configured")
         suffix = b"\x00" + changes.cache_key.encode("utf-8") if changes.cache_key else b""

@@ -194,7 +194,7 @@ class PluginHost:
             if isinstance(service, str) and service in self.services:
                 _note(story, entry, f"chose {service}")
                 return service
-            self._refuse(entry, "on_route", ValueError(f"named {service!r}, which is no configured service"))
+            self._refuse(entry, "on_route", ValueError(f"named {service!r}, which is not a configured service"))
         return ""
 
     def copy_of_body(self, decision: Decision) -> BodyCopy:

@@ -77,7 +77,7 @@ def _from_path(name: str, path: str, at: str) -> type[Plugin]:
     if place.is_dir():
         place = place / "__init__.py"
     if not place.is_file():
-        raise PluginError(at, f"found {path!r}, expected a Python file or a package's directory, if need be with :Class")
+        raise PluginError(at, f"found {path!r}, expected a Python file or a package's directory, optionally with :Class")
     module_name = "pilotfish_plugin_" + re.sub(r"\W", "_", name)
     package = [str(place.parent)] if place.name == "__init__.py" else None
     spec = importlib.util.spec_from_file_location(module_name, place, submodule_search_locations=package)

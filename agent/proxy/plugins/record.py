@@ -123,7 +123,7 @@ class Backlog:
                 async with asyncio.timeout(BACKGROUND_S):
                     waits = work(*args)
                     if not isinstance(waits, Awaitable):
-                        raise TypeError(f"{getattr(work, '__name__', work)} is no coroutine function (async def)")
+                        raise TypeError(f"{getattr(work, '__name__', work)} is not a coroutine function (async def)")
                     steps = Steps(waits)
                     await steps
                 self._entry.background_done += 1
@@ -135,7 +135,7 @@ class Backlog:
             if steps is not None and steps.longest_s > HELD_UP_S:
                 self._entry.slow += 1
                 name = getattr(work, "__name__", "background work")
-                held = f"{name} held all requests up for {steps.longest_s * 1000:.0f} ms: what blocks belongs into asyncio.to_thread"
+                held = f"{name} blocked all requests for {steps.longest_s * 1000:.0f} ms: move blocking calls to asyncio.to_thread"
                 self._fault(self._entry, held)
 
     async def finish(self, seconds: float) -> None:

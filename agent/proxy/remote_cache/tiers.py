@@ -315,7 +315,7 @@ def open_record(record: bytes) -> tuple[Version, bytes]:
         except zlib.error as error:
             raise ValueError(str(error)) from None
         if opener.unconsumed_tail or not opener.eof:
-            raise ValueError("cut off, or larger than any response")
+            raise ValueError("truncated, or over the response size limit")
     return version, octets
 
 

@@ -87,11 +87,11 @@ class ShardForward(Forward):
         if self.deadline > 0.0 and now >= self.deadline:
             self._fail(now, outcome.LOCAL, Failure(504, timeouts.late_flag(self), timeouts.WAIT))
             return
-        text = f"slot {self.hash_key} has had no owner that answers for {shards.hold_s:g} s"
+        text = f"slot {self.hash_key} has had no responsive owner for {shards.hold_s:g} s"
         if shards.table is None:
-            text = "no map of this shard set has come yet"
+            text = "no map of this shard set has been received yet"
         if shards.waiting >= WAITING_MAX:
-            text = f"{WAITING_MAX} requests wait for a shard's next owner already"
+            text = f"{WAITING_MAX} requests are already waiting for a shard's next owner"
         self._give_in(now, text)
 
     def _give_in(self, now: float, text: str) -> None:
@@ -167,7 +167,7 @@ class ShardForward(Forward):
         self.stop_timer()
         shards = self.shards
         if not self.body_kept:
-            self._give_in(now, f"slot {self.hash_key} moved while a body was sent that is too long to be kept")
+            self._give_in(now, f"slot {self.hash_key} moved while sending a body that is too large to replay")
         elif self.redirects > REDIRECTS_MAX:
             self._give_in(now, f"slot {self.hash_key} moved {self.redirects} times")
         elif said.owner and shards.table is None and shards.meet is not None:
@@ -220,7 +220,7 @@ class OwnedForward(Forward):
             super().on_connected(attempt, connection)
             return
         self._discard(attempt, now, 0)
-        text = f"{shards.name}: the agent's lease ended before the application was asked"
+        text = f"{shards.name}: the agent's lease ended before the request reached the application"
         self._fail(now, outcome.LOCAL, Failure(503, flags.SHARD_ELSEWHERE, text, 1.0))
 
 

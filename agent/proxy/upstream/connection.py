@@ -316,7 +316,7 @@ class UpstreamConnection(Timed):
             end = data.find(b"\r\n\r\n")
             if end < 0:
                 if len(data) > self.head_bytes_max:
-                    self._bad(f"response head of more than {self.head_bytes_max} octets")
+                    self._bad(f"response head of more than {self.head_bytes_max} bytes")
                 elif data.count(b"\n") != data.count(b"\r\n"):
                     self._bad("bare LF in the response head")
                 else:
@@ -324,7 +324,7 @@ class UpstreamConnection(Timed):
                 return
             end += 4
             if end > self.head_bytes_max:
-                self._bad(f"response head of {end} octets; at most {self.head_bytes_max} are accepted")
+                self._bad(f"response head of {end} bytes; at most {self.head_bytes_max} are accepted")
                 return
             try:
                 head = response_head(data[:end], self.method, self.header_count_max)

@@ -8,10 +8,10 @@ from agent.proxy.sink import Failure
 from agent.proxy.upstream.attempt import Attempt, Contest
 from agent.proxy.upstream.connection import TUNNEL, UpstreamConnection
 
-REQUEST: Final = "the request's time limit ran out before the upstream answered"
-WAIT: Final = "the request's time limit ran out before there was a connection to send it on"
+REQUEST: Final = "the request timed out before the upstream responded"
+WAIT: Final = "the request timed out waiting for an upstream connection"
 FIRST_BYTE: Final = "the upstream sent no response head in time"
-ATTEMPT: Final = "the try took longer than its time limit"
+ATTEMPT: Final = "the attempt exceeded its timeout"
 IDLE: Final = "the upstream stopped in the middle of a response body"
 
 PATIENCE_S: Final = 0.5

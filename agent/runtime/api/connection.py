@@ -62,7 +62,7 @@ class ApiConnection(ResponseWriter):
         figures.connections += 1
         api.connections.add(self)
         if len(api.connections) > api.config.connections_max:
-            self._refuse(ApiError(503, "busy", f"the API has its {api.config.connections_max} connections", "no"))
+            self._refuse(ApiError(503, "busy", f"the API has reached its limit of {api.config.connections_max} connections", "no"))
         else:
             self._limit(api.config.keep_alive)
 
@@ -174,7 +174,7 @@ class ApiConnection(ResponseWriter):
         """A head that is not whole yet, or too long."""
         most = self.api.config.head_bytes_max
         if end > most or len(data) > most:
-            self._refuse(ApiError(431, "too_large", f"a head of more than {most} octets", "no"))
+            self._refuse(ApiError(431, "too_large", f"a head of more than {most} bytes", "no"))
             return
         complaint = complaint_of_beginning(data)
         if complaint:
@@ -338,7 +338,7 @@ class ApiConnection(ResponseWriter):
                 self._body = None
             else:
                 self._body = None
-                self._refuse(ApiError(408, "timeout", f"no whole request within {self.api.config.head_timeout:g} s", "no"))
+                self._refuse(ApiError(408, "timeout", f"no complete request within {self.api.config.head_timeout:g} s", "no"))
         elif not self.calls:
             self.transport.close()
 

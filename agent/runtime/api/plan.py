@@ -139,7 +139,7 @@ class Plan:
         if stale is not None:
             self.max_staleness_s = duration("max_staleness", stale.decode("latin-1"), 86_400.0)
             if wanted is not None and self.consistency != "stale":
-                raise bad("max_staleness", stale.decode("latin-1"), "consistency=stale beside it")
+                raise bad("max_staleness", stale.decode("latin-1"), "consistency=stale as well")
             self.consistency = "stale"
         timeout = parameters.get("timeout")
         if timeout is not None:
@@ -227,7 +227,7 @@ def unescape(octets: bytes, plus: bool = False) -> bytes:
         return octets
     for at, piece in enumerate(octets.split(b"%")):
         if at and (len(piece) < 2 or not all(c in b"0123456789abcdefABCDEF" for c in piece[:2])):
-            raise ApiError(400, "bad_request", f"{octets[:60]!r}: a percent sign that is followed by no two hexadecimal digits", "no")
+            raise ApiError(400, "bad_request", f"{octets[:60]!r}: a percent sign must be followed by two hexadecimal digits", "no")
     return unquote_to_bytes(octets)
 
 

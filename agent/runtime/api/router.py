@@ -62,7 +62,7 @@ class Router:
                     shape = f"{ONE}/{action[:32].decode('latin-1')}"
             name = unescape(rest)
             if len(name) > NAME_BYTES_MAX:
-                raise ApiError(413, "too_large", f"a name of {len(name)} octets", "no")
+                raise ApiError(413, "too_large", f"a name of {len(name)} bytes", "no")
         methods = self.routes.get((resource, shape))
         if methods is None:
             return self._none(404, "not_found", f"no {path[:60].decode('latin-1')} here (GET /v1/openapi.json)"), b""
@@ -73,7 +73,7 @@ class Router:
                 route = None
         if route is None:
             allow = ", ".join(sorted(methods))
-            return self._none(405, "method_not_allowed", f"{method} is not for this path; {allow} are", allow), b""
+            return self._none(405, "method_not_allowed", f"{method} is not allowed for this path; allowed: {allow}", allow), b""
         return route, name
 
     def _none(self, status: int, code: str, detail: str, allow: str = "") -> Route:

@@ -106,7 +106,7 @@ class ApiServer:
                 raise ApiError(421, "wrong_host", f"Host {shown!r}: expected localhost, an address, or one of api.hosts", "no")
         site = foreign(head)
         if site:
-            raise ApiError(403, "foreign_origin", f"a request of another site ({site}) is not taken", "no")
+            raise ApiError(403, "foreign_origin", f"cross-site requests ({site}) are not allowed", "no")
 
     def forget(self, connection: ApiConnection) -> None:
         """A connection is gone."""

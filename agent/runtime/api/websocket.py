@@ -28,7 +28,7 @@ class WebSocket(ABC):
         head = call.plan.sender.head
         key = head.get(b"sec-websocket-key") or b""
         if call.plan.method != "GET" or head.get(b"sec-websocket-version") != b"13" or len(from_base64(key.decode("latin-1")) or b"") != 16:
-            raise ApiError(400, "bad_request", "no WebSocket handshake of version 13 (RFC 6455 section 4.2.1)")
+            raise ApiError(400, "bad_request", "not a version 13 WebSocket handshake (RFC 6455 section 4.2.1)")
         self._accept = base64.b64encode(hashlib.sha1(key + _GUID, usedforsecurity=False).digest())
         self.transport: Any = None
         self.over = False

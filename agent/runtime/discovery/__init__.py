@@ -50,7 +50,7 @@ def parse_place(text: str, default_port: int) -> Place:
 def ordered(places: "Sequence[Place] | set[Place]") -> tuple[Place, ...]:
     """Sorted, none twice. Raises ValueError above the bound."""
     if len(places) > PLACES_MAX:
-        raise ValueError(f"found {len(places)} places, expected at most {PLACES_MAX}")
+        raise ValueError(f"found {len(places)} addresses, expected at most {PLACES_MAX}")
     return tuple(sorted(set(places)))
 
 

@@ -59,7 +59,7 @@ def problems(config: TracingConfig) -> list[tuple[str, str]]:
         found.append(("endpoint", f"found {config.endpoint[:80]!r}, expected a URL such as http://collector:4318"))
     for name, value in config.headers.items():
         if _TOKEN.fullmatch(name) is None or not value.isprintable():
-            found.append((f"headers.{name[:40]}", "found a name that is no token, or a value that cannot be printed"))
+            found.append((f"headers.{name[:40]}", "found an invalid header name or a non-printable value"))
     if config.batch_max > config.queue_max:
         found.append(("batch_max", f"found {config.batch_max}, expected at most queue_max ({config.queue_max})"))
     return found

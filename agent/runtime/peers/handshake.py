@@ -44,7 +44,7 @@ class Seal:
 
     def _nonce(self) -> bytes:
         if self._count >= RECORDS_MAX:
-            raise PeerError("worn_out", "the connection's keys have been used often enough")
+            raise PeerError("worn_out", "the connection's keys have reached their usage limit")
         nonce = self._count.to_bytes(12, "big")
         self._count += 1
         return nonce
@@ -58,7 +58,7 @@ class Seal:
         try:
             opened: bytes = self._cipher.decrypt(self._nonce(), body, None)
         except InvalidTag:
-            raise PeerError("not_decrypted", "a record that the connection's key does not open") from None
+            raise PeerError("not_decrypted", "cannot decrypt a record with the connection's key") from None
         return opened
 
 
@@ -100,7 +100,7 @@ class Handshake:
             return self._take_hello(body)
         assert self.receiver is not None, "not done without keys"
         if self.receiver.open(body):
-            raise PeerError("malformed", "a proof that holds something")
+            raise PeerError("malformed", "the authentication record is not empty")
         self._finish()
         if self._initiator:
             assert self.sender is not None
@@ -110,11 +110,13 @@ class Handshake:
     def _take_hello(self, body: bytes) -> list[bytes]:
         peer = decode_hello(body)
         if peer.cluster != self._cluster:
-            raise PeerError("label", f"the peer is of the cluster {peer.cluster!r}, expected {self._cluster!r}")
+            raise PeerError("label", f"the peer belongs to the cluster {peer.cluster!r}, expected {self._cluster!r}")
         if peer.name == self._name:
-            raise PeerError("self", f"the peer says that it is {peer.name!r}, as we are")
+            raise PeerError("self", f"the peer claims this agent's name, {peer.name!r}")
         if bool(peer.keys) != bool(self._keys):
-            raise PeerError("keys", "the peer has no keys, and we have" if self._keys else "the peer has keys, and we have none")
+            raise PeerError(
+                "keys", "the peer has no keys, but this agent requires them" if self._keys else "the peer has keys, but this agent has none"
+            )
         self.key = self._choose(peer)
         answer = []
         if not self._initiator:
@@ -134,7 +136,7 @@ class Handshake:
         if not self._keys:
             return b""
         if self._initiator and len(peer.keys) != 1:
-            raise PeerError("malformed", "an answer that names no key")
+            raise PeerError("malformed", "the handshake response names no key")
         for key in self._keys:
             if key_name(key) in peer.keys:
                 return key
@@ -145,7 +147,7 @@ class Handshake:
         try:
             shared = self._private.exchange(X25519PublicKey.from_public_bytes(peer.public))
         except ValueError:
-            raise PeerError("malformed", "a public key that is none") from None
+            raise PeerError("malformed", "invalid public key") from None
         salt = hashlib.sha256(len(first).to_bytes(4, "big") + first + second).digest()
         derived = HKDF(hashes.SHA256(), 64, salt, b"pilotfish-peers 1").derive(shared + self.key)
         to_responder, to_initiator = Seal(derived[:32]), Seal(derived[32:])

@@ -116,7 +116,7 @@ class Link(asyncio.Protocol):
             self._refuse(error.reason, str(error))
         except Exception:
             self._owner.log.error("peer_fault", peer=self.name or self.expected, text=traceback.format_exc(limit=-4))
-            self._refuse("fault", "our own fault on what the peer sent")
+            self._refuse("fault", "internal error while handling the peer's message")
 
     def eof_received(self) -> None:
         return None
@@ -134,7 +134,7 @@ class Link(asyncio.Protocol):
         was_open, self.open = self.open, False
         self._pending.clear()
         if not self.proved.done():
-            self.proved.set_exception(ConnectionError(self.why or str(exc or "closed before it was proved")))
+            self.proved.set_exception(ConnectionError(self.why or str(exc or "closed before authentication")))
             self.proved.exception()  # whoever dials asks; nobody need
         if not self.ended.done():
             self.ended.set_result(None)
@@ -168,7 +168,7 @@ class Link(asyncio.Protocol):
         self._owner.on_open(self)
 
     def _too_late(self) -> None:
-        self._refuse("handshake_timeout", f"the peer has not proved itself within {self._handshake_s:g} s")
+        self._refuse("handshake_timeout", f"the peer did not authenticate within {self._handshake_s:g} s")
 
     def _refuse(self, reason: str, text: str) -> None:
         if self._transport is None or self.why:

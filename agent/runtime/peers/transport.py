@@ -113,13 +113,13 @@ class PeerTransport:
         tasks = [*self._dialling.values(), *self._unproved]
         links = [*self._links, *self._outgoing.values()]
         for link in links:
-            link.close("the agent stops")
+            link.close("the agent is shutting down")
         await asyncio.sleep(0)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         for link in links:
-            link.abort("the agent stops")
+            link.abort("the agent is shutting down")
         await asyncio.gather(*(link.ended for link in links if link.ended is not None), return_exceptions=True)
         if self._listener is not None:
             self._listener.close()
@@ -133,7 +133,7 @@ class PeerTransport:
             del self._wanted[name]
             link = self._outgoing.pop(name, None)
             if link is not None:
-                link.close("no longer wanted at that place")
+                link.close("the connection to that address is no longer needed")
         for name, place in peers.items():
             if name not in self._wanted and name != self.name and not self._stopped:
                 self._wanted[name] = place
@@ -206,7 +206,7 @@ class PeerTransport:
         old = known.get(link.name)
         known[link.name] = link
         if old is not None and old is not link:
-            old.close("another connection took its place")
+            old.close("replaced by another connection")
         self.on_connected(link.name)
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
@@ -261,7 +261,7 @@ class PeerTransport:
                 await self._loop.create_connection(lambda: link, place[0], place[1], **secured)
                 await asyncio.shield(link.proved)
         except BaseException:
-            link.abort("could not be made")
+            link.abort("connection failed")
             self._links.discard(link)
             raise
         return link
@@ -329,9 +329,9 @@ class PeerTransport:
         except OSError:  # told and counted where it happened; TLS's own here
             if self.tls is not None and not link.why:
                 self.counters.drop("tls")
-            link.abort("was not made")
+            link.abort("connection failed")
         except BaseException:
-            link.abort("the agent stops")
+            link.abort("the agent is shutting down")
             if not through:  # the loop says of such a connection that it was made, and never that it is lost
                 link.connection_lost(None)
             accepted.close()

@@ -83,9 +83,9 @@ def decode_hello(body: bytes) -> Hello:
     try:
         hello = _hellos.decode(body)
     except _UNREADABLE:
-        raise PeerError("malformed", "the first record is no hello") from None
+        raise PeerError("malformed", "the first record is not a hello") from None
     if hello.magic != MAGIC:
-        raise PeerError("malformed", "the first record is no hello")
+        raise PeerError("malformed", "the first record is not a hello")
     if hello.version != VERSION:
         raise PeerError("version", f"the peer speaks version {hello.version}, expected {VERSION}")
     return hello
@@ -115,7 +115,7 @@ def decode_frames(body: bytes) -> list[Frame]:
     try:
         frames: list[Frame] = _frames.decode(body)
     except _UNREADABLE as error:
-        raise PeerError("malformed", f"a record that is no frames: {error}") from None
+        raise PeerError("malformed", f"a record has malformed frames: {error}") from None
     return frames
 
 
@@ -136,7 +136,7 @@ class RecordReader:
             return None
         (size,) = _length.unpack_from(rest)
         if size > self.limit:
-            raise PeerError("too_large", f"a record of {size} octets, expected at most {self.limit}")
+            raise PeerError("too_large", f"a record of {size} bytes, expected at most {self.limit}")
         end = 4 + size
         if len(rest) < end:
             self._need = end

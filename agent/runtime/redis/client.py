@@ -128,7 +128,7 @@ class Client:
             else:
                 return answer
             left_s = deadline - self._loop.time()
-        raise TierError("moved", f"no answer but {text.partition(' ')[0]} in {1000 * self.config.timeout:.0f} ms")
+        raise TierError("moved", f"received only {text.partition(' ')[0]} within {1000 * self.config.timeout:.0f} ms")
 
     async def _ask(
         self, node: Node, words: tuple[Argument, ...], write: bool, left_s: float, asking: bool, broken: bool, kept: bytes
@@ -188,6 +188,6 @@ class Client:
             return node
         roster.hint()
         if roster.known.is_set():
-            raise TierError("cluster_down", f"nobody serves slot {key_slot(key)}")
+            raise TierError("cluster_down", f"no node serves slot {key_slot(key)}")
         trouble = roster.trouble
         raise TierError("open", trouble.detail, trouble.reason) if trouble is not None else TierError("timeout", "no topology yet")

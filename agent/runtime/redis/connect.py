@@ -57,7 +57,7 @@ async def connect(
         lane.close("not connected")
         raise TierError("gone", f"{host}:{port}: {error}") from None
     except BaseException:
-        lane.close("the greeting failed")
+        lane.close("the handshake failed")
         raise
     return lane
 
@@ -91,7 +91,7 @@ def _refusal(text: str) -> TierError:
     if text.startswith(_REFUSALS):
         return TierError("refused", text)
     if "unknown command" in text or text.startswith("NOPROTO"):
-        return TierError("refused", "RESP3 is needed, of Redis 6 or later")  # its own text would repeat the password
+        return TierError("refused", "RESP3 is required (Redis 6 or later)")  # its own text would repeat the password
     return TierError("loading" if text.startswith("LOADING") else "protocol", text)
 
 

@@ -126,7 +126,7 @@ class Connection(asyncio.Protocol):
                 if future is not None and not future.done():
                     future.set_result(answer)
         except (HiredisError, IndexError) as error:
-            self.close(f"what came is no RESP, or answers nothing: {error!r}")
+            self.close(f"invalid or unsolicited RESP reply: {error!r}")
 
     def connection_lost(self, error: Exception | None) -> None:
         self.open = False
@@ -180,7 +180,7 @@ class Connection(asyncio.Protocol):
         if self._calls:
             stalled_at = self._calls[0].began + self._stalled_s
             if stalled_at <= now:
-                self.close(f"nothing was answered for {1000 * self._stalled_s:.0f} ms")
+                self.close(f"no replies for {1000 * self._stalled_s:.0f} ms")
                 return
             next_at = min(next_at, stalled_at)
         if next_at != float("inf"):

@@ -15,17 +15,17 @@ Reason = Literal[
     "open", "timeout", "gone", "refused", "loading", "cluster_down", "read_only", "full", "busy", "moved", "protocol", "closed"
 ]
 REASONS: Final[dict[str, str]] = {
-    "open": "the breaker is open: it is not even asked",
+    "open": "the circuit breaker is open: no request was sent",
     "timeout": "no answer in time",
     "gone": "no connection, or it broke",
-    "refused": "it does not let us in: password, user, rights, TLS",
-    "loading": "it is not ready: loading its data, out of touch with its primary, or held up by a script",
-    "cluster_down": "nobody serves the slot",
-    "read_only": "it takes no writes: a replica, or one that cannot persist or replicate",
-    "full": "it takes no writes for want of memory",
-    "busy": "as many calls as may be are in flight already",
-    "moved": "the slot was on the move for longer than we follow",
-    "protocol": "an answer that makes no sense to us",
+    "refused": "access denied: check the password, user, permissions and TLS",
+    "loading": "Redis is not ready: loading data, disconnected from its primary, or blocked by a script",
+    "cluster_down": "no node serves the slot",
+    "read_only": "Redis rejects writes: it is a replica, or cannot persist or replicate",
+    "full": "Redis rejects writes: out of memory",
+    "busy": "the limit on in-flight calls is reached",
+    "moved": "too many redirects while the slot was migrating",
+    "protocol": "unexpected reply",
     "closed": "the agent is shutting down",
 }
 

@@ -293,4 +293,4 @@ def _octets(answer: Reply) -> bytes | None:
     answer = _good(answer)
     if answer is None or isinstance(answer, bytes):
         return answer
-    raise TierError("protocol", f"expected octets, found {type(answer).__name__}")
+    raise TierError("protocol", f"expected bytes, found {type(answer).__name__}")

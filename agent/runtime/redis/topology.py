@@ -26,7 +26,7 @@ def parse_slots(answer: Reply, asked: Place) -> list[Share]:
     except (TypeError, ValueError, IndexError, UnicodeDecodeError) as error:
         raise TierError("protocol", f"CLUSTER SLOTS: {error}") from None
     if any(not 0 <= first <= last < SLOTS for first, last, _ in shares):
-        raise TierError("protocol", "CLUSTER SLOTS: slots that there are not")
+        raise TierError("protocol", "CLUSTER SLOTS: slots out of range")
     return shares
 
 
@@ -42,7 +42,7 @@ async def ask_sentinels(config: TierConfig, places: Sequence[Place], current: Pl
             place = (bytes(answer[0]).decode(), int(answer[1]))
             if place == current or (await _ask(config, place, ("ROLE",)))[0] == b"master":
                 return place
-            raise TierError("read_only", f"{place[0]}:{place[1]} is no primary, as the Sentinel {host}:{port} says it is")
+            raise TierError("read_only", f"{place[0]}:{place[1]} is not a primary, although the Sentinel {host}:{port} reports it as one")
         except TierError as error:
             failed = error
         except (TypeError, ValueError, IndexError, UnicodeDecodeError) as error:

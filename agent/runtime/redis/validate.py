@@ -36,9 +36,9 @@ def _tier(config: TierConfig) -> list[tuple[str, str]]:
             if getattr(config, field):
                 found.append((field, f"is set, but mode is {config.mode}: only Sentinels have one"))
     if config.mode == "cluster" and config.database:
-        found.append(("database", f"found {config.database}, expected 0: a cluster has no other"))
+        found.append(("database", f"found {config.database}, expected 0: Redis Cluster has only one database"))
     if not config.prefix or len(config.prefix.encode()) > PREFIX_BYTES_MAX or not config.prefix.isprintable():
-        found.append(("prefix", f"found {config.prefix[:80]!r}, expected 1 to {PREFIX_BYTES_MAX} printable octets"))
+        found.append(("prefix", f"found {config.prefix[:80]!r}, expected 1 to {PREFIX_BYTES_MAX} printable bytes"))
     if config.sentinel_username and not config.sentinel_password_file:
         found.append(("sentinel_username", "is set, but sentinel_password_file is not"))
     if config.username and not config.password_file and not config.password:
@@ -49,7 +49,7 @@ def _tier(config: TierConfig) -> list[tuple[str, str]]:
             found.append((field, f"found {value:g} s, expected 1 ms to {TIMEOUT_S[1]:g} s"))
     if config.tls is not None and bool(config.tls.certificate) != bool(config.tls.key):
         missing = "key" if config.tls.certificate else "certificate"
-        found.append((f"tls.{missing}", "is needed beside the other of certificate and key"))
+        found.append((f"tls.{missing}", "is missing: certificate and key must be set together"))
     breaker = config.breaker
     if not breaker.backoff <= breaker.backoff_max <= BACKOFF_S_MAX:
         text = f"found {breaker.backoff_max:g} s, expected breaker.backoff ({breaker.backoff:g} s) to {BACKOFF_S_MAX:g} s"
@@ -71,7 +71,7 @@ def _nodes(config: TierConfig) -> list[tuple[str, str]]:
         if split_place(node) is None:
             found.append((f"nodes[{index}]", f"found {node[:80]!r}, expected host:port or [v6]:port"))
         elif node in config.nodes[:index]:
-            found.append((f"nodes[{index}]", f"{node!r} is there twice"))
+            found.append((f"nodes[{index}]", f"{node!r} appears twice"))
     return found
 
 

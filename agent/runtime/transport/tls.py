@@ -60,9 +60,9 @@ class MutualTls(ReloadingFiles):
         """The SPIFFE ID of the peer. Raises ssl.SSLError where we do not talk to it."""
         domain, path = spiffe_id(certificate)
         if domain != self.trust_domain:
-            raise ssl.SSLError(f"the peer is of the trust domain {domain!r}, {self.trust_domain!r} expected")
+            raise ssl.SSLError(f"the peer belongs to the trust domain {domain!r}, expected {self.trust_domain!r}")
         if self.paths and not any(path == allowed or path.startswith(allowed.rstrip("/") + "/") for allowed in self.paths):
-            raise ssl.SSLError(f"the peer is {path!r}, which is not among those that are allowed")
+            raise ssl.SSLError(f"the peer is {path!r}, which is not allowed")
         return f"spiffe://{domain}{path}"
 
     def read(self) -> None:

@@ -134,5 +134,5 @@ def lock(path: Path) -> int:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
         os.close(file)
-        raise WalInUse(f"{path}: found the log open in another process, expected it free") from error
+        raise WalInUse(f"{path}: the log is open in another process") from error
     return file

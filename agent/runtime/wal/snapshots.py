@@ -137,7 +137,7 @@ class FileSink:
         owner = self._owner
         meta = finished(self._meta, self._size, self._digest.digest())
         if self._meta.digest and self._meta != meta:
-            self._error = self._error or f"{self._size} octets of digest {meta.digest.hex()[:16]}…, not those that were announced"
+            self._error = self._error or f"{self._size} bytes of digest {meta.digest.hex()[:16]}…, not those that were announced"
         if not self._error:
             try:
                 owner.folder.run(Write(self._name, self._size, snapshot.trailer(owner.group, meta), sync=False))

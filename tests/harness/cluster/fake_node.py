@@ -117,7 +117,7 @@ class FakeFabric:
             self.keyring.insert(0, self.keyring.pop(self.keyring.index(key)))
         elif op == "remove":
             if key == self.keyring[0]:
-                raise ValueError("the primary key cannot be removed; use another before")
+                raise ValueError("the primary key cannot be removed; use another key first")
             self.keyring.remove(key)
         keys = [
             {"fingerprint": fingerprint(key), "primary": at == 0, "members": 2, "sealing": 2 * (at == 0)}

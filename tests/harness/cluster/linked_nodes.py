@@ -125,7 +125,7 @@ class FakeFabric:
 
     def invalidate(self, kind: str, host: bytes, value: bytes, soft: bool) -> str:
         if len(host) + len(value) > NAME_BYTES_MAX and kind not in ("url", "prefix"):
-            raise ValueError(f"what an invalidation names has at most {NAME_BYTES_MAX} octets")
+            raise ValueError(f"an invalidation target has at most {NAME_BYTES_MAX} bytes")
         self._sequence += 1
         for peer in self._peers():
             peer.on_invalidation(Invalidation(self.name, 1, self._sequence, kind, soft, host, value))

@@ -252,7 +252,7 @@ def test_readers_have_a_bound(admin: AdminThread, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(events, "READERS_MAX", 1)
     with Reader(admin):
         status, value, _ = ask(admin, "GET", "/cluster/events")
-        assert (status, value) == (503, {"error": "1 readers are there already"})
+        assert (status, value) == (503, {"error": "the limit of 1 readers is reached"})
 
 
 def test_open_streams_do_not_hold_the_agent_up_when_it_stops(tmp_path: Path) -> None:

@@ -107,7 +107,7 @@ def test_an_agent_without_the_key_is_not_heard() -> None:
             wait_until(lambda: mesh.agents["a"].get("/cluster")["gossip"]["dropped"] > 0, "the stranger to try")
             assert "x" not in mesh.sees("a")
             assert stranger.sees("x") == {"x": "alive"}
-            wait_until(lambda: "nobody lets this agent in" in trouble(stranger, "x"), "the stranger to say so")
+            wait_until(lambda: "no member accepts this agent" in trouble(stranger, "x"), "the stranger to say so")
             assert not trouble(mesh, "a")
             assert [each.metric("pilotfish_cluster_trouble") for each in (stranger.agents["x"], mesh.agents["a"])] == [1, 0]
 
@@ -290,7 +290,7 @@ def test_what_a_cluster_cannot_start_with_is_said(tmp_path: Path) -> None:
             ({"bind": place, "plaintext": True}, "cluster.bind: [Errno 98] Address already in use"),
             ({"bind": "127.0.0.1:0", "plaintext": True, "wan": {"bind": place}}, "cluster.wan.bind: [Errno 98] Address already in use"),
             ({"bind": "127.0.0.1:0", "keyring_file": str(tmp_path / "none")}, "cluster.keyring_file: [Errno 2] No such file"),
-            ({"bind": "127.0.0.1:0", "keyring_file": str(bad)}, "octets"),
+            ({"bind": "127.0.0.1:0", "keyring_file": str(bad)}, "bytes"),
         ):
             agent = AgentProcess({"cluster": section})
             with pytest.raises(AssertionError):

@@ -68,7 +68,7 @@ def test_health_says_by_its_exit_code_whether_all_is_well(admin: AdminThread) ->
 
 def test_health_says_that_nobody_lets_an_agent_in_that_is_well_itself(admin: AdminThread) -> None:
     assert admin.fabric is not None
-    admin.fabric.trouble = "nobody lets this agent in; 10.0.0.9:7946: refused"
+    admin.fabric.trouble = "no member accepts this agent; 10.0.0.9:7946: refused"
     done = cluster(admin, "health")
     assert done.returncode == 1
     assert admin.fabric.trouble in done.stdout and "hears others well" not in done.stdout
@@ -114,7 +114,7 @@ def test_ping_and_leave(admin: AdminThread) -> None:
     nobody = cluster(admin, "ping", "web-9")
     assert (nobody.returncode, nobody.stdout) == (1, "")
     assert "no member is called 'web-9'" in nobody.stderr
-    assert "web-3 does not answer" in cluster(admin, "ping", "web-3").stderr
+    assert "web-3 does not respond" in cluster(admin, "ping", "web-3").stderr
     assert json.loads(cluster(admin, "leave", "--json").stdout) == {"status": "left"}
     assert admin.fabric is not None
     assert admin.fabric.left

@@ -66,7 +66,7 @@ def test_who_is_let_in(tmp_path: Path) -> None:
             with pytest.raises(OSError, match=r".*"):
                 print(who, await ask(stranger, server))
         wrong_server = MutualTls(ours.write(tmp_path / "picky", DB), "fish.test", ("/api",))
-        with pytest.raises(ssl.SSLError, match="not among those"):
+        with pytest.raises(ssl.SSLError, match="not allowed"):
             await ask(wrong_server, server)
         assert await ask(tls(ours, tmp_path / "good", DB), server) == b"hello", "the listener is well"
         outcomes = await asyncio.gather(*heard.tasks, return_exceptions=True)

@@ -140,8 +140,8 @@ def test_every_agent_tells_how_the_global_group_stands(realm: Realm) -> None:
     ("path", "body", "status", "said"),
     [
         ("add", {"region": "us"}, 409, "a member already"),
-        ("add", {"region": "mars"}, 409, "no agents of a region 'mars'"),
-        ("remove", {"region": "mars"}, 409, "no member"),
+        ("add", {"region": "mars"}, 409, "no agents of region 'mars'"),
+        ("remove", {"region": "mars"}, 409, "not a member"),
         ("remove", {}, 400, "region: expected"),
         ("transfer", {"agent": "a"}, 400, "expected"),
     ],

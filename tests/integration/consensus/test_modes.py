@@ -104,8 +104,8 @@ def test_a_configured_byzantine_group_and_one_member_s_word_does_not_end_it() ->
         assert (seen["mode"], seen["consent"], seen["configured"]) == ("byzantine", None, "byzantine")
         # Members are changed by no one, and snapshots are taken where all take them.
         for path, body, why in (
-            ("/consensus/remove", {"agent": "d"}, "keeps its members"),
-            ("/consensus/snapshot", {}, "at the same place"),
+            ("/consensus/remove", {"agent": "d"}, "membership is fixed"),
+            ("/consensus/snapshot", {}, "only at checkpoints"),
         ):
             status, told = group.agents["a"].call(path, body)
             assert status == 409 and why in told.decode(), (path, status, told)
@@ -133,7 +133,7 @@ def test_what_cannot_be_is_refused_with_the_reason_and_what_is_pinned_stays() ->
         follower = next(name for name in "abc" if name != leader)
         keys_are_known(group)
         code, said = cli_says(group, follower, "mode", "byzantine", "--pin")
-        assert code == 1 and "3 voters" in said and "it takes 4" in said
+        assert code == 1 and "3 voters" in said and "takes 4" in said
         code, said = cli_says(group, follower, "mode", "fast")
         assert code == 1 and "consensus.mode is ordered" in said and "--pin" in said
         code, said = cli_says(group, follower, "mode", "auto", "--pin")
@@ -299,7 +299,7 @@ def test_what_a_model_chooses_goes_through_the_log_and_holds_for_all(tmp_path: P
             return all(group.agents[name].get("/consensus/mode")["election_ms"] == 1200 for name in group.hosts)
 
         wait_until(all_have_it, "the election timeout in everybody's log")
-        assert "less time a command" in group.agents[leader].get("/consensus/mode")["why"]
+        assert "less time per command" in group.agents[leader].get("/consensus/mode")["why"]
         assert group.agents[leader].metric("pilotfish_consensus_election_seconds") == 1.2
         assert Client(group, "a").put("k", "v") == 200
         code, said = cli_says(group, leader, "mode")

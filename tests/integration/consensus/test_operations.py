@@ -67,11 +67,11 @@ def test_an_operator_hands_the_leadership_over_from_any_agent(group: Group) -> N
 @pytest.mark.parametrize(
     ("path", "body", "status", "said"),
     [
-        ("add", {"agent": "nobody"}, 409, "no agent that is there"),
-        ("add", {"agent": "d"}, 409, "may vote"),
+        ("add", {"agent": "nobody"}, 409, "not a live agent"),
+        ("add", {"agent": "d"}, 409, "eligible to vote"),
         ("add", {"agent": "a"}, 409, "a voter already"),
-        ("remove", {"agent": "nobody"}, 409, "no member"),
-        ("transfer", {"agent": "nobody"}, 409, "no member"),
+        ("remove", {"agent": "nobody"}, 409, "not a member"),
+        ("transfer", {"agent": "nobody"}, 409, "not a member"),
         ("remove", {}, 400, "agent: expected"),
         ("add", {"agnet": "a"}, 400, "expected"),
         ("add", [], 400, "expected"),
@@ -132,7 +132,7 @@ def test_the_command_shows_and_orders(group: Group) -> None:
     assert command("transfer", to, *admin)[0] == 0
     wait_until(lambda: group.status(to)["role"] == "leader", f"{to} to lead", BOUND_S)
     code, said = command("remove", "nobody", *admin)
-    assert code == 1 and "no member" in said
+    assert code == 1 and "not a member" in said
     code, said = command("snapshot", *admin)
     assert code == 0 and "is on disk" in said
 

@@ -315,7 +315,7 @@ def test_the_command_verifies_and_prints_a_log_and_says_the_way_out_of_damage(tm
     assert good.returncode == 0, good.stderr
     assert "group 'blue'" in good.stdout and "term 1, committed 99, snapshot 0, last entry 100" in good.stdout
     records = command("dump", str(folder)).stdout
-    assert "head      group 'blue'" in records and "entries 100 to 100 of term 1, 64 octets, command" in records
+    assert "head      group 'blue'" in records and "entries 100 to 100 of term 1, 64 bytes, command" in records
     found = json.loads(command("verify", "--json", str(folder)).stdout)
     assert found["damage"] is None and found["recovery"]["recovered"]["entries"] == 100
     segment = sorted(folder.glob("*.wal"))[1]

@@ -128,7 +128,7 @@ def test_a_version_that_has_all_requests_keeps_them_until_somebody_takes_it_back
     with rolled(lambda _: response("new")) as (head, agent, _, _):
         wait_until(lambda: stands(head)["phase"] == "done", "the rollout to be done")
         status, told = ask(head, "PUT", "/v1/rollouts/web", {"to": "web-2"})  # it would begin with everything at the old version
-        assert status == 409 and "web-2 has all requests" in told["detail"]
+        assert status == 409 and "web-2 has received all requests" in told["detail"]
         assert stands(head)["share"] == 1.0
         assert "back, 0.0%" in command(head, "back", "web")
         wait_until(lambda: not stands(head)["missing"], "every agent to have heard")
@@ -162,7 +162,7 @@ def test_a_person_takes_it_in_hand_and_a_reload_keeps_the_share() -> None:
         for wrong, told in (
             (
                 {"step_for": "5 minutes"},
-                "step_for: found '5 minutes', expected a number (a length of time may be written as 10s, a share as 20%)",
+                "step_for: found '5 minutes', expected a number (a duration may be written as 10s, a fraction as 20%)",
             ),
             ({"steps": ["10%", "all"]}, "steps[1]: found 'all', expected a number"),
             ({"requests_min": "few"}, "requests_min: found 'few', expected a whole number"),

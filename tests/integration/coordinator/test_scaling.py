@@ -136,7 +136,7 @@ def test_requests_in_flight_lead_to_a_recommendation_with_its_reasons(stage: Sta
     said = stage.command("set", "web", "max_replicas=10", "metrics.in_flight=1", "start_up=30s")
     assert said.returncode == 0, said.stderr
     found = stage.recommended("web", 8)
-    assert any(reason.startswith("in_flight: 4 on average, 1 is aimed at") for reason in found["reasons"])
+    assert any(reason.startswith("in_flight: 4 on average, target 1") for reason in found["reasons"])
     assert found["current"] == 2 and found["history"][-1]["replicas"] == 8 and not found["history"][-1]["applied"]
     shown = stage.command("show", "web")
     assert "web: 2 replicas, 8 recommended (dry run)" in shown.stdout
@@ -263,7 +263,10 @@ def test_a_stock_hpa_reads_the_recommendation(stage: Stage) -> None:
         except urllib.error.HTTPError as error:
             return json.load(error)
 
-    assert "expected such as service=batch: there are 2 services" in wait_until(refusal, "the other service's decision", WAIT_S)["message"]
+    assert (
+        "expected a selector such as service=batch: there are 2 services"
+        in wait_until(refusal, "the other service's decision", WAIT_S)["message"]
+    )
     assert stage.command("remove", "batch").returncode == 0
 
 
@@ -388,6 +391,6 @@ def test_a_service_keeps_its_replicas_while_a_new_version_has_its_requests(stage
         reasons = stage.recommended("web", 2)["reasons"]
         assert "2 at least: web-2 has 50% of its requests, which may come back" in reasons
         reasons = stage.recommended("web-2", 2)["history"][-1]["reasons"]
-        assert "2 at least: up to 100% of the requests of web are to come here" in reasons
+        assert "2 at least: up to 100% of the requests to web will shift here" in reasons
         assert ask(stage.head, "POST", "/v1/rollouts/web/back")[0] == 200
         stage.recommended("web", 1)

@@ -83,7 +83,7 @@ def test_where_the_fleet_s_keys_are_not_an_agent_is_on_its_own_and_waits_for_non
             assert service in pod["metadata"]["annotations"]["pilotfish.io/agent-config"]
             assert [one["secret"]["secretName"] for one in pod["spec"]["volumes"] if "secret" in one] == secrets
             assert len(response.get("warnings", ())) == warnings
-        assert "none of the fleet: namespace other" in response["warnings"][0]
+        assert "will not join the fleet: namespace other" in response["warnings"][0]
         own = injector.review(annotated(secret="own"), namespace="other")
         assert '"secretName": "own"' in json.dumps(applied(annotated(secret="own"), own))
 

@@ -68,7 +68,7 @@ def test_a_service_that_there_is_not_is_a_fault_and_the_request_goes_on_or_fails
     with Upstream(stored()) as upstream, AgentProcess({"services": {"web": web(upstream)}, "plugins": [canary]}) as agent:
         assert ask(agent, 2) == [500 if required else 200] * 2
         (row,) = agent.get("/plugins")
-        assert row["faults"] == 2 and "'web-next', which is no configured service" in row["last_fault"]
+        assert row["faults"] == 2 and "'web-next', which is not a configured service" in row["last_fault"]
 
 
 def test_on_tick_that_raises_is_switched_off(tmp_path: Path) -> None:
@@ -235,7 +235,7 @@ async def refresh(self):
         AgentProcess({"services": {"web": web(upstream)}, "plugins": [plugin(tmp_path, body)]}) as agent,
     ):
         assert ask(agent, 1) == [200]
-        assert "refresh held all requests up for 1" in logged(agent, "plugin fault")["fault"]
+        assert "refresh blocked all requests for 1" in logged(agent, "plugin fault")["fault"]
         (row,) = agent.get("/plugins")
         assert row["slow"] == row["background"]["done"] == 1
 

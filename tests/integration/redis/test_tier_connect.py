@@ -185,7 +185,7 @@ def test_calls_wait_in_line_and_too_much_to_send_is_refused() -> None:
         calls = [lane.call("SET", "key", block) for _ in range(20)]
         reasons = [error.reason for error in await asyncio.gather(*calls, return_exceptions=True) if isinstance(error, TierError)]
         assert len(reasons) == 20 and 5 < reasons.count("busy") < 15 and set(reasons) == {"busy", "timeout"}
-        assert "nothing was answered" in await asyncio.wait_for(ended, 60) and lane.in_flight == 0
+        assert "no replies" in await asyncio.wait_for(ended, 60) and lane.in_flight == 0
         server.close()
 
     uvloop.run(scenario())

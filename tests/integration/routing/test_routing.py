@@ -227,7 +227,7 @@ def test_a_route_has_its_own_retries_and_timeouts(town: Town) -> None:
     assert "no response head in time" in json.loads(short.body)["detail"]
     whole = town.get("silent.local", "/whole")
     assert (whole.status, json.loads(whole.body)["reason"]) == (504, "UT")
-    assert "time limit ran out" in json.loads(whole.body)["detail"]
+    assert "request timed out" in json.loads(whole.body)["detail"]
 
 
 def test_a_route_has_its_own_cache_policy() -> None:

@@ -69,5 +69,5 @@ def test_the_encoding_sorts_as_the_stamps_do(stamps: list[int]) -> None:
 
 @given(st.binary(max_size=20).filter(lambda octets: len(octets) != 8))
 def test_a_stamp_of_another_length_is_refused(octets: bytes) -> None:
-    with pytest.raises(ValueError, match="8 octets"):
+    with pytest.raises(ValueError, match="8 bytes"):
         hybrid.decode(octets)

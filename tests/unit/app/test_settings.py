@@ -124,7 +124,7 @@ def test_what_could_not_be_read_makes_no_false_contradictions() -> None:
         (
             "listen: { ingress: '127.0.0.1:1' }\napplication: { endpoints: ['a:1'] }\nservices: { application: { endpoints: ['b:1'] } }",
             "services.application",
-            "would get its requests",
+            "would receive its requests",
         ),
         ('agent: { id: "a\\nb" }', "agent.id", "printable"),
         ("services: { web: { hosts: ['a b'], endpoints: ['a:1'] } }", "services.web.hosts[0]", "an exact host"),
@@ -170,7 +170,7 @@ def test_what_could_not_be_read_makes_no_false_contradictions() -> None:
             "application.rate_limits[0].key",
             "header:NAME",
         ),
-        ('headers: { via: "" }\negress: { unmatched: pass }', "headers.via", "circle"),
+        ('headers: { via: "" }\negress: { unmatched: pass }', "headers.via", "request loops"),
         ('headers: { via: "a\\r\\nEvil: 1" }', "headers.via", "expected a token"),
         ("plugins: [{ name: a, config: { x: !python/name:os.system } }]", "plugins[0].config.x", "tagged"),
         ("plugins: [{ name: a, config: &loop { x: *loop } }]", "plugins[0].config" + ".x" * 65, "levels deep"),

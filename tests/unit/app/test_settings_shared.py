@@ -125,7 +125,7 @@ def test_the_loopback_is_announced_only_where_all_may_be_on_one_machine() -> Non
         "seeds: ['127.0.0.1:7946', '10.0.0.6']",
         "bind: '[::]:7946', seeds: ['[fd00::5]:7946']",
     ):
-        assert "expected the address at which they reach" in told(section % words + announced)["announce[0].address"], words
+        assert "expected the address at which other members reach" in told(section % words + announced)["announce[0].address"], words
 
 
 def test_what_is_wrong_with_a_tier_is_told_with_its_path() -> None:
@@ -136,7 +136,7 @@ def test_what_is_wrong_with_a_tier_is_told_with_its_path() -> None:
     }
     assert told("tiers: { l2: { nodes: ['a:1', 'b:1', 'b:1'], username: web, breaker: { backoff: 9s } } }") == {
         "tiers.l2.nodes": "found 3, expected one; several are for mode: cluster or sentinel",
-        "tiers.l2.nodes[2]": "'b:1' is there twice",
+        "tiers.l2.nodes[2]": "'b:1' appears twice",
         "tiers.l2.username": "is set, but password_file is not",
         "tiers.l2.breaker.backoff_max": "found 5 s, expected breaker.backoff (9 s) to 300 s",
     }

@@ -146,7 +146,7 @@ def test_a_key_ring_is_changed_live_and_kept_in_its_file(tmp_path: Path) -> None
     assert json.loads(path.read_text()) == [TEXTS[1]]
     assert stat.S_IMODE(os.stat(path).st_mode) == 0o600
     assert not keys.refresh(), "our own writing is no news"
-    with pytest.raises(ValueError, match="octets") as caught:
+    with pytest.raises(ValueError, match="bytes") as caught:
         keys.change("install", "c2hvcnQ=")
     assert "c2hvcnQ" not in str(caught.value)
 

@@ -74,7 +74,7 @@ def test_named_agents_found_one_group_once_all_are_there() -> None:
     agents = Agents("ab", bootstrap=("a", "b", "c"))
     agents.run(10)
     assert not agents.founded
-    assert "c of `bootstrap`" in agents.parts["a"].why
+    assert "c in `bootstrap`" in agents.parts["a"].why
     agents.ids["c"] = 3
     agents.parts["c"] = agents.make("c")
     agents.run(3)

@@ -73,7 +73,7 @@ def test_a_key_that_others_can_read_is_told_and_used(tmp_path: Path, capfd: pyte
 @pytest.mark.parametrize("octets", [b"", b"x" * 31, b"x" * 33])
 def test_what_is_no_key_is_refused_with_the_way_out(octets: bytes, tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(octets)
-    with pytest.raises(MemberStateError, match=r"expected 32.*put it back"):
+    with pytest.raises(MemberStateError, match=r"expected 32.*restore it"):
         kept_key(tmp_path, LOG)
 
 
@@ -88,7 +88,7 @@ def test_an_epoch_s_keys_are_those_that_its_members_have_in_the_log() -> None:
     mine, theirs = keys_of(1, own)(state), keys_of(2, other)(state)
     assert theirs.verify(1, b"said", mine.sign(b"said"))
     assert not theirs.verify(2, b"said", mine.sign(b"said")) and not theirs.verify(3, b"said", mine.sign(b"said"))
-    with pytest.raises(ValueError, match="another key"):
+    with pytest.raises(ValueError, match="does not match"):
         keys_of(1, new_key())(state)
 
 

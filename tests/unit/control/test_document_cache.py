@@ -19,7 +19,7 @@ FILE = pack("shards/web", b"0123456789abcdef", b"who has what")
 @given(st.integers(0, len(FILE) - 1), st.integers(1, 255), st.booleans())
 def test_no_damaged_file_is_taken(place: int, flip: int, cut: bool) -> None:
     damaged = FILE[:place] if cut else FILE[:place] + bytes([FILE[place] ^ flip]) + FILE[place + 1 :]
-    with pytest.raises(ValueError, match="damaged"):
+    with pytest.raises(ValueError, match="corrupt"):
         unpack(damaged)
 
 

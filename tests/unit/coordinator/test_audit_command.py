@@ -65,7 +65,7 @@ def test_it_shows_and_finds_what_was_done_to_the_log(replicas: Replicas, audit: 
     put(replicas, n5=msgspec.structs.replace(good[5], actor="eve"))
     assert audit("verify") == (1, "changed: record 5 was changed after it was written\n")
     put(replicas, n5=good[6], n6=good[5])
-    assert audit("verify") == (1, "reordered: record 5 stands behind record 6\n")
+    assert audit("verify") == (1, "reordered: record 5 appears after record 6\n")
     put(replicas, n5=good[5], n6=good[6])
     replicas.run(replicas.store.commit({}, [key(7)]))
     assert audit("verify") == (1, "missing: record 7 is missing\n")

@@ -243,7 +243,7 @@ def test_what_cannot_be_said_is_refused_and_a_long_url_goes_as_a_prefix() -> Non
     core = alone()
     with pytest.raises(ValueError, match="kind"):
         core.step(0.0, Invalidate(1, "planet"))
-    with pytest.raises(ValueError, match="at most 400 octets"):
+    with pytest.raises(ValueError, match="at most 400 bytes"):
         core.step(0.0, Invalidate(1, "tag", value=b"t" * 401))
     with pytest.raises(ValueError, match="a context names at most"):
         core.step(0.0, url(after=tuple(Stream(f"n{number}", 1, 1) for number in range(CONTEXT_MAX + 1))))

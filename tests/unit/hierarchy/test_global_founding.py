@@ -78,7 +78,7 @@ def _members() -> Members:
 def test_of_two_groups_none_is_joined_and_a_region_that_founds_none_waits() -> None:
     one = founding("ap", ())
     assert wish(one, {**doors("eu", group=5), **doors("us", group=6)}, 33) is None and "2 global groups" in one.why
-    assert wish(one, doors("eu", "us"), 33) is None and "founds none" in one.why
+    assert wish(one, doors("eu", "us"), 33) is None and "not configured to create one" in one.why
 
 
 def test_a_log_that_was_begun_anew_is_another_member() -> None:

@@ -20,7 +20,7 @@ def test_a_region_is_let_in_and_one_that_founded_itself_anew_takes_its_own_place
 
 def test_a_region_is_let_go_but_not_the_last() -> None:
     assert removed(members(eu=1, us=2, ap=3), "us") == members(eu=1, ap=3)
-    with pytest.raises(RegionCommandError, match="no member"):
+    with pytest.raises(RegionCommandError, match="not a member"):
         removed(members(eu=1, us=2), "ap")
     with pytest.raises(RegionCommandError, match="the only member"):
         removed(members(eu=1), "eu")

@@ -71,7 +71,7 @@ def test_clients_are_told_of_the_proxy_and_what_they_were_told_before_stands() -
             assert bool(proxy_bypass_environment(host)) is direct
     assert spec["containers"][1]["env"] == env
     warnings = inject(pod(container={"env": env}), InjectorConfig()).warnings
-    assert warnings == ("pilotfish: container web sets HTTP_PROXY itself, so its requests do not pass the agent",)
+    assert warnings == ("pilotfish: container web sets HTTP_PROXY itself, so its requests bypass the agent",)
 
 
 @pytest.mark.parametrize("said", [{"value": ".corp.example"}, {"valueFrom": {"configMapKeyRef": {"name": "net", "key": "direct"}}}])
@@ -217,9 +217,9 @@ def test_some_pods_are_left_as_they_are(given: dict[str, Any], reason: str) -> N
         (pod({"outbound-ports": "99999"}), "expected ports from 1 to 65535"),
         (pod({"outbound-ports": "90-80"}), "the lower one first"),
         (pod({"exclude-outbound-networks": "home"}), "expected a network such as 10.0.0.0/8"),
-        (pod({"inbound-port": "15001"}), "which the agent has itself"),
+        (pod({"inbound-port": "15001"}), "which the agent itself uses"),
         (pod(containers=[{"name": "pilotfish", "image": "mine"}]), "a container of the pod is called pilotfish"),
-        (pod({"injected": "1"}, containers=[{"name": "pilotfish", "image": "mine"}]), "no container of its own"),
+        (pod({"injected": "1"}, containers=[{"name": "pilotfish", "image": "mine"}]), "no container other than the agent"),
         (pod(volumes=[{"name": "pilotfish-config", "emptyDir": {}}]), "a volume of the pod is called pilotfish-config"),
         (pod(container={"ports": [{"containerPort": 15020}]}), "container web has port 15020, which the agent needs"),
         (pod(initContainers=[{"name": "istio-proxy", "image": "proxyv2", "restartPolicy": "Always"}]), "Istio's proxy"),

@@ -44,7 +44,7 @@ def test_a_record_is_not_opened_twice_nor_out_of_its_place_nor_back_at_its_sende
     assert first.sender and first.receiver and second.receiver
     once, then = first.sender.seal(b"once"), first.sender.seal(b"then")
     assert second.receiver.open(once) == b"once"
-    with pytest.raises(PeerError, match="does not open"):
+    with pytest.raises(PeerError, match="cannot decrypt"):
         second.receiver.open(once)
     with pytest.raises(PeerError):
         first.receiver.open(then)
@@ -115,7 +115,7 @@ def test_without_keys_it_is_the_hellos_alone_and_nobody_talks_to_itself() -> Non
     first, second = pair((), ())
     meet(first, second)
     assert first.done and second.done and first.sender is None
-    with pytest.raises(PeerError, match="as we are"):
+    with pytest.raises(PeerError, match="claims this agent's name"):
         Handshake("blue", "a", (), initiator=False).take(Handshake("blue", "a", (), initiator=True).start()[0])
 
 

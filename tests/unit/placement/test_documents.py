@@ -31,7 +31,7 @@ def test_a_map_says_after_its_journey_what_it_said_before() -> None:
         (b"", "no shard map"),
         (b"{}", "missing required field"),
         (b"\x78\x9c\x00", "no shard map"),
-        (b'{"name":"a","mode":"slices","version":1,"places":[["x"]],"rows":[[16384,[1]]]}', "owner that is no place"),
+        (b'{"name":"a","mode":"slices","version":1,"places":[["x"]],"rows":[[16384,[1]]]}', "invalid owner"),
         (b'{"name":"a","mode":"slices","version":1,"places":[["x"]],"rows":[[9,[0]],[9,[0]]]}', "up to 9 after 9"),
         (b'{"name":"a","mode":"slices","version":1,"places":[["x"]],"rows":[[9,[0]]]}', "expected all 16384"),
     ],

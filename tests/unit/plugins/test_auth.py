@@ -291,7 +291,7 @@ def test_services_and_optional() -> None:
         ({"jwt": {"algorithms": ["RS256"], "secret": SECRET}}, "plugins[0].config.jwt.algorithms", "no key for it"),
         ({"jwt": {"algorithms": ["HS256"], "secret": "short"}}, "plugins[0].config.jwt.secret", "at least 32"),
         ({"jwt": {**HS, "leeway": "soon"}}, "plugins[0].config.jwt.leeway", "Expected `float`"),
-        ({"jwt": {**HS, "claims_to_headers": {"sub": "Host"}}}, "plugins[0].config.jwt.claims_to_headers.sub", "free to set"),
+        ({"jwt": {**HS, "claims_to_headers": {"sub": "Host"}}}, "plugins[0].config.jwt.claims_to_headers.sub", "not reserved"),
         ({"jwt": {**HS, "typo": 1}}, "plugins[0].config.jwt", "unknown field `typo`"),
     ],
 )

@@ -20,7 +20,7 @@ PLAN = Plan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
         (Look(new=Window(500), since_s=59), "stay", "lasts 60 s"),
         (Look(new=Window(99), since_s=61), "stay", "99 requests"),
         (Look(new=Window(99), since_s=601), "pause", "no decision"),
-        (Look(new=Window(500), since_s=61, errors=2.0), "stay", "more requests have to show"),
+        (Look(new=Window(500), since_s=61, errors=2.0), "stay", "more requests are needed"),
         (Look(new=Window(5), since_s=1, errors=7.0), "back", "fails more often"),
         (Look(new=Window(5), since_s=1, slow=7.0), "back", "slow more often"),
         (Look(new=Window(500), since_s=61, hindrance="2 agents are away"), "stay", "2 agents"),
@@ -33,7 +33,7 @@ def test_a_step_is_left_when_it_has_shown_enough(look: Look, move: str, why: str
 
 def test_what_is_worse_is_told_in_figures() -> None:
     sides = {"new": Window(200, 10, 50), "old": Window(1000, 1, 20), "slow_s": 0.05}
-    assert "is slow more often (25.00% took over 50 ms; of the old one's 2.00%)" in judge(PLAN, Look(slow=9.0, **sides))[1]
+    assert "is slow more often (25.00% took over 50 ms; the old one 2.00%)" in judge(PLAN, Look(slow=9.0, **sides))[1]
     whole = {"new_all": Window(20, 10), "old_all": Window(1000, 1)}  # errors count during the warm-up too
     assert "fails more often (50.00%; the old one 0.10%)" in judge(PLAN, Look(errors=9.0, slow=8.0, **sides, **whole))[1]
     alone = Look(errors=9.0, new_all=Window(20, 10), old_rates=(0.004, 0.1))
@@ -136,7 +136,7 @@ def test_a_plan_about_nobody_is_refused() -> None:
     fleet = Fleet("a1")
     with pytest.raises(ValueError, match="found nobody"):
         chosen(RestartPlan(agents=("nobody",)), fleet.agents)
-    with pytest.raises(ValueError, match="no agent"):
+    with pytest.raises(ValueError, match="no live agent"):
         chosen(RestartPlan(zone="z"), fleet.agents)
 
 

@@ -138,7 +138,7 @@ def test_a_version_without_replicas_gets_them_before_its_first_requests_and_the_
     rollout = Rollout(service="web", plan=Plan(to="web-2", strategy="blue-green"), history=(RolloutEvent(0.0, 0.0, "begun", ""),))
     floor = floors([rollout], lambda _: 4)["web-2"]
     decision = Autoscaler("web-2", policy, NOTHING, 0.0).decide(100.0, 100.0, Observations(()), 0, floor=floor)
-    assert decision.replicas == 4 and "to come here" in decision.reasons[0]
+    assert decision.replicas == 4 and "will shift here" in decision.reasons[0]
     rollout = Rollout(service="web", plan=rollout.plan, phase="done", history=(RolloutEvent(0.0, 1.0, "done", ""),))
     idle = Observations([agent(f"web-{number}", 0.0, 0) for number in range(4)])
     keeper = Autoscaler("web", policy, NOTHING, 0.0)

@@ -230,7 +230,10 @@ def test_watches_have_a_bound_and_hear_that_the_agent_stops() -> None:
         watcher.next()
         assert rig.json("GET", "/v1/watch", status=503)["error"] == "busy"
         rig.stop()
-        assert watcher.next()[1:] == ("closed", {"error": "stopped", "detail": "the agent stops; go on at another, or later"})
+        assert watcher.next()[1:] == (
+            "closed",
+            {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"},
+        )
         assert watcher.client.rest() == b""
         rig.stop = lambda: None  # type: ignore[method-assign]
 
@@ -322,7 +325,7 @@ def test_many_watches_on_one_websocket(rig: StateRig) -> None:
     event = {"type": "put", "key": "b", "value": "1", "create_revision": 2, "mod_revision": 2, "version": 1, "lease": 0, "revision": 2}
     assert wire.next() == {"id": 7, "events": [event], "revision": 2}
     wire.say({"cancel": {"id": 7}})
-    assert wire.next() == {"id": 7, "closed": {"error": "cancelled", "detail": "as was asked"}}
+    assert wire.next() == {"id": 7, "closed": {"error": "cancelled", "detail": "cancelled by the client"}}
     rig.ask("PUT", "/v1/kv/b", b"2")
     rig.ask("DELETE", "/v1/kv/a")
     assert wire.next() == {"id": 0, "events": [{"type": "delete", "key": "a", "revision": 4}], "revision": 4}

@@ -115,7 +115,7 @@ class ModeSwitcher:
         if wish is not None and wish.mode != state.mode and (chooser.adviser is None or BYZANTINE in (wish.mode, state.mode)):
             return wish.mode, wish.why, Tuning()
         if chooser.advice is not None:
-            why = f"the model: round trip {chooser.figures.rtt_s * 1000:.1f} ms, {chooser.advice.gain:.0%} less time a command"
+            why = f"the model: round trip {chooser.figures.rtt_s * 1000:.1f} ms, {chooser.advice.gain:.0%} less time per command"
             return chooser.advice.mode, why, chooser.advice.tuning
         return None
 
@@ -166,7 +166,7 @@ class ModeSwitcher:
         """An operator wants this mode, or (`auto`) none in particular: the leader's part, or in a Byzantine epoch any voter's."""
         member = self._member
         if member is None:
-            answer("this agent is no member of the group")
+            answer("this agent is not a member of the group")
             return
         state = member.core.state
         configured = self._service.config.mode
@@ -181,7 +181,7 @@ class ModeSwitcher:
                 answer(f"the mode is {name} already" + (", and pinned" if pinned else ""))
                 return
             if not pinned and configured not in (AUTO, name):
-                answer(f"consensus.mode is {configured} here: the group would go back to it; --pin keeps {name}")
+                answer(f"consensus.mode is {configured} here, so the group would revert to it; --pin keeps {name}")
                 return
         else:
             answer(f"found {name!r}, expected {', '.join(NAMES)} or {AUTO}")
@@ -201,24 +201,24 @@ class ModeSwitcher:
         """Why the group cannot go over to this mode now; empty where it can."""
         service, member = self._service, self._member
         if member is None or member.core.blank:
-            return "this agent has not the group's state yet"
+            return "this agent does not have the group's state yet"
         core = member.core
         members = core.members
         if core.is_closed(ends_only=True):
-            return "a switch is under way; ask again when `pilotfish consensus mode` shows it done"
+            return "a mode switch is in progress; retry when `pilotfish consensus mode` shows it has finished"
         if members.outgoing or members.target:
-            return "the members are changing; ask again when `pilotfish consensus members` shows it done"
+            return "a membership change is in progress; retry when `pilotfish consensus members` shows it has finished"
         if core.mode == BYZANTINE:
-            return "" if member.host.me in members.voters else "this agent is no voter: say it at the voters, each of which must hear it"
+            return "" if member.host.me in members.voters else "this agent is not a voter: run the command on each voter"
         keyless = without_key(members, (*members.voters, *members.learners))
         if keyless:
-            return f"no key is known yet of {', '.join(keyless)}: not seen by the leader since it came, or of a version without modes"
+            return f"no key is known yet for {', '.join(keyless)}: not seen by the leader since joining, or running a version without modes"
         if mode != BYZANTINE:
             return ""
         if service.config.hierarchy is not None:
-            return "a region of a hierarchy cannot be Byzantine: the global group believes whoever acts for it"
+            return "a region of a hierarchy cannot be Byzantine: the global group trusts the region's representative"
         if len(members.voters) < BYZANTINE_VOTERS:
-            return f"the group has {len(members.voters)} voters; with one liar among them it takes {BYZANTINE_VOTERS} (consensus.voters)"
+            return f"the group has {len(members.voters)} voters; tolerating one Byzantine voter takes {BYZANTINE_VOTERS} (consensus.voters)"
         seen = service.seen
         lost = [
             peer.name
@@ -227,7 +227,7 @@ class ModeSwitcher:
             and (service.config.memory if peer.id == member.host.me else peer.name in seen and not seen[peer.name].seat.durable)
         ]
         if lost:
-            return f"{', '.join(lost)} keep nothing (consensus.memory): after a restart they could not come back into a Byzantine epoch"
+            return f"{', '.join(lost)} have no persistent state (consensus.memory): they could not rejoin a Byzantine epoch after a restart"
         return ""
 
     def _propose(self, mode: int, pinned: bool, why: str, answer: Answer, tuning: Tuning = Tuning()) -> None:  # noqa: B008 - frozen
@@ -300,7 +300,7 @@ def statement(member: Membership, who: int, wanted: Wanted) -> bytes:
 
 def _refused(reason: str) -> str:
     if reason == "pending_change":
-        return "a switch is under way; ask again when `pilotfish consensus mode` shows it done"
+        return "a mode switch is in progress; retry when `pilotfish consensus mode` shows it has finished"
     if reason == "not_leader":
-        return "the leader has just changed; ask again"
+        return "the leader has just changed; try again"
     return f"the group refused: {reason}" if reason else ""
