@@ -26,7 +26,7 @@ def add_admin(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--admin",
         default=os.environ.get("PILOTFISH_ADMIN") or "127.0.0.1:15020",
-        help="the agent's admin address: host:port or unix:/path; $PILOTFISH_ADMIN where absent",
+        help="agent's admin address, host:port or unix:/path (default: $PILOTFISH_ADMIN, then 127.0.0.1:15020)",
     )
 
 

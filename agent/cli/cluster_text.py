@@ -82,7 +82,7 @@ def wan(found: dict[str, Any], rows: list[dict[str, Any]]) -> RenderableType:
     """A line a gateway, and a line for the regions."""
     lines: list[RenderableType] = []
     if found["members"] is None:
-        lines.append(Text("no gateway of this region answers; cluster.wan makes an agent one", style="yellow"))
+        lines.append(Text("no gateway in this region is reachable; set cluster.wan to make an agent a gateway", style="yellow"))
     else:
         table = columns("gateway", "region", "state", "for", "address", "rtt ms", right=("for", "rtt ms"))
         for row in rows:
@@ -123,15 +123,15 @@ def health(found: dict[str, Any]) -> RenderableType:
     own.append_text(_level(found["health"]))
     score, trouble = found["health_score"], found.get("trouble")  # which earlier builds do not tell
     if not trouble:
-        own.append("; hears others well" if score == 0 else f"; hears others badly (score {score}: probes are stretched so many times)")
+        own.append("; local health is good" if score == 0 else f"; local health is degraded (score {score}: probe timeouts are extended)")
     own.append("; encrypted" if found["encrypted"] else "; NOT encrypted", style="" if found["encrypted"] else "yellow")
     parts: list[RenderableType] = [own, _totals(found["counts"])]
     if trouble:
         parts.append(Text(plain(trouble), style="red"))
     if found["withheld"]:
-        parts.append(Text(f"not announced, since its check fails: {plain(', '.join(found['withheld']))}", style="yellow"))
+        parts.append(Text(f"not announced because the health check fails: {plain(', '.join(found['withheld']))}", style="yellow"))
     if found["unwell"]:
-        table = columns("not well", "state", "says")
+        table = columns("unhealthy", "state", "says")
         for row in found["unwell"]:
             says = _level({"level": row["level"], "reason": row["reason"]}) if row["level"] else Text("-")
             table.add_row(Text(plain(row["name"])), Text(row["state"], style=COLOURS[row["state"]]), says)
@@ -142,7 +142,7 @@ def health(found: dict[str, Any]) -> RenderableType:
 def keys(found: dict[str, Any]) -> RenderableType:
     """This agent's own keys."""
     if not found["encrypted"]:
-        return Text("no keys: what members say to each other is not encrypted", style="yellow")
+        return Text("no keys: traffic between members is not encrypted", style="yellow")
     table = columns("fingerprint", "bits", "primary", right=("bits",))
     for row in found["keys"]:
         table.add_row(plain(row["fingerprint"]), str(row["bits"]), "yes" if row["primary"] else "")
@@ -152,12 +152,12 @@ def keys(found: dict[str, Any]) -> RenderableType:
 def keys_changed(found: dict[str, Any]) -> RenderableType:
     """How far a step of a rotation went, who did not follow, and who holds what now."""
     everywhere = found["acknowledged"] == found["of"] and not found["errors"]
-    where = "by members of the cluster" if found["scope"] == "cluster" else "by this agent alone: repeat it at every other"
+    where = "by members of the cluster" if found["scope"] == "cluster" else "by this agent only: repeat the command on every other agent"
     parts: list[RenderableType] = [
         Text(f"{found['op']}: acknowledged {found['acknowledged']} of {found['of']} {where}", style="" if everywhere else "yellow")
     ]
     parts.extend(Text(f"  {plain(name)}: {plain(told)}", style="red") for name, told in sorted(found["errors"].items()))
-    table = columns("fingerprint", "primary", "members", "seal with it", right=("members", "seal with it"))
+    table = columns("fingerprint", "primary", "members", "primary on", right=("members", "primary on"))
     for row in found["keys"]:
         counts = (f"{row.get(name, '?')} of {found['of']}" for name in ("members", "sealing"))
         table.add_row(plain(row["fingerprint"]), "yes" if row["primary"] else "", *counts)

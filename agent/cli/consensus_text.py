@@ -33,11 +33,11 @@ def status(found: dict[str, Any]) -> RenderableType:
         ("log, snapshot", f"{size(found['log_bytes'])}, {size(found['snapshot_bytes'])} up to {found['snapshot_index']}"),
     ]
     if found["reason"]:
-        lines.append(("waits for" if found["state"] != "off" else "off", found["reason"]))
+        lines.append(("waiting for" if found["state"] != "off" else "off", found["reason"]))
     if not found["writable"] and found["state"] == "member":
-        lines.append(("disk", "takes nothing: this agent is read-only until there is space"))
+        lines.append(("disk", "writes fail: this agent is read-only until space is freed"))
     if found["groups_seen"] > 1:
-        lines.append(("groups", f"{found['groups_seen']} of this name are there: one must go (docs/operations/consensus.md)"))
+        lines.append(("groups", f"{found['groups_seen']} groups share this name: keep only one (docs/operations/consensus.md)"))
     if found["last_change"]:
         lines.append(("last change", found["last_change"]))
     table = Table(box=None, show_header=False, pad_edge=False)
@@ -53,14 +53,14 @@ def regions(found: dict[str, Any]) -> RenderableType:
     """How the group of all regions stands, and then the regions."""
     lines = [
         ("global group", f"{found['group']} {found['group_id']}".strip()),
-        ("this region", f"{found['region']}: {found['state']}" + (f", {found['acts']} acts for it" if found["acts"] else "")),
+        ("this region", f"{found['region']}: {found['state']}" + (f", represented by {found['acts']}" if found["acts"] else "")),
         ("leading region", found["leader_region"] or f"none for {found['without_s']:.0f} s"),
         ("term", str(found["term"])),
         ("committed, applied", f"{found['commit']}, {found['applied']}"),
-        ("copy here", "of unknown age" if found["fresh_s"] is None else f"at most {found['fresh_s']:.1f} s old"),
+        ("local copy", "of unknown age" if found["fresh_s"] is None else f"at most {found['fresh_s']:.1f} s old"),
     ]
     if found["reason"]:
-        lines.append(("waits for" if found["state"] != "off" else "off", found["reason"]))
+        lines.append(("waiting for" if found["state"] != "off" else "off", found["reason"]))
     table = Table(box=None, show_header=False, pad_edge=False)
     for name, value in lines:
         table.add_row(Text(name, style="bold"), Text(plain(value)))
@@ -82,26 +82,25 @@ def regrouping(order: str, found: dict[str, Any]) -> str:
     region, others = found["region"], [row["region"] for row in found["regions"] if row["region"] != found["region"]]
     if order == "join":
         return (
-            f"would have {region} forget its copy of the global state, and wait to be let into the group that another region "
-            "has begun anew; --yes does it"
+            f"would discard the global state in {region} and wait to be added to the group recovered by another region; pass --yes to apply"
         )
     return (
-        f"would begin the global group anew with {region} alone, from its copy (all up to index {found['commit']}, and what came after it "
-        f"here); --yes does it\nbefore: see to it that {', '.join(others) or 'no other region'} will not come back with what they had. "
-        "Those that are left then `join`, and are let in with `add`."
+        f"would bootstrap a new global group with only {region}, from its local copy (up to index {found['commit']}, plus later "
+        f"local entries); pass --yes to apply\nFirst ensure that {', '.join(others) or 'other regions'} cannot return with the old "
+        "state. Then run `join` in each surviving region and admit it with `add`."
     )
 
 
 def mode(found: dict[str, Any]) -> RenderableType:
     """Which protocol decides, a line a thing."""
     if not found["mode"]:
-        return Text("this agent is no member of a group: ask one that is")
-    since = datetime.fromtimestamp(found["since_s"]).isoformat(sep=" ") if found["since_s"] else "the group's beginning"
+        return Text("this agent is not a group member: point --admin at a member")
+    since = datetime.fromtimestamp(found["since_s"]).isoformat(sep=" ") if found["since_s"] else "bootstrap"
     lines = [
         ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', a switch is under way' if found['switching'] else ''}"),
         ("epoch", f"{found['epoch']}, after index {found['since_index']}, since {since}"),
-        ("because of", found["why"]),
-        ("election", f"{found['election_ms']} ms, by the log" if found["election_ms"] else ""),
+        ("reason", found["why"]),
+        ("election", f"{found['election_ms']} ms, set through the log" if found["election_ms"] else ""),
         ("configured", found["configured"]),
     ]
     if found["blank"]:
@@ -113,7 +112,7 @@ def mode(found: dict[str, Any]) -> RenderableType:
         lines.append(("without key", ", ".join(sorted(keyless))))
     consent = found["consent"]
     if consent is not None:
-        lines.append(("wanted here", f"{consent['mode']}; {consent['voters']} voters want it, {consent['needed']} decide"))
+        lines.append(("requested here", f"{consent['mode']}; requested by {consent['voters']} voters, {consent['needed']} required"))
     if found["suspicions"]:
         lines.append(("suspicions", ", ".join(f"{kind} {count}" for kind, count in sorted(found["suspicions"].items()))))
     lines += _rules(found["rules"])
@@ -128,14 +127,16 @@ def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
     if rules is None:
         return []
     figures, advice = rules["figures"], rules["advice"]
-    advised = f"{advice['mode']}, election {advice['election_ms']} ms: {advice['gain']:.0%} less time a command" if advice else ""
+    advised = f"{advice['mode']}, election {advice['election_ms']} ms: {advice['gain']:.0%} lower command latency" if advice else ""
     return [
-        ("model wants", advised),
-        ("rules want", f"{rules['wish']}: {rules['why']}" if rules["wish"] else "nothing yet"),
+        ("model recommends", advised),
+        ("rules recommend", f"{rules['wish']}: {rules['why']}" if rules["wish"] else "nothing yet"),
         (
             "figures",
-            f"{figures['commands_s']:.1f} commands/s, {figures['conflicts']:.1%} in conflict, round trip {figures['rtt_s'] * 1000:.1f} ms, "
-            f"{figures['loss']:.2%} lost, {figures['wrong']} wrong messages",
+            (
+                f"{figures['commands_s']:.1f} commands/s, {figures['conflicts']:.1%} in conflict, round trip "
+                f"{figures['rtt_s'] * 1000:.1f} ms, {figures['loss']:.2%} lost, {figures['wrong']} invalid messages"
+            ),
         ),
     ]
 
@@ -144,8 +145,11 @@ def ordered_mode(found: dict[str, Any]) -> str:
     """What came of an order."""
     consent = found["consent"]
     if consent is not None:
-        return f"{consent['mode']} is wanted by {consent['voters']} voters, {consent['needed']} decide: say it at the others too"
-    return f"{found['mode']}: begun; `pilotfish consensus mode` shows how it goes"
+        return (
+            f"{consent['mode']} is requested by {consent['voters']} voters, {consent['needed']} required: repeat the command on the "
+            "other voters"
+        )
+    return f"{found['mode']}: started; run `pilotfish consensus mode` to see progress"
 
 
 def members(rows: list[dict[str, Any]]) -> RenderableType:

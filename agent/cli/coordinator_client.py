@@ -42,13 +42,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--coordinator",
         default=os.environ.get("PILOTFISH_COORDINATOR", ADDRESS_DEFAULT),
-        help="URLs of its replicas, with commas; $PILOTFISH_COORDINATOR where absent",
+        help="comma-separated coordinator URLs; also set by $PILOTFISH_COORDINATOR",
     )
-    parser.add_argument("--token-file", type=Path, help="a file with the token; $PILOTFISH_TOKEN is a token where absent")
-    parser.add_argument("--certificate", help="PEM file: our certificate, in place of a token")
-    parser.add_argument("--key", help="PEM file: its key")
-    parser.add_argument("--authorities", help="PEM file: whose certificates we believe, by whatever name; else the system's, by host name")
-    parser.add_argument("--json", action="store_true", help="JSON instead of text")
+    parser.add_argument("--token-file", type=Path, help="file containing the API token (default: the token in $PILOTFISH_TOKEN)")
+    parser.add_argument("--certificate", help="PEM client certificate, used instead of a token")
+    parser.add_argument("--key", help="PEM private key for --certificate")
+    parser.add_argument(
+        "--authorities",
+        "--ca-file",
+        help="PEM file of trusted CAs; host names are then not checked (default: the system trust store, with host name checks)",
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def client(args: argparse.Namespace) -> "Coordinator":
@@ -92,7 +96,7 @@ class Coordinator:
             except CoordinatorError as error:
                 if error.status != 412:
                     raise
-        raise CoordinatorError("others change the policy all the time: nothing was done")
+        raise CoordinatorError("the policy was not updated because of repeated concurrent changes; try again")
 
     def call(self, method: str, path: str, body: Any = None, headers: Mapping[str, str] = {}) -> Any:
         """Waits through a change of the leader; nothing is done twice. Raises CoordinatorError."""
@@ -115,7 +119,7 @@ class Coordinator:
                     if error.status != 503 and error.code != "unreachable":
                         raise
             if time.monotonic() + PAUSE_S > end:
-                raise last or CoordinatorError("no address of a coordinator is given")
+                raise last or CoordinatorError("no coordinator address: pass --coordinator URL")
             time.sleep(PAUSE_S)
 
     def _headers(self) -> dict[str, str]:
@@ -127,11 +131,11 @@ class Coordinator:
             with http_client.request(url, method, path, data, headers, timeout_s=TIMEOUT_S, tls=self._context) as response:
                 return _read(url + path, response.status, response.read())
         except http_client.ConnectError as error:
-            raise CoordinatorError(f"{url} does not answer: {error}", 0, "unreachable") from None
+            raise CoordinatorError(f"{url} is unreachable: {error}", 0, "unreachable") from None
         except OSError as error:
             # TLS 1.3 reports a rejected client certificate only after the handshake.
             code = "unreachable" if method == "GET" and not isinstance(error, ssl.SSLError) else "no_answer"
-            raise CoordinatorError(f"{url}{path}: no answer: {error!r}", 0, code) from None
+            raise CoordinatorError(f"{url}{path}: no response: {error!r}", 0, code) from None
 
     def events(self, path: str) -> Iterator[dict[str, Any]]:
         """Yield server-sent events indefinitely, resuming at the next leader when a stream ends. Raises CoordinatorError."""
@@ -157,14 +161,14 @@ class Coordinator:
                 return stack.pop_all(), http_client.server_sent_events(response)
         except OSError as error:
             code = "" if isinstance(error.__cause__ or error, ssl.SSLError) else "unreachable"
-            raise CoordinatorError(f"{url} does not answer: {error}", 0, code) from None
+            raise CoordinatorError(f"{url} is unreachable: {error}", 0, code) from None
 
 
 def _read(where: str, status: int, text: bytes) -> Any:
     try:
         value = json.loads(text, object_hook=_objects)
     except ValueError:
-        raise CoordinatorError(f"{where}: {status}, and no JSON: is a coordinator there?", status) from None
+        raise CoordinatorError(f"{where}: status {status} without a JSON body; check that this is a coordinator address", status) from None
     if status >= 400:
         found = value if isinstance(value, dict) else {}
         raise CoordinatorError(str(found.get("detail") or found.get("error") or status), status, str(found.get("error", "")))

@@ -1,15 +1,15 @@
 """The `pilotfish` command. Imports only the module of the subcommand being run."""
 
-import argparse
 import gc
 import importlib
 import sys
 
 from agent.app.registry import FEATURES
+from agent.cli.help import EXAMPLES, Parser, overview
 
 COMMANDS = {
     "agent": ("agent.cli.commands.agent", "run an agent"),
-    "check": ("agent.cli.commands.check", "check a configuration; exit 2 with every error"),
+    "check": ("agent.cli.commands.check", "validate a configuration; print all errors and exit 2 if it is invalid"),
     "up": ("agent.cli.commands.up", "run the demo, or a local fleet with --fleet"),
     "demo": ("agent.cli.commands.demo", "run a demo application, an agent and traffic"),
     "status": ("agent.cli.commands.status", "show a running agent's status"),
@@ -19,20 +19,28 @@ COMMANDS = {
     "monitoring": ("agent.cli.commands.monitoring", "generate Prometheus rules, Grafana dashboards and the runbook"),
     "cache-sim": ("agent.cli.commands.simulate.cache", "replay a key trace through the eviction policies"),
     "simulate": ("agent.cli.commands.simulate.command", "run protocols in simulated time"),
-    "maelstrom": ("agent.cli.commands.maelstrom", "a node for Maelstrom, and a runner that tests such nodes"),
+    "maelstrom": ("agent.cli.commands.maelstrom", "run a Maelstrom node or workload"),
     "plugin": ("agent.cli.commands.plugin", "create or list plugins"),
     "config": ("agent.cli.commands.config", "print the JSON schema or the reference"),
 }
 
 
+def build_parser(name: str) -> Parser:
+    """Import one command's module and build its parser."""
+    module, summary = COMMANDS[name]
+    example = f"example:\n  {EXAMPLES[name]}" if name in EXAMPLES else None
+    parser = Parser(prog=f"pilotfish {name}", description=summary, epilog=example)
+    importlib.import_module(module).add_arguments(parser)
+    return parser
+
+
 def main(argv: list[str] | None = None) -> int:
-    """Exit codes: 0 done, 1 failed, 2 wrong use or configuration."""
+    """Exit codes: 0 success, 1 failure, 2 usage or configuration error."""
     words = sys.argv[1:] if argv is None else argv
+    if len(words) > 1 and words[0] == "help" and words[1] in COMMANDS:
+        words = [*words[1:], "--help"]
     if not words or words[0] in ("-h", "--help", "help"):
-        print("usage: pilotfish COMMAND [options]\n")
-        for name, (_, summary) in COMMANDS.items():
-            print(f"  {name:<13}{summary}")
-        print(f"  {'version':<13}print the version")
+        print(overview({name: summary for name, (_, summary) in COMMANDS.items()} | {"version": "print the version"}))
         return 0 if words else 2
     if words[0] in ("version", "--version"):
         from agent.runtime.build import describe
@@ -41,13 +49,16 @@ def main(argv: list[str] | None = None) -> int:
         return 0
     known = COMMANDS.get(words[0])
     if known is None:
+        from difflib import get_close_matches
+
         print(f"pilotfish: found command {words[0]!r}, expected one of {', '.join([*COMMANDS, 'version'])}", file=sys.stderr)
+        for name in get_close_matches(words[0], COMMANDS, 1):
+            print(f"Did you mean `pilotfish {name}`?", file=sys.stderr)
         return 2
     if words[0] == "agent":
-        gc.disable()  # until the agent is ready: an eighth of the time to get there went into looking for garbage
+        gc.disable()  # until the agent is ready: garbage collection takes an eighth of startup time
     module = importlib.import_module(known[0])
-    parser = argparse.ArgumentParser(prog=f"pilotfish {words[0]}", description=known[1])
-    module.add_arguments(parser)
+    parser = build_parser(words[0])
     try:
         return int(module.run(parser.parse_args(words[1:])))
     except KeyboardInterrupt:

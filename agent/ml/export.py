@@ -25,7 +25,7 @@ def flat(booster: Any) -> Forest:
             values.append(float(node["leaf_value"]))
             return -len(values)
         if node["decision_type"] != "<=":
-            raise ValueError(f"a decision by {node['decision_type']!r}, expected '<='")
+            raise ValueError(f"found decision type {node['decision_type']!r}, expected '<='")
         if node["missing_type"] == "Zero":
             raise ValueError("zero_as_missing is not supported: use NaN for missing values")
         # LightGBM reads NaN as zero for a feature that had no missing values in training.

@@ -81,8 +81,8 @@ def simulated(visits: int, price: Price) -> Forest:
     """Trains on two sites of each kind, and prints what the model does on a third."""
     rows = [row for skew in SKEWS for seed in (1, 2) for row in run(skew, seed, visits, None, price).samples.rows]
     model = train(rows)
-    print(f"{len(rows)} rows, {len(model.roots)} trees, {row_us(model, [row for row, _ in rows[:1000]]):.1f} µs a row\n")
-    print("| links by rank^-s, s = | ahead by | misses removed | waiting removed | precision | octets wasted, of those on demand |")
+    print(f"{len(rows)} rows, {len(model.roots)} trees, {row_us(model, [row for row, _ in rows[:1000]]):.1f} µs per row\n")
+    print("| Zipf exponent | predictor | misses removed | waiting removed | precision | wasted bytes / demand bytes |")
     print("|---|---|---|---|---|---|")
     for skew in SKEWS:
         base = run(skew, 3, visits, None, None)
@@ -102,14 +102,18 @@ def simulated(visits: int, price: Price) -> Forest:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m agent.ml.prefetch", description=__doc__)
-    parser.add_argument("--rows", type=Path, help="the answer of GET /prefetch/samples, in place of simulated visitors")
-    parser.add_argument("--visits", type=int, default=60_000, help="of each simulated site (60,000)")
-    parser.add_argument("--price", type=float, default=PRICE_MS, help="of a fetch, and of a MiB, in ms (40)")
+    parser.add_argument("--rows", type=Path, help="train on a saved GET /prefetch/samples response instead of simulated visitors")
+    parser.add_argument("--visits", type=int, default=60_000, help="visits per simulated site (default: %(default)s)")
+    parser.add_argument("--price", type=float, default=PRICE_MS, help="cost per fetch and per MiB, in milliseconds (default: %(default)s)")
     parser.add_argument("--out", type=Path, help="write the model here (with --watch and several services, NAME-SERVICE.json for each)")
-    parser.add_argument("--watch", nargs="+", metavar="URL", help="admin ports of agents: http://127.0.0.1:15020")
-    parser.add_argument("--service", action="append", default=[], help="of those agents; all that fetch ahead")
-    parser.add_argument("--every", type=float, default=600.0, metavar="S", help="seconds from one training to the next (600)")
-    parser.add_argument("--rounds", type=int, default=0, help="end after so many (0: never)")
+    parser.add_argument(
+        "--watch", nargs="+", metavar="URL", help="train continuously from these agents' admin URLs, such as http://127.0.0.1:15020"
+    )
+    parser.add_argument(
+        "--service", action="append", default=[], help="service to train for with --watch (default: all with prefetching enabled)"
+    )
+    parser.add_argument("--every", type=float, default=600.0, metavar="S", help="seconds between training rounds (default: 600)")
+    parser.add_argument("--rounds", type=int, default=0, help="exit after this many rounds (default: no limit)")
     options = parser.parse_args()
     if why := missing():
         parser.error(why)

@@ -70,7 +70,7 @@ class Trainer:
         for agent in self._agents:
             found = _asked(agent, "/prefetch/samples" + self._query)
             if found is None:
-                self._say(f"{self._service}: {agent} does not answer, or fetches nothing ahead")
+                self._say(f"{self._service}: {agent} is unreachable or has prefetching disabled")
             else:
                 rows.extend((tuple(row), bool(came)) for row, came in found["rows"])
         known, judge = divided(rows)
@@ -116,7 +116,7 @@ def watch(agents: list[str], services: list[str], train: Train, every_s: float, 
             shown = _asked(agent, "/prefetch")
             known.update(name for name in shown or {} if not name.endswith(":"))
             if not shown:
-                _say(f"{agent} " + ("does not answer" if shown is None else "fetches nothing ahead"))
+                _say(f"{agent} " + ("is unreachable" if shown is None else "has prefetching disabled"))
         names = services or sorted(known)
         for name in names:
             trainer = trainers.setdefault(name, Trainer(agents, name, train, _say))

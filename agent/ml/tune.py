@@ -141,9 +141,14 @@ def compare(forest: Forest, scenarios: list[Scenario], pool: Executor) -> dict[s
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m agent.ml.tune", description=__doc__)
-    parser.add_argument("--scenarios", type=int, default=120, help="to learn from; a third as many to judge by")
-    parser.add_argument("--out", default="", help="write the flat model there, as JSON, if it beats the rules")
-    parser.add_argument("--processes", type=int, default=2, help="(2)")
+    parser.add_argument(
+        "--scenarios",
+        type=int,
+        default=120,
+        help="number of training scenarios; a third as many are used for evaluation (default: %(default)s)",
+    )
+    parser.add_argument("--out", default="", help="write the model to this JSON file if it beats the rules")
+    parser.add_argument("--processes", type=int, default=2, help="number of parallel processes (default: %(default)s)")
     options = parser.parse_args()
     if why := missing():
         parser.error(why)
@@ -159,7 +164,7 @@ def main() -> int:
     for name, cost in found.items():
         print(f"{name:24} {cost * 1000:8.1f} ms")
     if options.out and found["model for both"] >= found["rules for both"]:
-        print(f"not written to {options.out}: the rules do as well", file=sys.stderr)
+        print(f"not written to {options.out}: the model does not beat the rules", file=sys.stderr)
         return 1
     if options.out:
         with open(options.out, "wb") as file:

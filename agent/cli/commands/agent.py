@@ -36,7 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--until-alone",
         metavar="TIME",
-        help="end when no process of another user has been there for so long: in pods of Jobs that share them",
+        help="for Job pods with a shared process namespace: exit after no other user's process has run for this long, such as 3s",
     )
 
 
@@ -51,7 +51,7 @@ def run(args: argparse.Namespace) -> int:
         return 2
     alone_s = quantity(args.until_alone, "duration") if args.until_alone else 0.0
     if alone_s is None:
-        print(f"pilotfish agent: --until-alone: found {args.until_alone!r}, expected a length of time such as 3s", file=sys.stderr)
+        print(f"pilotfish agent: --until-alone: found {args.until_alone!r}, expected a duration such as 3s", file=sys.stderr)
         return 2
     return serve(Path(args.config), settings, alone_s, args.probes)
 

@@ -25,17 +25,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
     commands = parser.add_subparsers(dest="command", required=True, metavar="show|export|verify")
-    show = commands.add_parser("show", parents=[common], help="the latest records")
-    show.add_argument("--limit", type=int, default=20, help="so many")
-    show.add_argument("--after", type=int, help="those after this number, in place of the latest")
-    export = commands.add_parser("export", parents=[common], help="all that the store has, a JSON document a line, as archives are")
-    export.add_argument("--after", type=int, default=0, help="only those after this number")
-    check = commands.add_parser("verify", parents=[common], help="look for records that were changed, left out or put elsewhere; exit 1")
-    check.add_argument(
-        "files", nargs="*", type=Path, help="archives or exports; what the coordinator has follows them where --live is given"
+    show = commands.add_parser("show", parents=[common], help="show the latest records")
+    show.add_argument("--limit", type=int, default=20, help="maximum number of records")
+    show.add_argument("--after", type=int, help="show records after this sequence number instead of the latest")
+    export = commands.add_parser("export", parents=[common], help="print all stored records as JSON lines (the archive format)")
+    export.add_argument("--after", type=int, default=0, help="export only records after this sequence number (default: 0)")
+    check = commands.add_parser(
+        "verify", parents=[common], help="check the hash chain; exit 1 if records were changed, removed or reordered"
     )
-    check.add_argument("--live", action="store_true", help="go on with what the coordinator has, after the files")
-    check.add_argument("--head", default="", help="a hash that an earlier `verify` told: that record must still be there")
+    check.add_argument("files", nargs="*", type=Path, help="archives or exports to verify (default: the coordinator's records)")
+    check.add_argument("--live", action="store_true", help="after the files, also verify the coordinator's records")
+    check.add_argument("--head", default="", help="hash printed by an earlier `verify`; fail if that record no longer exists")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -90,7 +90,7 @@ def _verify(args: argparse.Namespace) -> int:
         head, live = _live(coordinator_client.client(args), number)
         if head["archived"] > number:
             if args.files:
-                faults.append(missing(number + 1, head["archived"], " from the files that were given"))
+                faults.append(missing(number + 1, head["archived"], " from the given files"))
             number, tip = head["archived"], head["archived_hash"]
             hashes.add(tip)
         found = list(live)
@@ -103,7 +103,7 @@ def _verify(args: argparse.Namespace) -> int:
         elif tip != head["hash"]:
             faults.append(Fault(number, "changed", f"record {number}, the last one, is not the one that was written"))
     if args.head and args.head not in {*hashes, tip}:
-        why = "the log was written anew, or that record is in an archive that was not given"
+        why = "the log was rewritten, or the record is in an archive that was not given"
         faults.append(Fault(number, "changed", f"no record has the hash {args.head}: {why}"))
     told = {"records": count, "last": number, "hash": tip, "faults": msgspec.to_builtins(faults)}
     good = f"good: {count} records up to number {number}, whose hash is {tip}"
@@ -137,7 +137,7 @@ def _joined(files: list[Path]) -> list[Record]:
             try:
                 records.append(msgspec.json.decode(line, type=Record))
             except msgspec.DecodeError as error:
-                raise ValueError(f"{path}:{number}: is no record: {error}") from None
+                raise ValueError(f"{path}:{number}: invalid record: {error}") from None
         parts.append(records)
     found: list[Record] = []
     for records in sorted(filter(None, parts), key=lambda one: one[0].number):

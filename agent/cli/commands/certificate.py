@@ -16,13 +16,17 @@ DEFAULT: Final = "pilotfish-injector"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--namespace", default=os.environ.get("POD_NAMESPACE", "pilotfish"), help="of the injector ($POD_NAMESPACE)")
-    parser.add_argument("--secret", default=f"{DEFAULT}-tls", help=f"where the certificate is ({DEFAULT}-tls)")
-    parser.add_argument("--webhook", default=DEFAULT, help=f"the MutatingWebhookConfiguration ({DEFAULT})")
+    parser.add_argument(
+        "--namespace",
+        default=os.environ.get("POD_NAMESPACE", "pilotfish"),
+        help="injector's namespace (default: $POD_NAMESPACE, then pilotfish)",
+    )
+    parser.add_argument("--secret", default=f"{DEFAULT}-tls", help="Secret that stores the certificate")
+    parser.add_argument("--webhook", default=DEFAULT, help="name of the MutatingWebhookConfiguration")
     parser.add_argument("--api-service", default="", help="publish the CA to this APIService instead of a webhook")
-    parser.add_argument("--service", default=DEFAULT, help=f"whose names the certificate has ({DEFAULT})")
-    parser.add_argument("--api-server", default="", help="its URL; where absent, that of the cluster that this runs in")
-    parser.add_argument("--patience", type=float, default=120.0, help="seconds to try again in (120)")
+    parser.add_argument("--service", default=DEFAULT, help="Service to issue the certificate for")
+    parser.add_argument("--api-server", default="", help="Kubernetes API URL (default: the in-cluster address)")
+    parser.add_argument("--patience", "--timeout", type=float, default=120.0, help="seconds to keep retrying")
 
 
 def run(args: argparse.Namespace) -> int:

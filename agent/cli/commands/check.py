@@ -10,7 +10,7 @@ from agent.app.settings import ConfigError, read
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--config", type=Path, required=True)
+    parser.add_argument("--config", type=Path, required=True, help="configuration file")
 
 
 def run(args: argparse.Namespace) -> int:

@@ -19,25 +19,30 @@ STATES: Final = ("alive", "suspect", "dead", "left")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     add_admin(common)
-    common.add_argument("--json", action="store_true", help="JSON instead of tables; for events, an object a line")
+    common.add_argument("--json", action="store_true", help="print JSON; events are printed as JSON lines")
     commands = parser.add_subparsers(dest="command", required=True, metavar="members|health|keys|leave|remove|ping|events")
-    members = commands.add_parser("members", parents=[common], help="who there is")
-    members.add_argument("--state", choices=STATES, help="only these")
-    members.add_argument("--zone", help="only this zone")
-    members.add_argument("--wan", action="store_true", help="the gateways of all regions instead, as one of this region sees them")
-    commands.add_parser("health", parents=[common], help="exit 1 where a member, or this agent, is not well")
-    keys = commands.add_parser("keys", parents=[common], help="fingerprints, or a step of a rotation")
-    keys.add_argument("op", nargs="?", choices=("list", "install", "use", "remove", "generate"), help="without one: this agent's own")
-    keys.add_argument("key", nargs="?", default="", help="a file with the key in base64, or - for standard input; a key here would be seen")
-    commands.add_parser("leave", parents=[common], help="leave the cluster; the agent goes on alone")
-    remove = commands.add_parser("remove", parents=[common], help="a member that failed does not come back: it counts as one that has left")
-    remove.add_argument("member")
+    members = commands.add_parser("members", parents=[common], help="list cluster members")
+    members.add_argument("--state", choices=STATES, help="list only members in this state")
+    members.add_argument("--zone", help="list only members in this zone")
+    members.add_argument("--wan", action="store_true", help="list the gateways of all regions, as seen from this region")
+    commands.add_parser("health", parents=[common], help="check cluster health; exit 1 if this agent or another member is unhealthy")
+    keys = commands.add_parser("keys", parents=[common], help="list or rotate gossip encryption keys")
+    keys.add_argument(
+        "op",
+        nargs="?",
+        choices=("list", "install", "use", "remove", "generate"),
+        help="key operation (default: show this agent's key fingerprints)",
+    )
+    keys.add_argument("key", nargs="?", default="", help="file containing the base64 key, or - for standard input")
+    commands.add_parser("leave", parents=[common], help="leave the cluster; the agent keeps serving traffic")
+    remove = commands.add_parser("remove", parents=[common], help="mark a permanently failed member as having left")
+    remove.add_argument("member", help="member's agent ID")
     ping = commands.add_parser("ping", parents=[common], help="probe a member")
-    ping.add_argument("member")
-    ping.add_argument("--count", type=_count, default=1)
-    events = commands.add_parser("events", parents=[common], help="what happens, as it happens; Ctrl-C ends it")
-    events.add_argument("--recent", type=_count, default=0, help="begin with so many of the latest")
-    events.add_argument("--count", type=_count, default=0, help="end after so many")
+    ping.add_argument("member", help="member's agent ID")
+    ping.add_argument("--count", type=_count, default=1, help="number of probes")
+    events = commands.add_parser("events", parents=[common], help="stream membership events until Ctrl-C")
+    events.add_argument("--recent", type=_count, default=0, help="number of past events to print first (default: 0)")
+    events.add_argument("--count", type=_count, default=0, help="exit after this many events (default: no limit)")
 
 
 def _count(word: str) -> int:
@@ -82,7 +87,7 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
     wish = {"op": args.op}
     if args.op != "list":
         if not args.key:
-            raise ValueError("a file with the key, or - for standard input, is needed")
+            raise ValueError("a key file is required; use - for standard input")
         wish["key"] = (sys.stdin.read() if args.key == "-" else Path(args.key).read_text(encoding="ascii")).strip()
     found = admin.post("/cluster/keys", wish)
     text.tell(args.json, found, lambda: text.keys_changed(found))
@@ -91,7 +96,7 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
 
 def _leave(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.post("/cluster/leave", {})
-    text.tell(args.json, found, lambda: "left; the agent goes on alone")
+    text.tell(args.json, found, lambda: "left the cluster; the agent keeps serving traffic")
     return 0
 
 

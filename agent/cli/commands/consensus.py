@@ -15,37 +15,42 @@ MODES: Final = ("ordered", "fast", "byzantine", "auto")
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     add_admin(common)
-    common.add_argument("--json", action="store_true", help="JSON instead of text")
+    common.add_argument("--json", action="store_true", help="print JSON")
     names = "status|members|mode|add|remove|transfer|regions|snapshot|recover"
     commands = parser.add_subparsers(dest="command", required=True, metavar=names)
-    commands.add_parser("status", parents=[common], help="how the group stands; exit 1 where it cannot decide anything")
-    commands.add_parser("members", parents=[common], help="its members, and who may become one")
-    mode = commands.add_parser("mode", parents=[common], help="which protocol decides and why, or go over to another")
-    mode.add_argument("mode", nargs="?", choices=MODES, help="without one: how it stands; auto: what configuration and rules want")
-    mode.add_argument("--pin", action="store_true", help="keep it, whatever configuration and rules want")
-    mode.add_argument("--unpin", action="store_true", help="as `auto`")
-    for name, told in (("add", "make an agent a voter"), ("remove", "let the group go on without a member")):
+    commands.add_parser("status", parents=[common], help="show consensus status; exit 1 if the group cannot commit")
+    commands.add_parser("members", parents=[common], help="list members and eligible agents")
+    mode = commands.add_parser("mode", parents=[common], help="show or switch the consensus protocol")
+    mode.add_argument(
+        "mode",
+        nargs="?",
+        choices=MODES,
+        help="protocol to switch to; auto follows the configuration and rules (default: show the current mode)",
+    )
+    mode.add_argument("--pin", action="store_true", help="keep this mode, overriding the configuration and rules")
+    mode.add_argument("--unpin", action="store_true", help="same as `auto`")
+    for name, told in (("add", "add an agent as a voter"), ("remove", "remove a member from the group")):
         order = commands.add_parser(name, parents=[common], help=told)
-        order.add_argument("agent")
-    transfer = commands.add_parser("transfer", parents=[common], help="hand the leadership over")
-    transfer.add_argument("agent", nargs="?", default="", help="a voter; without one: whoever is best")
+        order.add_argument("agent", help="agent ID")
+    transfer = commands.add_parser("transfer", parents=[common], help="transfer leadership")
+    transfer.add_argument("agent", nargs="?", default="", help="voter to transfer to (default: the best candidate)")
     regions = commands.add_parser(
-        "regions", parents=[common], help="the group of all regions (consensus.hierarchy); exit 1 where none leads"
+        "regions", parents=[common], help="manage the global group (consensus.hierarchy); exit 1 if it has no leader"
     )
     regions.add_argument(
         "order",
         nargs="?",
         default="list",
         choices=("list", "add", "remove", "transfer", "recover", "join"),
-        help="let a region in, or go, or lead; begin anew with this one, or join what was begun anew, when a majority is lost for good",
+        help="operation; after permanent quorum loss, run recover in one region and join in the others",
     )
-    regions.add_argument("region", nargs="?", default="", help="its name; `transfer` without one: whichever is best")
-    regions.add_argument("--yes", action="store_true", help="of recover and join: do it; without, it is only said what would be done")
+    regions.add_argument("region", nargs="?", default="", help="region name (default for transfer: the best candidate)")
+    regions.add_argument("--yes", action="store_true", help="apply recover or join (default: dry run)")
     commands.add_parser("snapshot", parents=[common], help="take a snapshot on this agent")
-    recover = commands.add_parser("recover", help="begin a new group from what a stopped agent's folder holds, when a majority is lost")
-    recover.add_argument("folder", help="the group's folder: consensus.data and the group's name, such as /var/lib/pilotfish/main")
+    recover = commands.add_parser("recover", help="bootstrap a new group from a stopped agent's data after quorum loss")
+    recover.add_argument("folder", help="group's data directory: consensus.data plus the group name, such as /var/lib/pilotfish/main")
     recover.add_argument("--name", required=True, help="the agent's id")
-    recover.add_argument("--yes", action="store_true", help="do it; without, it is only said what would be done")
+    recover.add_argument("--yes", action="store_true", help="apply the recovery (default: dry run)")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -74,7 +79,9 @@ def _members(admin: Admin, args: argparse.Namespace) -> int:
 
 def _order(admin: Admin, args: argparse.Namespace) -> int:
     found = admin.post(f"/consensus/{args.command}", {"agent": args.agent})
-    text.tell(args.json, found, lambda: f"{args.command} {args.agent}".strip() + ": begun; `pilotfish consensus members` shows how it goes")
+    text.tell(
+        args.json, found, lambda: f"{args.command} {args.agent}".strip() + ": started; run `pilotfish consensus members` to see progress"
+    )
     return 0
 
 
@@ -85,7 +92,7 @@ def _regions(admin: Admin, args: argparse.Namespace) -> int:
         return 1
     if args.order != "list":
         found = admin.post(f"/consensus/regions/{args.order}", {"region": args.region})
-        said = f"{args.order} {args.region}".strip() + ": begun; `pilotfish consensus regions` shows how it goes"
+        said = f"{args.order} {args.region}".strip() + ": started; run `pilotfish consensus regions` to see progress"
         text.tell(args.json, found, lambda: said)
         return 0
     found = admin.get("/consensus/regions")
@@ -96,7 +103,7 @@ def _regions(admin: Admin, args: argparse.Namespace) -> int:
 def _mode(admin: Admin, args: argparse.Namespace) -> int:
     wanted = args.mode or ("auto" if args.unpin else "")
     if (args.unpin and (args.pin or wanted != "auto")) or (args.pin and wanted in ("", "auto")):
-        raise ValueError("--pin goes with ordered, fast or byzantine; --unpin stands alone")
+        raise ValueError("--pin requires ordered, fast or byzantine; --unpin takes no mode")
     if not wanted:
         found = admin.get("/consensus/mode")
         text.tell(args.json, found, lambda: consensus_text.mode(found))

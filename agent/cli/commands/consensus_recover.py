@@ -37,7 +37,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
     try:
         standing = kept.read(folder)
         if standing is None or standing.state != "member":
-            raise ValueError(f"{folder}: found no member's folder (no {kept.FILE} that says so)")
+            raise ValueError(f"{folder}: not a member's data directory (no membership recorded in {kept.FILE})")
         machine, meta, members = _state(folder, standing)
     except (MemberStateError, WalCorrupt, WalInUse, SnapshotError, UnknownCommand) as error:
         raise ValueError(str(error)) from None
@@ -45,8 +45,13 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
     print(f"state up to index {meta.index}, term {meta.term}; its voters were {', '.join(_names(members)) or 'unknown'}")
     fresh = _fresh(standing, name)
     if not sure:
-        print(f"would begin the group {fresh.group} {fresh.group_id:x} with {name} alone from this state; --yes does it")
-        print("before: stop every other member of the old group, and move their folders away. Prefer the survivor with the highest index.")
+        print(
+            f"would bootstrap the group {fresh.group} {fresh.group_id:x} from this state with {name} as its only voter; pass --yes to apply"
+        )
+        print(
+            "First stop all other members of the old group and move their data directories away. Prefer the survivor with the highest "
+            "index."
+        )
         return 1
     machine.kv.rise(floor_now())
     aside = folder / f"{ASIDE}{int(time.time())}"
@@ -55,7 +60,9 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
     wal, _ = Wal.open(folder / kept.WAL, f"{fresh.group}/{fresh.group_id:x}", lambda: fresh.member, Logger("error"), beginning)
     asyncio.run(wal.close())
     kept.write(folder, fresh)
-    print(f"done: {name} is the only voter of {fresh.group} {fresh.group_id:x}. Start it, then the others with empty folders.")
+    print(
+        f"done: {name} is the only voter of {fresh.group} {fresh.group_id:x}. Start it, then start the others with empty data directories."
+    )
     print(f"the old log is kept in {aside}")
     return 0
 
@@ -78,7 +85,7 @@ def _replayed(registry: Registry, wal: Wal, recovered: Recovered) -> tuple[Machi
     epoch = decode_kept(recovered.hard.extra, recovered.snapshot.members)
     if epoch.blank and recovered.snapshot.index < epoch.state.index:
         reached = f"this agent was still fetching the state of epoch {epoch.state.number}, which began after index {epoch.state.index}"
-        raise ValueError(f"{reached}, and has that of index {recovered.snapshot.index}: take another survivor")
+        raise ValueError(f"{reached}, and only has state up to index {recovered.snapshot.index}: use another survivor")
     machine = Machine(registry)
     if recovered.snapshot.size:
         machine.adopt(read_snapshot(registry, wal.read_snapshot(recovered.snapshot)))

@@ -13,7 +13,7 @@ from agent.cli.commands import agent as agent_command
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_config(parser)
-    parser.add_argument("--new-token", action="store_true", help="print a new token and what `coordinator.tokens` has of it, and exit")
+    parser.add_argument("--new-token", action="store_true", help="print a new token and its `coordinator.tokens` entry, then exit")
 
 
 def run(args: argparse.Namespace) -> int:

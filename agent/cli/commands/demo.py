@@ -28,17 +28,19 @@ INSTANCES = (("swift", 0.002, 0.0), ("steady", 0.004, 0.0), ("slow", 0.08, 0.0),
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--for", dest="seconds", type=_seconds, default=0.0, help="stop by itself after so long, such as 10s")
-    parser.add_argument("--rate", type=_rate, default=20.0, help="requests a second (20)")
-    parser.add_argument("--svg", type=Path, help="at the end, write the view as a picture into this file")
-    parser.add_argument("--proxy", default=DEFAULTS[0])
-    parser.add_argument("--admin", default=DEFAULTS[1])
+    parser.add_argument(
+        "--for", dest="seconds", type=_seconds, default=0.0, help="stop after this duration, such as 10s (default: run until Ctrl-C)"
+    )
+    parser.add_argument("--rate", type=_rate, default=20.0, help="requests per second")
+    parser.add_argument("--svg", type=Path, help="save the final status view to this SVG file")
+    parser.add_argument("--proxy", default=DEFAULTS[0], help="egress listener, as host:port")
+    parser.add_argument("--admin", default=DEFAULTS[1], help="admin listener, as host:port")
 
 
 def _seconds(word: str) -> float:
     seconds = quantity(word, "duration")
     if seconds is None or seconds < 0:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected a length of time, such as 10s")
+        raise argparse.ArgumentTypeError(f"found {word!r}, expected a duration, such as 10s")
     return float(seconds)
 
 
@@ -48,7 +50,7 @@ def _rate(word: str) -> float:
     except ValueError:
         rate = 0.0
     if not 0.01 <= rate <= RATE_MAX:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected requests a second, from 0.01 to {RATE_MAX}")
+        raise argparse.ArgumentTypeError(f"found {word!r}, expected requests per second, from 0.01 to {RATE_MAX}")
     return rate
 
 
@@ -200,7 +202,7 @@ def _watch(demo: Demo, ended: threading.Event, seconds: float) -> None:
 
 def _snapshot(demo: Demo, admin: Admin) -> dict[str, Any]:
     if not demo.agent_runs():
-        raise RuntimeError("the agent has ended")
+        raise RuntimeError("the agent exited")
     return admin.snapshot()
 
 

@@ -19,12 +19,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--config",
         type=Path,
         default=os.environ.get("PILOTFISH_CONFIG"),
-        help="its file, to be checked as well; $PILOTFISH_CONFIG where absent",
+        help="also validate this configuration file (default: $PILOTFISH_CONFIG)",
     )
-    parser.add_argument("--bundle", type=Path, metavar="FILE.tar.gz", help="pack all that was collected, without secrets")
-    parser.add_argument("--log", type=Path, action="append", default=[], help="a log whose end goes into the bundle; may be said again")
-    parser.add_argument("--anonymous", action="store_true", help="no IP addresses in the bundle")
-    parser.add_argument("--json", action="store_true", help="JSON instead of text")
+    parser.add_argument("--bundle", type=Path, metavar="FILE.tar.gz", help="write a support bundle to this file, with secrets redacted")
+    parser.add_argument("--log", type=Path, action="append", default=[], help="include the tail of this log in the bundle; repeatable")
+    parser.add_argument("--anonymous", action="store_true", help="redact IP addresses in the bundle")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -37,7 +37,7 @@ def run(args: argparse.Namespace) -> int:
     for one in () if args.json else causes:
         print(plain(f"{'!' if one.grave else '-'} {one.what}"), plain(f"    {one.do}"), sep="\n")
     if not causes and not args.json:
-        print("nothing is wrong with this agent, as far as it can be told from here")
+        print("no problems found")
     identity = found.get("/status", {}).get("identity")
     if identity and not args.json:
         exchange = "X25519MLKEM768" if identity["post_quantum"] else "unavailable"
@@ -57,7 +57,5 @@ def run(args: argparse.Namespace) -> int:
             print(f"pilotfish doctor: {error}", file=sys.stderr)
             return 2
         if not args.json:
-            print(
-                f"\n{args.bundle}: {len(files)} files. Secrets are hidden as far as they can be known; look through it before you send it."
-            )
+            print(f"\n{args.bundle}: {len(files)} files. Recognized secrets are redacted; review the bundle before sharing it.")
     return 1 if any(one.grave for one in causes) else 0

@@ -13,6 +13,18 @@ from agent.documents.storage import sqlite
 from pilotfish import Sidecar, SidecarError, Update
 from pilotfish.sync_documents import Documents
 
+ARGUMENT_HELP = {
+    "collection": "collection name",
+    "id": "document ID",
+    "field": "field to set",
+    "value": "JSON value or plain text",
+    "operations": "JSON list of operations, or - for standard input",
+    "subject": "ID of the user or persona",
+    "replica": "replica ID, as shown by `status`",
+    "directory": "data directory",
+    "file": "backup file",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
@@ -20,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     def command(name: str, summary: str, *positionals: str) -> argparse.ArgumentParser:
         added = commands.add_parser(name, help=summary, description=summary)
         for positional in positionals:
-            added.add_argument(positional)
+            added.add_argument(positional, help=ARGUMENT_HELP[positional])
         if "directory" not in positionals:
             added.add_argument("--api", help="the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)")
         if "collection" in positionals:
@@ -38,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     listing = command("list", "print a collection as JSON lines", "collection")
     listing.add_argument("--conflicts", action="store_true", help="only documents with unresolved conflicts")
     watch = command("watch", "print documents as they change", "collection")
-    watch.add_argument("id", nargs="?")
+    watch.add_argument("id", nargs="?", help="document ID (default: the whole collection)")
     watch.add_argument("--after", default="", metavar="CURSOR", help="resume an earlier watch")
     command("export", "print a user's or persona's data; exit 1 if it may be incomplete", "subject")
     command("erase", "irreversibly erase a user's or persona's data; exit 1 until every replica confirms", "subject")

@@ -19,15 +19,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
     commands = parser.add_subparsers(dest="command", required=True, metavar="status|agents|show|drain|events|resign")
-    commands.add_parser("status", parents=[common], help="the coordinator's replicas and who leads; exit 1 where nobody does")
-    commands.add_parser("agents", parents=[common], help="the agents that report")
-    show = commands.add_parser("show", parents=[common], help="one agent and what it reports")
-    drain = commands.add_parser("drain", parents=[common], help="have agents finish what is under way and end, one after the other")
-    show.add_argument("agent")
-    drain.add_argument("agent", nargs="+")
-    events = commands.add_parser("events", parents=[common], help="what happens, as it does")
-    events.add_argument("--recent", type=int, default=20, help="so many of the latest ones first")
-    commands.add_parser("resign", parents=[common], help="let another replica lead, before this one is stopped")
+    commands.add_parser("status", parents=[common], help="show coordinator replicas; exit 1 if there is no leader")
+    commands.add_parser("agents", parents=[common], help="list agents that report to the coordinator")
+    show = commands.add_parser("show", parents=[common], help="show one agent's latest report")
+    drain = commands.add_parser("drain", parents=[common], help="finish in-flight requests and stop the given agents, one at a time")
+    show.add_argument("agent", help="agent ID")
+    drain.add_argument("agent", nargs="+", help="agent ID")
+    events = commands.add_parser("events", parents=[common], help="stream fleet events")
+    events.add_argument("--recent", type=int, default=20, help="number of past events to print first")
+    commands.add_parser("resign", parents=[common], help="transfer coordinator leadership, for example before stopping the leader")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -56,8 +56,8 @@ def _replicas(found: dict[str, Any]) -> RenderableType:
             Text(text.plain(row["build"])),
         )
     store = found["store"]
-    said = f"store: {store['kind']}" + ("" if store["available"] else f", which does not serve: {text.plain(store['trouble'])}")
-    nobody = "" if found["leader"] else "\nno replica leads: nothing is decided now"
+    said = f"store: {store['kind']}" + ("" if store["available"] else f", unavailable: {text.plain(store['trouble'])}")
+    nobody = "" if found["leader"] else "\nno leader: the coordinator cannot make changes"
     return Group(table, Text(said + nobody, style="red" if nobody or not store["available"] else ""))
 
 
@@ -102,7 +102,7 @@ def _said(value: Any, path: str = "") -> list[str]:
 
 def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = [coordinator.post(f"/v1/agents/{quote(name, safe='')}/drain") for name in args.agent]
-    text.tell(args.json, found, lambda: "\n".join(f"{text.plain(row['id'])} drains, and ends" for row in found))
+    text.tell(args.json, found, lambda: "\n".join(f"{text.plain(row['id'])} is draining and will exit" for row in found))
     return 0
 
 
@@ -118,7 +118,7 @@ def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 def _resign(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.post("/v1/leader/resign")
-    text.tell(args.json, found, lambda: f"{text.plain(found['resigned'])} leads no more; `pilotfish fleet status` shows who does")
+    text.tell(args.json, found, lambda: f"{text.plain(found['resigned'])} resigned; run `pilotfish fleet status` to see the new leader")
     return 0
 
 

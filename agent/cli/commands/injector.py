@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--patch",
         metavar="FILE",
-        help="print this file (- for standard input) with agents in its pods, Deployments, Jobs and the like, and do nothing else",
+        help="print this manifest (- for standard input) with the sidecar injected into its workloads, then exit",
     )
 
 

@@ -9,18 +9,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     from agent.cli.maelstrom.workloads import WORKLOADS
 
     whats = parser.add_subparsers(dest="what", required=True)
-    whats.add_parser("node", help="a node on standard input and output: lin-kv, broadcast, txn-list-append, txn-rw-register")
-    run = whats.add_parser("run", help="run nodes, a network and clients, and judge the history")
-    run.add_argument("--workload", choices=tuple(WORKLOADS), default="lin-kv")
-    run.add_argument("--nodes", type=int, default=3)
-    run.add_argument("--clients", type=int, default=6)
-    run.add_argument("--seconds", type=float, default=10.0)
-    run.add_argument("--latency", type=float, default=5.0, metavar="MS", help="mean, one way, between nodes (default %(default)s)")
-    run.add_argument("--loss", type=float, default=0.0, help="share of the messages between nodes that are lost")
-    run.add_argument("--partition", action="store_true", help="cut the network in two, at another place each time, half of the time")
-    run.add_argument("--seed", type=int, default=1, help="of operations, delays and cuts; processes keep their own time")
-    run.add_argument("--history", type=Path, metavar="FILE", help="write the history there, a JSON object a line")
-    run.add_argument("node", nargs="*", help="command that starts a node (default: this one's)")
+    whats.add_parser("node", help="run a node on standard input and output: lin-kv, broadcast, txn-list-append, txn-rw-register")
+    run = whats.add_parser("run", help="run nodes and clients over a simulated network, then check the history")
+    run.add_argument("--workload", choices=tuple(WORKLOADS), default="lin-kv", help="workload to run")
+    run.add_argument("--nodes", type=int, default=3, help="number of nodes")
+    run.add_argument("--clients", type=int, default=6, help="number of concurrent clients")
+    run.add_argument("--seconds", type=float, default=10.0, help="duration in seconds")
+    run.add_argument("--latency", type=float, default=5.0, metavar="MS", help="mean one-way latency between nodes, in milliseconds")
+    run.add_argument("--loss", type=float, default=0.0, help="fraction of messages between nodes to drop (default: 0)")
+    run.add_argument("--partition", action="store_true", help="partition the network at random for half of the run")
+    run.add_argument("--seed", type=int, default=1, help="random seed for operations, delays and partitions; process timing still varies")
+    run.add_argument("--history", type=Path, metavar="FILE", help="write the history to this file as JSON lines")
+    run.add_argument("node", nargs="*", help="command that starts a node (default: pilotfish maelstrom node)")
 
 
 def run(args: argparse.Namespace) -> int:

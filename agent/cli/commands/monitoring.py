@@ -13,10 +13,10 @@ from agent.cli.monitoring.rules import rules, runbook
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("what", choices=("rules", "dashboards", "runbook"))
-    parser.add_argument("--objective", default="99.9%", help="share of requests that must not end in a 5xx, over 30 days: 99.9%%")
-    parser.add_argument("--runbooks", default="", help="URL at which you publish the runbook: each alert then leads to its part of it")
-    parser.add_argument("--out", type=Path, help="folder for the files; needed for dashboards")
+    parser.add_argument("what", choices=("rules", "dashboards", "runbook"), help="files to generate")
+    parser.add_argument("--objective", default="99.9%", help="availability objective: percentage of requests without a 5xx over 30 days")
+    parser.add_argument("--runbooks", default="", help="URL of your published runbook; each alert links to its section")
+    parser.add_argument("--out", type=Path, help="output directory; required for dashboards")
 
 
 def run(args: argparse.Namespace) -> int:

@@ -20,28 +20,30 @@ from pilotfish.address import find_api
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument(
-        "--api", help="the agent's API: host:port or unix:/path ($PILOTFISH_API, a socket in /run/pilotfish, 127.0.0.1:15030)"
+        "--api", help="agent's API, host:port or unix:/path (default: $PILOTFISH_API, a socket in /run/pilotfish, then 127.0.0.1:15030)"
     )
-    common.add_argument("--json", action="store_true", help="JSON instead of a table")
+    common.add_argument("--json", action="store_true", help="print JSON")
     commands = parser.add_subparsers(dest="command", required=True, metavar="status|hot|get|put|delete|purge")
-    commands.add_parser("status", parents=[common], help="what the agent's memory holds, by namespace, and how its tiers are")
-    hot = commands.add_parser("hot", parents=[common], help="the objects that the fleet asks for most")
-    hot.add_argument("--limit", type=int, default=20, help="so many (20)")
-    get = commands.add_parser("get", parents=[common], help="an object's bytes, on standard output; what is known of it, on standard error")
-    put = commands.add_parser("put", parents=[common], help="put an object: a text, @file, or - for standard input")
-    delete = commands.add_parser("delete", parents=[common], help="delete an object, in every layer")
+    commands.add_parser("status", parents=[common], help="show memory use by namespace, and tier health")
+    hot = commands.add_parser("hot", parents=[common], help="list the most requested objects in the fleet")
+    hot.add_argument("--limit", type=int, default=20, help="maximum number of objects")
+    get = commands.add_parser("get", parents=[common], help="write an object to standard output and its metadata to standard error")
+    put = commands.add_parser("put", parents=[common], help="store an object")
+    delete = commands.add_parser("delete", parents=[common], help="delete an object from every tier")
     for each in (get, put, delete):
-        each.add_argument("namespace")
-        each.add_argument("key")
-    put.add_argument("value")
-    put.add_argument("--ttl", help="how long it is fresh: 10s, 5m, …")
-    put.add_argument("--tags", help="separated by commas")
-    put.add_argument("--content-type", default="application/octet-stream", help="application/json or application/msgpack: what it is")
-    purge = commands.add_parser("purge", parents=[common], help="purge a tag, or a whole namespace, in every layer of every agent")
-    purge.add_argument("namespace")
+        each.add_argument("namespace", help="namespace name")
+        each.add_argument("key", help="object key")
+    put.add_argument("value", help="literal text, @FILE, or - for standard input")
+    put.add_argument("--ttl", help="time to live, such as 10s or 5m (default: the namespace's)")
+    put.add_argument("--tags", help="comma-separated tags")
+    put.add_argument(
+        "--content-type", default="application/octet-stream", help="media type, such as application/json or application/msgpack"
+    )
+    purge = commands.add_parser("purge", parents=[common], help="purge a tag or a namespace from every tier and agent")
+    purge.add_argument("namespace", help="namespace name")
     what = purge.add_mutually_exclusive_group(required=True)
-    what.add_argument("--tag")
-    what.add_argument("--all", action="store_true")
+    what.add_argument("--tag", help="purge objects with this tag")
+    what.add_argument("--all", action="store_true", help="purge the whole namespace")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -60,7 +62,7 @@ def _ask(api: Admin, method: str, path: str, body: bytes | None = None, fields: 
         with http_client.request(api.address, method, path, body, fields or {}) as answer:
             payload = answer.read()
     except http_client.ConnectError as error:
-        raise AdminError(f"{api.address}: {error} (--api; $PILOTFISH_API where absent)") from error
+        raise AdminError(f"{api.address}: {error} (set the address with --api or $PILOTFISH_API)") from error
     if answer.status >= 400:
         try:
             said = json.loads(payload)
@@ -83,8 +85,8 @@ def _status(api: Admin, args: argparse.Namespace) -> int:
 def _table(found: dict[str, Any]) -> Table:
     title = f"{found['entries']} objects, {found['used_bytes']:,} of {found['size_bytes']:,} B ({found['policy']})"
     for tier in found["tiers"]:
-        state = "well" if tier["available"] and tier["writable"] else "reads only" if tier["available"] else "AWAY"
-        waits = f", {tier['queued']} writes wait, the oldest for {tier['oldest_queued_s']:g} s" if tier["queued"] else ""
+        state = "well" if tier["available"] and tier["writable"] else "read-only" if tier["available"] else "AWAY"
+        waits = f", {tier['queued']} writes queued, the oldest for {tier['oldest_queued_s']:g} s" if tier["queued"] else ""
         title += f"\n{tier['name']}: {state}{waits}"
     table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
     table.add_column("namespace")
@@ -105,11 +107,11 @@ def _hot(api: Admin, args: argparse.Namespace) -> int:
 
 
 def _hot_table(found: dict[str, Any]) -> Table:
-    title = f"{found['hot']} hot: read {found['rate']:g} times a second or more by the agents together"
+    title = f"{found['hot']} hot: at least {found['rate']:g} reads per second across the fleet"
     table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
     for name in ("namespace", "key"):
         table.add_column(name)
-    for name in ("a second", "of it here", "agents that say so", "hot", "held here"):
+    for name in ("a second", "on this agent", "reporting agents", "hot", "cached here"):
         table.add_column(name, justify="right")
     for row in found["objects"]:
         marks = ("yes" if row["hot"] else "", "yes" if row["held"] else "")
@@ -159,7 +161,7 @@ def _purge(api: Admin, args: argparse.Namespace) -> int:
     else:
         print(
             f"purged; {found['purged_here']} were in this agent's memory"
-            + (f"; NOT told: {found['degraded']}" if "degraded" in found else "")
+            + (f"; NOT notified: {found['degraded']}" if "degraded" in found else "")
         )
     return 0 if "degraded" not in found else 1
 

@@ -16,12 +16,12 @@ from agent.proxy.plugins.loader import PluginError, bundled_names, find_plugin_c
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="what", required=True, metavar="new|list")
-    new = commands.add_parser("new", help="make a package with a plugin, its tests and an example configuration")
+    new = commands.add_parser("new", help="create a plugin package with tests and an example configuration")
     new.add_argument("name", help="lower-case letters, digits and dashes, such as rate-card")
-    new.add_argument("--dir", type=Path, default=Path(), help="where to make the directory NAME; here where absent")
-    shown = commands.add_parser("list", help="plugins that are bundled, installed, or named in a configuration")
-    shown.add_argument("--config", type=Path, help="a configuration whose plugins are listed too")
-    shown.add_argument("--json", action="store_true")
+    new.add_argument("--dir", type=Path, default=Path(), help="parent directory of the new package")
+    shown = commands.add_parser("list", help="list bundled, installed and configured plugins")
+    shown.add_argument("--config", type=Path, help="also list the plugins in this configuration file")
+    shown.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -38,7 +38,7 @@ def make(name: str, directory: Path) -> int:
         return 2
     place = directory / name
     if place.exists() and (not place.is_dir() or any(place.iterdir())):
-        print(f"pilotfish plugin: {place} is there already", file=sys.stderr)
+        print(f"pilotfish plugin: {place} already exists", file=sys.stderr)
         return 2
     try:
         for path, text in filled(name).items():
@@ -48,7 +48,7 @@ def make(name: str, directory: Path) -> int:
     except OSError as error:
         print(f"pilotfish plugin: {error}", file=sys.stderr)
         return 1
-    print(f"{place}: made. Next:\n  cd {place}\n  python -m pytest\n  pilotfish check --config pilotfish.yaml")
+    print(f"{place}: created. Next:\n  cd {place}\n  python -m pytest\n  pilotfish check --config pilotfish.yaml")
     return 0
 
 
@@ -88,7 +88,7 @@ def _row(name: str, path: str, origin: str) -> dict[str, Any]:
     try:
         cls = find_plugin_class(name, path, name)
     except PluginError as error:
-        row["error"] = f"does not load: {error.message}"
+        row["error"] = f"failed to load: {error.message}"
         return row
     text = sys.modules[cls.__module__].__doc__ or cls.__doc__ or ""
     row["summary"] = text.strip().partition("\n")[0]

@@ -19,20 +19,23 @@ QUIET_S: Final = 2.0
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="command", required=True, metavar="redirect|await|leave")
-    redirect = commands.add_parser("redirect", help="send this network's connections to the agent (needs NET_ADMIN)")
-    redirect.add_argument("--agent-user", type=int, required=True, help="whose connections are left alone")
-    redirect.add_argument("--outbound-ports", type=_list, default=("80",), help="ports and ranges, by commas (80)")
-    redirect.add_argument("--exclude-outbound-ports", type=_list, default=())
-    redirect.add_argument("--exclude-outbound-networks", type=_list, default=())
-    redirect.add_argument("--inbound-port", type=int, default=0, help="the application's port that the agent takes")
+    redirect = commands.add_parser("redirect", help="redirect the pod's connections to the agent (requires NET_ADMIN)")
+    redirect.add_argument("--agent-user", type=int, required=True, help="agent's user ID; its connections are not redirected")
+    redirect.add_argument("--outbound-ports", type=_list, default=("80",), help="comma-separated outbound ports and ranges to redirect")
+    redirect.add_argument("--exclude-outbound-ports", type=_list, default=(), help="comma-separated ports that bypass the agent")
+    redirect.add_argument("--exclude-outbound-networks", type=_list, default=(), help="comma-separated CIDR ranges that bypass the agent")
+    redirect.add_argument("--inbound-port", type=int, default=0, help="application port to redirect to the agent (default: none)")
     redirect.add_argument("--all-inbound", action="store_true", help="redirect every inbound TCP port except the agent's own")
     redirect.add_argument("--exclude-inbound-ports", type=_list, default=(), help="further exceptions to --all-inbound")
-    redirect.add_argument("--families", type=_list, default=("ipv4",), help="ipv4, ipv6 or both (ipv4)")
-    redirect.add_argument("--print", action="store_true", help="only show the rules")
-    wait = commands.add_parser("await", help="wait until the agent takes requests")
-    wait.add_argument("--timeout", type=_seconds, default=60.0, help="(60s)")
-    leave = commands.add_parser("leave", help="let the agent tell everybody that it leaves, while it goes on")
-    leave.add_argument("--after-others", type=_seconds, default=0.0, help="wait so long at most for the pod's other containers to end")
+    redirect.add_argument("--families", type=_list, default=("ipv4",), help="comma-separated address families: ipv4, ipv6")
+    redirect.add_argument("--print", action="store_true", help="print the rules without applying them")
+    wait = commands.add_parser("await", aliases=["wait"], help="wait until the agent is ready")
+    wait.set_defaults(command="await")
+    wait.add_argument("--timeout", type=_seconds, default=60.0, help="maximum time to wait (default: 60s)")
+    leave = commands.add_parser("leave", help="announce the agent's shutdown while it keeps serving traffic")
+    leave.add_argument(
+        "--after-others", type=_seconds, default=0.0, help="maximum time to wait for the pod's other containers to exit (default: 0s)"
+    )
     for one in (wait, leave):
         one.add_argument("--admin", default=os.environ.get("PILOTFISH_LISTEN_ADMIN", ADMIN), help="the agent's admin address")
 
@@ -44,7 +47,7 @@ def _list(word: str) -> tuple[str, ...]:
 def _seconds(word: str) -> float:
     found = quantity(word, "duration")
     if found is None or found < 0:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected a length of time, such as 20s")
+        raise argparse.ArgumentTypeError(f"found {word!r}, expected a duration, such as 20s")
     return found
 
 

@@ -13,50 +13,53 @@ from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 
 ACTIONS = {
-    "pause": "let the share stay as it is",
-    "resume": "go on",
-    "next": "take the next step now, whatever the figures say",
-    "back": "give all requests to the old version again, now",
-    "end": "once a rollout is over: let the agents' configuration decide again",
+    "pause": "hold the current traffic split",
+    "resume": "resume a paused rollout",
+    "next": "advance to the next step now, regardless of metrics",
+    "back": "roll back: send all traffic to the old version now",
+    "end": "remove a finished rollout, so that the agents' configuration controls routing again",
 }
+ALIASES = {"back": ["rollback", "undo"], "next": ["promote"]}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
     commands = parser.add_subparsers(dest="command", required=True, metavar="|".join(["start", "status", *ACTIONS, "restart"]))
-    start = commands.add_parser("start", parents=[common], help="begin to send a service's requests to another one")
-    start.add_argument("service")
+    start = commands.add_parser("start", parents=[common], help="start shifting a service's traffic to a new version")
+    start.add_argument("service", help="service that clients call")
     start.add_argument("to", help="the service with the new version")
-    start.add_argument("--blue-green", action="store_true", help="all at once, in place of steps")
-    start.add_argument("--steps", help="shares of the requests, as 1%%,10%%,100%%")
-    for name, told in (
-        ("step-for", "how long a step lasts at least, as 2m"),
-        ("step-max", "how long a step goes on without a decision before it waits for a person; else an hour, or twice --step-for"),
-        ("requests-min", "requests that the new version must have had in a step"),
-        ("warm-up", "how long it may be slow at the beginning of each step, as 30s; else a quarter of that step"),
-        ("tolerance", "up to how many times the old version's share of errors and slow requests counts as equal"),
-        ("slow", "what is slow, as 250ms; else well above what 95 of 100 of the old version's requests take"),
-        ("sticky", "who comes back to the same version: header:NAME, cookie:NAME or client"),
-        ("on-failure", "back or pause"),
-        ("window", "how often both are compared, as 5s"),
+    start.add_argument("--blue-green", action="store_true", help="switch all traffic at once instead of in steps")
+    start.add_argument("--steps", help="traffic percentages (default: 1%%,5%%,25%%,50%%,100%%)")
+    for name, summary in (
+        ("step-for", "minimum duration of a step (default: 2m)"),
+        ("step-max", "pause for an operator if a step is undecided after this duration (default: 1h, or twice --step-for if longer)"),
+        ("requests-min", "minimum requests to the new version per step (default: 100)"),
+        ("warm-up", "ignore slow requests for this long at the start of each step, such as 30s (default: a quarter of the step)"),
+        ("tolerance", "allowed ratio of the new version's error and slow-request rates to the old version's (default: 1.2)"),
+        ("slow", "slow-request threshold, such as 250ms (default: derived from the old version's p95)"),
+        ("sticky", "keep clients on one version by header:NAME, cookie:NAME or client"),
+        ("on-failure", "action when the new version is worse: back (roll back) or pause (default: back)"),
+        ("window", "interval between comparisons (default: 5s)"),
     ):
-        start.add_argument(f"--{name}", help=told)
-    status = commands.add_parser("status", parents=[common], help="how rollouts stand")
-    status.add_argument("service", nargs="?")
-    for name, told in ACTIONS.items():
-        commands.add_parser(name, parents=[common], help=told).add_argument("service")
-    restart = commands.add_parser("restart", parents=[common], help="restart agents, a few at a time; without options: how that stands")
-    restart.add_argument("do", nargs="?", choices=("start", "pause", "resume", "stop"))
-    restart.add_argument("--agents", help="their ids, with commas; all that are alive where absent")
-    for name, told in (
-        ("region", "only agents there"),
-        ("zone", "only agents there"),
-        ("at-once", "share of them that may be away at a time, as 10%%"),
-        ("back-within", "an agent that is not back by then stops it, as 60s"),
-        ("settle", "how long each must have been ready before the next one goes"),
+        start.add_argument(f"--{name}", help=summary)
+    status = commands.add_parser("status", parents=[common], help="show rollout status")
+    status.add_argument("service", nargs="?", help="service name (default: all rollouts)")
+    for name, summary in ACTIONS.items():
+        action = commands.add_parser(name, aliases=ALIASES.get(name, []), parents=[common], help=summary)
+        action.add_argument("service", help="service that clients call")
+        action.set_defaults(command=name)
+    restart = commands.add_parser("restart", parents=[common], help="manage a rolling restart of agents")
+    restart.add_argument("do", nargs="?", choices=("start", "pause", "resume", "stop"), help="action (default: show progress)")
+    restart.add_argument("--at-once", "--max-unavailable", help="percentage of agents that may be down at once (default: 10%%)")
+    restart.add_argument("--agents", help="comma-separated agent IDs (default: all live agents)")
+    for name, summary in (
+        ("region", "restart only agents in this region"),
+        ("zone", "restart only agents in this zone"),
+        ("back-within", "fail the restart if an agent does not return within this duration (default: 60s)"),
+        ("settle", "time an agent must stay ready before the next one restarts (default: 2s)"),
     ):
-        restart.add_argument(f"--{name}", help=told)
+        restart.add_argument(f"--{name}", help=summary)
 
 
 def run(args: argparse.Namespace) -> int:
@@ -125,10 +128,12 @@ def _one(row: dict[str, Any]) -> RenderableType:
     lines = [
         f"{row['service']} -> {row['to']}: {row['phase']}, {row['share']:.1%} of the requests, step {row['step']} of {row['steps']}",
         f"  {row['now']}" if row["now"] else "",
-        f"  {row['requests']} requests judged in this step; evidence that it is worse: errors {evidence['errors']}, "
-        f"slow {evidence['slow']}; {evidence['suffices']} suffices",
+        (
+            f"  {row['requests']} requests evaluated in this step; regression scores: errors {evidence['errors']}, latency "
+            f"{evidence['slow']} (fails at {evidence['suffices']})"
+        ),
         *(f"  waiting for {agent}" for agent in row["missing"][:5]),
-        f"  silent, and may still share out requests as before: {', '.join(row['unreached'][:5])}" if row["unreached"] else "",
+        f"  unreachable, and may still use the previous traffic split: {', '.join(row['unreached'][:5])}" if row["unreached"] else "",
         *(f"  refused by {agent}: {why}" for agent, why in sorted(row["refused"].items())[:5]),
     ]
     for one in row["history"]:
@@ -151,7 +156,7 @@ def _restart(coordinator: Coordinator, args: argparse.Namespace) -> int:
     def shown() -> RenderableType:
         lines = [f"{found['phase']}: {found['done']} of {found['of']} agents restarted", found["why"]]
         lines += [
-            f"away: {', '.join(found['away'])}" if found["away"] else "",
+            f"restarting: {', '.join(found['away'])}" if found["away"] else "",
             f"lost: {', '.join(found['lost'])}" if found["lost"] else "",
         ]
         return Group(*(Text(text.plain(line)) for line in lines if line))

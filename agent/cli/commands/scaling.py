@@ -21,21 +21,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
     commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|set|history|wake|remove")
-    show = commands.add_parser("show", parents=[common], help="services that are scaled, or one: replicas, load, reasons")
-    show.add_argument("service", nargs="?")
+    show = commands.add_parser("show", parents=[common], help="show replicas, load and reasons for autoscaled services")
+    show.add_argument("service", nargs="?", help="service name")
     for name, told in (
-        ("plan", "the next day by the hour: load and replicas, with bands"),
-        ("history", "the latest decisions and their reasons"),
-        ("wake", "give a service that has no replica its first one"),
-        ("remove", "leave a service's replicas alone from now on"),
+        ("plan", "show the next day's hourly load and replica forecast"),
+        ("history", "show recent scaling decisions and their reasons"),
+        ("wake", "scale a service up from zero replicas"),
+        ("remove", "stop autoscaling a service"),
     ):
-        commands.add_parser(name, parents=[common], help=told).add_argument("service")
-    change = commands.add_parser("set", parents=[common], help="how a service is scaled: from a file, or some of it")
-    change.add_argument("service")
+        commands.add_parser(name, parents=[common], help=told).add_argument("service", help="service name")
+    change = commands.add_parser("set", parents=[common], help="set or update a service's scaling policy")
+    change.add_argument("service", help="service name")
     change.add_argument(
-        "change", nargs="*", metavar="NAME=VALUE", help="such as max_replicas=20 apply=true forecast.quantile=0.9 metrics.cpu=0.7"
+        "change",
+        nargs="*",
+        metavar="NAME=VALUE",
+        help="settings to change, such as max_replicas=20 apply=true forecast.quantile=0.9 metrics.cpu=0.7",
     )
-    change.add_argument("--file", type=Path, help="YAML: the whole policy")
+    change.add_argument("--file", type=Path, help="YAML file containing the complete policy")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -62,8 +65,8 @@ def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 def _all(found: list[dict[str, Any]]) -> RenderableType:
     if not found:
-        return Text("no service is scaled: `pilotfish scaling set SERVICE max_replicas=10` begins")
-    table = text.columns("service", "replicas", "recommended", "load", "prepared for", "acts", "a price an hour")
+        return Text("no service is autoscaled: start with `pilotfish scaling set SERVICE max_replicas=10`")
+    table = text.columns("service", "replicas", "recommended", "load", "prepared for", "acts", "price per hour")
     for row in found:
         figures = (row["current"], row["replicas"], _number(row["load"]), _number(row["load_ahead"]))
         table.add_row(
@@ -75,16 +78,16 @@ def _all(found: list[dict[str, Any]]) -> RenderableType:
 def _one(row: dict[str, Any]) -> RenderableType:
     trouble = f"trouble: {text.plain(row['trouble'])}" if row["trouble"] else ""
     if not row["at"]:
-        return Text(trouble or f"{text.plain(row['service'])}: nothing decided yet")
+        return Text(trouble or f"{text.plain(row['service'])}: no decision yet")
     lines = [f"{row['service']}: {row['current']} replicas, {row['replicas']} recommended ({'acts' if row['apply'] else 'dry run'})"]
     lines += [f"  {reason}" for reason in row["reasons"]]
     if row["pools"]:
         lines.append(
-            f"  on {', '.join(f'{name}: {count}' for name, count in row['pools'].items())}, for {_number(row['price_hour'])} an hour"
+            f"  on {', '.join((f'{name}: {count}' for name, count in row['pools'].items()))}, at {_number(row['price_hour'])} per hour"
         )
     if row["spot"]:
-        risk = f"{row['spot']:.0%} of the capacity is spot: {row['lost_hour']:.2g} replicas an hour are to be expected to go"
-        lines.append(f"  {risk}, and all of them may at once")
+        risk = f"{row['spot']:.0%} of the capacity is spot: expect {row['lost_hour']:.2g} replica interruptions per hour"
+        lines.append(f"  {risk}; all spot replicas can be interrupted at once")
     return Text("\n".join([*map(text.plain, lines), *([trouble] if trouble else [])]))
 
 
@@ -97,7 +100,7 @@ def _history(coordinator: Coordinator, args: argparse.Namespace) -> int:
 def _decisions(found: list[dict[str, Any]]) -> RenderableType:
     table = text.columns("when", "replicas", "done", "why")
     for row in found:
-        done = text.plain(row["error"]) or ("yes" if row["applied"] else "only said")
+        done = text.plain(row["error"]) or ("yes" if row["applied"] else "dry run")
         table.add_row(_clock(row["at"]), f"{row['before']} → {row['replicas']}", done, Text(text.plain("; ".join(row["reasons"]))))
     return table if found else Text("no decision yet")
 
@@ -109,14 +112,14 @@ def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 
 def _hours(found: dict[str, Any]) -> RenderableType:
-    table = text.columns("from", "load: low", "expected", "high", "replicas", "price an hour")
+    table = text.columns("from", "load: low", "expected", "high", "replicas", "price per hour")
     for row in found["hours"]:
         replicas = "–".join(str(count) for count in (row["replicas"] or ())[::2])
         price = "–".join(_number(one) for one in (row["price_hour"] or ())[::2])
         table.add_row(_clock(row["at"]), *map(_number, row["load"]), replicas, price)
     if not found["hours"]:
         return Text(text.plain(found["why"]))
-    return Group(table, Text("nine of ten hours stay below the high load, and nine of ten above the low one"))
+    return Group(table, Text("low and high are the 10th and 90th percentiles of the load forecast"))
 
 
 def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
@@ -167,7 +170,7 @@ def _change(policy: dict[str, Any], word: str) -> None:
             policy[parent] = {}
         policy = policy[parent]
         if not isinstance(policy, dict):
-            raise CoordinatorError(f"{path}: {parent} has no members")
+            raise CoordinatorError(f"{path}: {parent} is not a mapping")
     if value is None:
         policy.pop(name, None)
     else:
@@ -176,13 +179,13 @@ def _change(policy: dict[str, Any], word: str) -> None:
 
 def _wake(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.post(_path(args, "/wake"))
-    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} gets a replica, if it has none"))
+    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} will be scaled up if it has no replicas"))
     return 0
 
 
 def _remove(coordinator: Coordinator, args: argparse.Namespace) -> int:
     found = coordinator.call("DELETE", _path(args))
-    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} is not scaled any more"))
+    text.tell(args.json, found, lambda: Text(f"{text.plain(args.service)} is no longer autoscaled"))
     return 0
 
 

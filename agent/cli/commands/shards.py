@@ -21,29 +21,38 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     common = argparse.ArgumentParser(add_help=False)
     coordinator_client.add_arguments(common)
     commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|move|drain|bury|policy|forgive")
-    show = commands.add_parser("show", parents=[common], help="the shard sets, or one: owners, load, slices, the latest plans")
-    show.add_argument("set", nargs="?", help="name of a set")
-    show.add_argument("--of", metavar="KEY", help="which slot this key is in, and whose it is")
-    plan = commands.add_parser("plan", parents=[common], help="what would be moved now, and why")
-    plan.add_argument("set")
-    plan.add_argument("--apply", action="store_true", help="do it now, not when it is due")
-    move = commands.add_parser("move", parents=[common], help="give a key's slot, or some slots, to an agent")
-    move.add_argument("set")
+    show = commands.add_parser("show", parents=[common], help="list shard sets, or show one set's owners, load, slices and recent plans")
+    show.add_argument("set", nargs="?", help="shard set name (default: list all sets)")
+    show.add_argument("--of", metavar="KEY", help="show this key's slot and owner")
+    plan = commands.add_parser("plan", parents=[common], help="preview the next rebalance")
+    plan.add_argument("set", help="shard set name")
+    plan.add_argument("--apply", action="store_true", help="apply the plan now instead of waiting for the next rebalance")
+    move = commands.add_parser("move", parents=[common], help="move a key's slot or a slot range to an agent")
+    move.add_argument("set", help="shard set name")
     what = move.add_mutually_exclusive_group(required=True)
-    what.add_argument("--of", metavar="KEY", help="the slot of this key")
-    what.add_argument("--slots", help="such as 0-1023: from the first to the last")
-    move.add_argument("--to", required=True, metavar="AGENT")
-    drain = commands.add_parser("drain", parents=[common], help="let an agent own no shards; what it has goes to others")
-    drain.add_argument("agent")
-    drain.add_argument("--undo", action="store_true", help="it may own some again")
-    bury = commands.add_parser("bury", parents=[common], help="say that a silent agent is gone for good (for sets that keep silent owners)")
-    bury.add_argument("agent")
-    bury.add_argument("--undo", action="store_true", help="it is not")
-    policy = commands.add_parser("policy", parents=[common], help="how a set is placed: show it, or change some of it")
-    policy.add_argument("set")
-    policy.add_argument("change", nargs="*", metavar="NAME=VALUE", help="such as mode=exclusive hold=5s")
-    forgive = commands.add_parser("forgive", parents=[common], help="let keys move again that are pinned because their hosts died")
-    forgive.add_argument("set")
+    what.add_argument("--of", metavar="KEY", help="move the slot containing this key")
+    what.add_argument("--slots", help="inclusive slot range, such as 0-1023")
+    move.add_argument("--to", required=True, metavar="AGENT", help="new owner's agent ID")
+    drain = commands.add_parser("drain", parents=[common], help="move all shards off an agent")
+    drain.add_argument("agent", help="agent ID")
+    drain.add_argument("--undo", action="store_true", help="allow the agent to own shards again")
+    bury = commands.add_parser(
+        "bury",
+        aliases=["mark-dead"],
+        parents=[common],
+        help="declare an unreachable agent permanently dead, for sets that keep unreachable owners",
+    )
+    bury.set_defaults(command="bury")
+    bury.add_argument("agent", help="agent ID")
+    bury.add_argument("--undo", action="store_true", help="withdraw the declaration")
+    policy = commands.add_parser("policy", parents=[common], help="show or change a set's placement policy")
+    policy.add_argument("set", help="shard set name")
+    policy.add_argument("change", nargs="*", metavar="NAME=VALUE", help="settings to change, such as mode=exclusive hold=5s")
+    forgive = commands.add_parser(
+        "forgive", aliases=["unpin"], parents=[common], help="unpin slots that were pinned after repeated owner crashes"
+    )
+    forgive.set_defaults(command="forgive")
+    forgive.add_argument("set", help="shard set name")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -74,7 +83,7 @@ def _sets(found: dict[str, Any]) -> RenderableType:
         values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
         table.add_row(Text(text.plain(row["name"])), row["mode"], *map(str, values))
     said = [f"{word}: {', '.join(map(text.plain, found[word]))}" for word in ("drained", "buried") if found[word]]
-    return Group(table, Text("\n".join(said) or ("" if found["sets"] else "no agent has named a shard set yet")))
+    return Group(table, Text("\n".join(said) or ("" if found["sets"] else "no agent has registered a shard set yet")))
 
 
 def _key(found: dict[str, Any]) -> RenderableType:
@@ -87,7 +96,7 @@ def _set(found: dict[str, Any]) -> RenderableType:
         state = one["state"] if one["up"] else f"{one['state']}, application down"
         figures = (str(one["slices"]), f"{one['keys']:.1%}", f"{one['load']:.1%}", f"{one['requests_per_s']:.1f}")
         owners.add_row(Text(text.plain(one["id"])), state, text.plain(one["zone"]), text.plain(one["address"]), *figures)
-    slices = text.columns("slots", "owner", "goes to", "generation", "load")
+    slices = text.columns("slots", "owner", "moving to", "generation", "load")
     hot = sorted(found["slices"], key=lambda one: (not one["to"], -one["load"]))[:ROWS_MAX]
     for one in sorted(hot, key=lambda one: int(one["start"])):
         names = (text.plain(", ".join(one["owners"]) or "nobody"), text.plain(", ".join(one["to"])))
@@ -99,7 +108,9 @@ def _set(found: dict[str, Any]) -> RenderableType:
         parts.append(Text(f"and {left} slices with less load"))
     if found["pinned"]:
         parts.append(
-            Text(f"{found['pinned']} slots are pinned: their owners died one after another. `pilotfish shards forgive` lets them go on")
+            Text(
+                f"{found['pinned']} slots are pinned because their owners crashed repeatedly. Run `pilotfish shards unpin` to release them"
+            )
         )
     parts.extend(Text(text.plain(f"version {one['version']}: {one['plan']['why']}")) for one in found["plans"][-5:])
     return Group(*parts)
@@ -122,8 +133,8 @@ def _moves(found: dict[str, Any]) -> RenderableType:
     if len(found["moves"]) > ROWS_MAX:
         parts.append(Text(f"and {len(found['moves']) - ROWS_MAX} more moves"))
     if "imbalance_after" in found:
-        change = f"hottest owner over the mean: {found['imbalance_before']:.2f} before, {found['imbalance_after']:.2f} after"
-        parts.append(Text(f"{change}; {found['splits']} slices cut, {found['merges']} joined"))
+        change = f"peak-to-mean owner load: {found['imbalance_before']:.2f} before, {found['imbalance_after']:.2f} after"
+        parts.append(Text(f"{change}; {found['splits']} slices split, {found['merges']} merged"))
     return Group(*parts)
 
 
@@ -134,7 +145,7 @@ def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
     else:
         first, _, last = args.slots.partition("-")
         if not first.isdecimal() or not (last or first).isdecimal():
-            raise CoordinatorError(f"--slots: found {args.slots!r}, expected such as 0-1023")
+            raise CoordinatorError(f"--slots: found {args.slots!r}, expected a range such as 0-1023")
         order.update(start=int(first), end=int(last or first) + 1)
     found = coordinator.post(_path(args, "/move"), order)
     text.tell(args.json, found, lambda: _moves(found))

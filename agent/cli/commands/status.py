@@ -12,7 +12,7 @@ from agent.cli.admin_client import Admin, AdminError, add_admin
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_admin(parser)
     parser.add_argument("--once", action="store_true", help="print once instead of a live view")
-    parser.add_argument("--json", action="store_true", help="one JSON document")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -63,8 +63,8 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
     for cluster in snapshot["clusters"]:
         for row in cluster["endpoints"]:
             found.append(
-                f"    {(names or {}).get(row['address'], cluster['name'])} {row['address']}: {condition(row)}, {row['ewma_ms']:.1f} ms, "
-                f"{row['requests']} tries, {row['failures']} failed, breaker {row['breaker']}"
+                f"    {(names or {}).get(row['address'], cluster['name'])} {row['address']}: {condition(row)}, {row['ewma_ms']:.1f} "
+                f"ms, {row['requests']} attempts, {row['failures']} failed, breaker {row['breaker']}"
             )
     return found
 
@@ -75,7 +75,7 @@ def _tiers(status: dict[str, Any]) -> list[str]:
         well = sum(node["reads"] == node["writes"] == "closed" for node in tier["nodes"])
         ill = "".join(f", {node['address']} {node['why']}" for node in tier["nodes"] if node["why"])
         trouble = f", {tier['trouble']}" if tier["trouble"] else ""
-        found.append(f"  {tier['name']}: Redis ({tier['mode']}), {well} of {len(tier['nodes'])} nodes well{ill}{trouble}")
+        found.append(f"  {tier['name']}: Redis ({tier['mode']}), {well} of {len(tier['nodes'])} nodes healthy{ill}{trouble}")
     return found
 
 
@@ -85,7 +85,7 @@ def _objects(status: dict[str, Any]) -> list[str]:
         return []
     reads = " ".join(f"{layer}={count}" for layer, count in row["reads"].items())
     lost = f", {row['writes_lost']} writes LOST" if row["writes_lost"] else ""
-    return [f"  objects: {row['entries']} of {row['used_bytes']:,} B, reads {reads or 'none'}, {row['queued']} writes wait{lost}"]
+    return [f"  objects: {row['entries']} of {row['used_bytes']:,} B, reads {reads or 'none'}, {row['queued']} writes queued{lost}"]
 
 
 def _at_most(row: dict[str, Any], quantile: str) -> str:
@@ -95,11 +95,11 @@ def _at_most(row: dict[str, Any], quantile: str) -> str:
 
 def _troubles(status: dict[str, Any]) -> list[str]:
     """What a person has to look at: draining, a configuration that was not taken, plugins that failed."""
-    found = ["  draining: no new connections soon"] if status["draining"] else []
+    found = ["  draining: about to stop accepting connections"] if status["draining"] else []
     found.extend(f"  configuration {status['reload']['result']}: {problem}" for problem in status["reload"]["problems"])
     for name, row in status.get("plugins", {}).items():
         if row["faults"]:
-            state = "" if row["enabled"] else "SWITCHED OFF, "
+            state = "" if row["enabled"] else "DISABLED, "
             found.append(f"  plugin {name}: {state}{row['faults']} faults, the last: {row['last_fault']}")
     return found
 

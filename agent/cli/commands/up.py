@@ -20,12 +20,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     demo.add_arguments(parser)
     fleet = parser.add_argument_group("with --fleet")
     fleet.add_argument(
-        "--fleet", action="store_true", help="agents in regions, a coordinator, and Redis, PostgreSQL, Prometheus where present"
+        "--fleet",
+        action="store_true",
+        help="run agents in several regions with a coordinator, plus Redis, PostgreSQL and Prometheus if installed",
     )
-    fleet.add_argument("--agents", type=int, default=6, help="each with an application (6)")
-    fleet.add_argument("--regions", type=int, choices=(1, 2, 3), default=3)
-    fleet.add_argument("--coordinators", type=int, choices=(1, 3), default=1, help="replicas of the coordinator")
-    fleet.add_argument("--any-ports", action="store_true", help="not 15001, 15020, 15040 and 9090 but any that are free")
+    fleet.add_argument("--agents", type=int, default=6, help="number of agents, each with a demo application")
+    fleet.add_argument("--regions", type=int, choices=(1, 2, 3), default=3, help="number of regions")
+    fleet.add_argument("--coordinators", type=int, choices=(1, 3), default=1, help="number of coordinator replicas")
+    fleet.add_argument("--any-ports", action="store_true", help="use free ports instead of 15001, 15020, 15040 and 9090")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -63,7 +65,7 @@ def _fleet(args: argparse.Namespace) -> int:
                 fleet.stop()
         counts = fleet.counts()
         print(
-            f"stopped: {counts['sent']} requests, {counts['failed']} failed, {counts['unanswered']} while their agent was away", flush=True
+            f"stopped: {counts['sent']} requests, {counts['failed']} failed, {counts['unanswered']} while their agent was down", flush=True
         )
     except RuntimeError as error:
         print(f"pilotfish up: {error}", file=sys.stderr)

@@ -16,11 +16,11 @@ from agent.runtime.wal.folder import RealFolder
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="command", required=True, metavar="verify|dump")
-    verify = commands.add_parser("verify", help="check every octet; exit 1 where a replica would not start from it")
-    verify.add_argument("folder", type=Path)
-    verify.add_argument("--json", action="store_true", help="one JSON document")
-    shown = commands.add_parser("dump", help="every record of a segment, or of all")
-    shown.add_argument("path", type=Path, help="the folder, or one segment")
+    verify = commands.add_parser("verify", help="verify the log and snapshots; exit 1 if a replica could not start from them")
+    verify.add_argument("folder", type=Path, help="log directory")
+    verify.add_argument("--json", action="store_true", help="print JSON")
+    shown = commands.add_parser("dump", help="print log records")
+    shown.add_argument("path", type=Path, help="log directory or segment file")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -55,23 +55,24 @@ def _plain(report: Report) -> Any:
 
 def _print(folder: Path, report: Report) -> None:
     if not report.segments:
-        print(f"{folder}: no log here")
+        print(f"{folder}: no log found")
         return
     print(f"{folder}: group {report.group!r}")
     for row in report.segments:
         entries = f"{row.entries} entries, {row.first} to {row.last}" if row.entries else "no entries"
-        print(f"  {row.name}  {row.records} records, {entries}; {row.end} of {row.size} octets")
+        print(f"  {row.name}  {row.records} records, {entries}; {row.end} of {row.size} bytes")
         if row.cut_bytes:
             print(
-                f"    {row.cut_bytes} octets at its end are of a write that was never reported durable; they are cut off at the next start"
+                f"    {row.cut_bytes} trailing bytes belong to a write that was never reported durable; they will be truncated at "
+                "the next start"
             )
         if row.damage is not None:
             print(f"    damaged at {row.damage.offset}: found {row.damage.found}, expected {row.damage.expected}")
     for verdict in report.snapshots:
         meta = verdict.meta
-        print(f"  {verdict.name}  " + (f"index {meta.index}, {meta.size} octets, good" if meta else f"damaged: {verdict.why}"))
+        print(f"  {verdict.name}  " + (f"index {meta.index}, {meta.size} bytes, good" if meta else f"damaged: {verdict.why}"))
     for name in report.aside:
-        print(f"  {name}  unfinished; thrown away at the next start")
+        print(f"  {name}  incomplete; will be discarded at the next start")
     if report.damage is not None:
         damage = report.damage
         print(

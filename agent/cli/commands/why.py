@@ -12,10 +12,10 @@ from agent.cli.admin_client import Admin, AdminError, add_admin
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("url")
+    parser.add_argument("url", help="http:// URL to request through the agent")
     parser.add_argument("--proxy", default="http://127.0.0.1:15001", help="the agent's egress listener")
     add_admin(parser)
-    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -36,7 +36,7 @@ def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
     url = url if "://" in url else f"http://{url}"
     if url.lower().startswith("https:"):
         raise ValueError(
-            f"{url}: of HTTPS an agent sees a tunnel alone, and answers nothing itself; ask for what the application asks by http://"
+            f"{url}: the agent only tunnels HTTPS and cannot explain its responses; use the http:// URL that the application requests"
         )
     number = uuid.uuid4().hex
     headers = {"X-Request-Id": number, "X-Pilotfish-Why": "1"}
@@ -44,12 +44,12 @@ def ask(url: str, proxy: str, admin: str) -> dict[str, Any]:
         with http_client.request(proxy, "GET", urldefrag(url).url, None, headers, timeout_s=60) as response:
             body = response.read()
     except http_client.ConnectError as error:
-        raise AdminError(f"no agent takes requests at {proxy}: {error}. Say --proxy HOST:PORT") from error
+        raise AdminError(f"cannot connect to an agent at {proxy}: {error}. Pass --proxy HOST:PORT") from error
     if response.status >= 300 or not response.headers.get("X-Pilotfish-Why"):
         return dict(Admin(admin).get(f"/why?id={number}"))
     found = json.loads(body)
     if not isinstance(found, dict):
-        raise ValueError("the answer is no explanation")
+        raise ValueError("the response is not a Pilotfish explanation")
     return found
 
 

@@ -39,19 +39,21 @@ def _there(found: Found) -> Iterator[Finding]:
         said = found["errors"].get("/readyz", "").partition(": 503 ")[2]
         if said:
             yield Finding(
-                True, f"the agent is not ready, so it gets no requests: {said}", "what makes it so is below, or it is about to end"
+                True,
+                f"the agent is not ready, so it gets no requests: {said}",
+                "see the findings below; the agent may also be shutting down",
             )
         return
     error = next(iter(found["errors"].values()), "no answer")
     others = [f"pid {one['pid']} listens on {', '.join(map(str, one['ports'])) or 'nothing'}" for one in found["processes"]]
     hung = [one["pid"] for one in found["processes"] if found.get("port") in one["ports"]]
     if hung:
-        do = "is it stopped (`ps`), or does a plugin hold it up? Its log says which; if not, restart it"
-        yield Finding(True, f"the agent with pid {hung[0]} listens there and does not answer: {error}", do)
+        do = "check whether the process is suspended (`ps`) or its log reports a blocking plugin; otherwise restart it"
+        yield Finding(True, f"the agent with pid {hung[0]} is listening but not responding: {error}", do)
     elif others:
-        yield Finding(True, f"no agent answers: {error}", f"agents do run here: {'; '.join(others)}. Say --admin HOST:PORT")
+        yield Finding(True, f"cannot reach an agent: {error}", f"other agents are running: {'; '.join(others)}. Pass --admin HOST:PORT")
     else:
-        yield Finding(True, f"no agent runs here, as far as this user can see: {error}", "start it, and read its first lines of log")
+        yield Finding(True, f"no running agent is visible to this user: {error}", "start the agent and check its startup log")
 
 
 def _file(found: Found) -> Iterator[Finding]:
@@ -60,7 +62,11 @@ def _file(found: Found) -> Iterator[Finding]:
     reload = found.get("/status", {}).get("reload", {})
     if reload.get("result") not in (None, "ok", "unchanged"):
         text = "; ".join(reload["problems"]) or reload["result"]
-        yield Finding(True, f"the agent goes on with its old configuration: {text}", "mend the file, or restart where that is asked for")
+        yield Finding(
+            True,
+            f"the agent is still using its previous configuration: {text}",
+            "fix the file, or restart the agent if the change requires it",
+        )
 
 
 def identity_problems(found: Found) -> Iterator[Finding]:
@@ -78,12 +84,14 @@ def _machine(found: Found) -> Iterator[Finding]:
     if loop.get("lag_s", 0.0) > LAG_S:
         why = f"the machine's load is {machine['load'][0]} on {machine['cpus']} processors"
         if machine["throttled_s"]:
-            why += f", and its container was held back for {machine['throttled_s']} s so far"
-        yield Finding(True, f"the agent is {loop['lag_s'] * 1000:.0f} ms late with everything: {why}", "give it more processor")
+            why += f", and its container has been throttled for {machine['throttled_s']} s in total"
+        yield Finding(True, f"the agent's event loop lags by {loop['lag_s'] * 1000:.0f} ms: {why}", "give the agent more CPU")
     if machine["memory_available_share"] < 0.05:
-        yield Finding(True, "hardly any memory is left on this machine", "lower cache.size and objects.size, or find who takes it")
+        yield Finding(
+            True, "this machine is almost out of memory", "lower cache.size and objects.size, or find the process using the memory"
+        )
     if machine["disk_free_share"] < 0.05:
-        yield Finding(True, "the disk is nearly full: logs and the log of consensus cannot be written soon", "make space")
+        yield Finding(True, "the disk is nearly full: log and consensus writes will soon fail", "free disk space")
     for process in found["processes"]:
         if process["files"] > 0.8 * process["files_max"]:
             text = f"pid {process['pid']} has {process['files']} files and connections open, of {process['files_max']}"
@@ -95,10 +103,12 @@ def _endpoints(found: Found) -> Iterator[Finding]:
         rows = cluster["endpoints"]
         bad = [row for row in rows if is_ill(row)]
         if not rows:
-            yield Finding(True, f"{cluster['name']} has no endpoints", "do its names resolve, does a member announce it?")
+            yield Finding(
+                True, f"{cluster['name']} has no endpoints", "check that its host names resolve, or that a cluster member announces it"
+            )
         for row in bad:
             met = found["probes"].get(row["address"], "")
-            state = f"{row['failures']} of {row['requests']} tries failed" if row["usable"] else "is not used"
+            state = f"{row['failures']} of {row['requests']} attempts failed" if row["usable"] else "is not used"
             if not row["healthy"]:
                 state = "fails its health check"
             elif row["breaker"] != "closed":
@@ -106,9 +116,9 @@ def _endpoints(found: Found) -> Iterator[Finding]:
             elif row["ejected_for_s"] > 0:
                 state = f"is ejected for {row['ejected_for_s']:.0f} s"
             do = {
-                "connected": "it takes connections from here: look at its own log, and at the path of its health check",
-                "no answer": "nothing answers at that address: a firewall, or a machine that is gone",
-            }.get(met, f"a connection from here: {met}. Does it run, is the port right?" if met else "look at its own log")
+                "connected": "it accepts connections: check its log and the health check path",
+                "no answer": "the connection timed out: check firewalls and that the host is up",
+            }.get(met, f"connection test: {met}. Check that it is running and the port is correct" if met else "check the endpoint's log")
             grave = all(not one["usable"] or not one["healthy"] for one in rows)
             yield Finding(grave, f"{cluster['name']}: {row['address']} {state}", do)
 
@@ -118,12 +128,12 @@ def _answers(found: Found) -> Iterator[Finding]:
         for flag, count in sorted(row["flags"].items(), key=lambda item: -item[1]):
             if flag not in OF_CLIENTS and count > FLAGGED_SHARE * row["requests"]:
                 text = f"{name}: the agent itself answered {count} of {row['requests']} requests with {flag}: {flags.MEANING.get(flag, '')}"
-                yield Finding(False, text, f"docs/operations/troubleshooting.md, {flag}; `pilotfish why URL` tells of one request")
+                yield Finding(False, text, f"docs/operations/troubleshooting.md, {flag}; `pilotfish why URL` explains a single request")
         outcomes = row["outcomes"]
         hits = outcomes.get("hit", 0) + outcomes.get("stale", 0)
         asked = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
         if asked >= 1000 and hits < HIT_RATIO_LOW * asked:
-            text = f"{name}: the cache answers {hits / asked:.0%} of what it is asked"
+            text = f"{name}: the cache hit ratio is {hits / asked:.0%}"
             yield Finding(False, text, "`pilotfish why URL` says why a response is not stored; Vary and Set-Cookie are the usual reasons")
 
 
@@ -132,9 +142,10 @@ def _unclaimed(found: Found) -> Iterator[Finding]:
     count = sum(value for name, value in found.get("figures", {}).items() if name.startswith("pilotfish_local_responses_total"))
     claimed = sum(row["requests"] for row in found.get("/status", {}).get("services", {}).values())
     if count > FLAGGED_SHARE * (count + claimed):
-        what = f"{count:.0f} of {count + claimed:.0f} requests had a host or path that no service has: they were answered 404 (NR)"
+        what = f"{count:.0f} of {count + claimed:.0f} requests matched no service and received 404 (NR)"
         do = (
-            "compare `hosts` and `routes` with what is asked for (`pilotfish why URL`), or let the rest pass: `egress: { unmatched: pass }`"
+            "compare `hosts` and `routes` with the requests (`pilotfish why URL`), or forward unmatched requests: `egress: "
+            "{ unmatched: pass }`"
         )
         yield Finding(count > claimed, what, do)
 
@@ -145,13 +156,15 @@ def _written(found: Found) -> Iterator[Finding]:
     lost = sum(figures.get(f'pilotfish_access_log_lines_total{{result="{result}"}}', 0) for result in ("failed", "dropped"))
     if lost:
         yield Finding(
-            True, f"{lost:.0f} lines of the access log could not be written", "the agent's log says why: a folder, a right, a full disk"
+            True,
+            f"{lost:.0f} lines of the access log could not be written",
+            "check the agent's log for a missing directory, a permission error or a full disk",
         )
     again, refused = (figures.get(f'pilotfish_tracing_exports_total{{result="{result}"}}', 0) for result in ("again", "refused"))
     taken = figures.get('pilotfish_tracing_exports_total{result="ok"}', 0)
     if again + refused > taken:
-        what = f"the collector of traces took {taken:.0f} of {taken + again + refused:.0f} exports"
-        yield Finding(not taken, what, "the agent's log says why; is `tracing.endpoint` an OTLP/HTTP port (4318, not 4317)?")
+        what = f"the trace collector accepted {taken:.0f} of {taken + again + refused:.0f} exports"
+        yield Finding(not taken, what, "check the agent's log, and that `tracing.endpoint` is an OTLP/HTTP port (4318, not 4317)")
 
 
 def _parts(found: Found) -> Iterator[Finding]:
@@ -166,14 +179,16 @@ def _parts(found: Found) -> Iterator[Finding]:
                 )
     lost = (status.get("objects") or {}).get("writes_lost", 0)
     if lost:
-        yield Finding(True, f"{lost} writes of objects never reached their tier", "docs/guides/objects.md#data-types")
+        yield Finding(True, f"{lost} object writes never reached their tier", "docs/guides/objects.md#data-types")
     for name, row in status.get("plugins", {}).items():
         if row["faults"]:
-            off = "is switched off" if not row["enabled"] else "fails"
-            yield Finding(not row["enabled"], f"the plugin {name} {off}: {row['last_fault']}", "mend it, then restart the agent")
+            off = "is disabled" if not row["enabled"] else "fails"
+            yield Finding(not row["enabled"], f"the plugin {name} {off}: {row['last_fault']}", "fix the plugin, then restart the agent")
     control = status.get("control")
     if control is not None and not control["connected"]:
-        yield Finding(False, f"no coordinator hears this agent: {control['last_error'] or 'none was found'}", "`pilotfish fleet status`")
+        yield Finding(
+            False, f"this agent is not connected to a coordinator: {control['last_error'] or 'none was found'}", "`pilotfish fleet status`"
+        )
 
 
 def _others(found: Found) -> Iterator[Finding]:
@@ -182,43 +197,56 @@ def _others(found: Found) -> Iterator[Finding]:
         yield Finding(True, trouble, "docs/operations/cluster.md: every member needs the same name and key, and an id of its own")
     for each in found.get("/cluster/health", {}).get("withheld", ()):
         yield Finding(
-            True, f"{each} is not announced, since its check fails", "does it listen there, and answer the `health` of `announce`?"
+            True,
+            f"{each} is not announced because its health check fails",
+            "check that the application is listening and serves the `health` path under `announce`",
         )
     skew_s = found.get("/cluster", {}).get("gossip", {}).get("clock_skew_s", 0.0)
     if skew_s > SKEW_S:
         text = f"another member's clock is {skew_s:.1f} s ahead of this one's"
         yield Finding(
-            skew_s > ASK_SKEW_S, text, "keep both by NTP: copies from the future are not used, and beyond 30 s no order is obeyed"
+            skew_s > ASK_SKEW_S,
+            text,
+            "synchronize clocks with NTP: cache entries dated in the future are ignored, and admin commands are rejected beyond 30 "
+            "s of skew",
         )
     members = found.get("/cluster/members", ())
     gone = [str(row["name"]) for row in members if row["state"] in ("suspect", "dead")]
     if gone:
         grave = len(gone) >= len(members) - 1
-        what = f"{len(gone)} of {len(members)} members do not answer: {', '.join(gone[:5])}"
+        what = f"{len(gone)} of {len(members)} members are unreachable: {', '.join(gone[:5])}"
         yield Finding(
-            grave, what, "are they up, and does UDP pass both ways on the cluster's port?" if grave else "`pilotfish cluster health`"
+            grave,
+            what,
+            "check that they are running and that UDP is allowed in both directions on the cluster port"
+            if grave
+            else "`pilotfish cluster health`",
         )
     peers = found.get("/cluster/cache", {}).get("peers", {})
     apart = [f"{name} at {peer['address']}" for name, peer in peers.items() if not peer["connected"]]
     if apart and len(peers) <= LINKS_MAX:  # of more, only those are connected that are asked
-        text = f"{len(apart)} of {len(peers)} agents cannot be asked for what they have cached: {', '.join(apart[:5])}"
-        yield Finding(False, text, "does TCP pass on the port of cluster.peers.bind?")
+        text = f"{len(apart)} of {len(peers)} cache peers are unreachable: {', '.join(apart[:5])}"
+        yield Finding(False, text, "check that TCP is allowed on the cluster.peers.bind port")
     if "/consensus" in found:
         yield from _group(found["/consensus"])
 
 
 def _group(group: dict[str, Any]) -> Iterator[Finding]:
     if group["state"] == "off":
-        yield Finding(True, f"this agent takes no part in its group: {group['reason']}", "docs/operations/consensus.md#failures")
+        yield Finding(True, f"this agent is not participating in consensus: {group['reason']}", "docs/operations/consensus.md#failures")
     elif not group["leader_name"]:
         yield Finding(
-            True, "the group has no leader: nothing is decided", "`pilotfish consensus members`: a majority of its voters has to be there"
+            True, "the group has no leader and cannot commit", "`pilotfish consensus members`: a majority of voters must be reachable"
         )
     elif group["state"] == "member" and not group["writable"]:
-        yield Finding(True, "the disk with the group's log takes nothing: this agent decides nothing", "make space; it goes on by itself")
+        yield Finding(
+            True, "writes to the consensus log fail: this agent cannot commit", "free disk space; the agent recovers automatically"
+        )
     if group["groups_seen"] > 1:
-        what = f"{group['groups_seen']} groups are called {group['group']}: each tells another state"
-        yield Finding(True, what, "stop the agents of one, move their folders away, and start them again (docs/operations/consensus.md)")
+        what = f"split brain: {group['groups_seen']} groups are named {group['group']}, each with its own state"
+        yield Finding(
+            True, what, "stop one group's agents, move their data directories away, and restart them (docs/operations/consensus.md)"
+        )
 
 
 RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (

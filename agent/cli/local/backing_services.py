@@ -133,7 +133,7 @@ def _other_user() -> pwd.struct_passwd:
             return pwd.getpwnam(name)
         except KeyError:
             continue
-    raise UnavailableError("PostgreSQL: it does not run as root, and there is neither a user postgres nor nobody")
+    raise UnavailableError("PostgreSQL: cannot run as root, and neither the postgres nor the nobody user exists")
 
 
 def prometheus(folder: Path, address: str, targets: list[str]) -> LocalProcess:

@@ -77,7 +77,7 @@ def hold_address(wanted: str) -> tuple[str, socket.socket]:
             return address, held
         except OSError:
             held.close()
-    raise OSError(f"no free port beside {wanted}")
+    raise OSError(f"no free port near {wanted}")
 
 
 def unused_ports(host: str = "127.0.0.1") -> Callable[[], int]:

@@ -77,7 +77,7 @@ class Fleet:
                     del waiting[part.name]
                 elif late or not part.running:
                     del waiting[part.name]
-                    self._give_up(part, f"not ready after {READY_S:.0f} s" if late else "has ended")
+                    self._give_up(part, f"not ready after {READY_S:.0f} s" if late else "exited")
             left = list(dict.fromkeys(part.kind for part in waiting.values()))
             if left != kinds and left:
                 self.say(f"{time.monotonic() - began:5.1f} s  waiting for {', '.join(left)}")

@@ -69,12 +69,12 @@ class LocalProcess:
             if now < self.again_at:
                 return ""
             self.start()
-            return f"{self.name} is started again: pid {self.pid}"
+            return f"{self.name} restarted: pid {self.pid}"
         self.again_at = now + self.pause_s
         self.pause_s, waits = min(2 * self.pause_s, PAUSE_MAX_S), self.pause_s
         code = self.process.returncode if self.process is not None else 0
         how = signal.Signals(-code).name if code < 0 else f"exit code {code}"
-        return f"{self.name} has ended ({how}); it is started again in {waits:.0f} s"
+        return f"{self.name} exited ({how}); restarting in {waits:.0f} s"
 
     def last_words(self) -> str:
         try:

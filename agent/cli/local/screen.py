@@ -30,7 +30,7 @@ def screen(fleet: Fleet, command: str) -> str:
         lines.append(f"  PostgreSQL   {plan.database}: curl http://{first.egress}/visits/ada")
         status = f"pilotfish database status --config {fleet.folder / first.name}.yaml"
         lines.append(f"  two shards   {status}" if plan.sharding else "  unsharded    sharding needs PostgreSQL 17 and the postgres extra")
-    lines += [f"  left out     {why}" for why in fleet.missing]
+    lines += [f"  skipped      {why}" for why in fleet.missing]
     lines += ["", f"  {'agent':<8}{'zone':<7}{'requests to':<24}{'admin':<24}pid"]
     for member in plan.members:
         zone = f"{member.region}/{member.zone}"
@@ -39,10 +39,10 @@ def screen(fleet: Fleet, command: str) -> str:
         "",
         "try, in another terminal, and look at the console:",
         f"  {command} rollout start {SERVICE} {NEXT} --steps 25%,50%,100% --step-for 10s --requests-min 20{where}",
-        f"  kill -9 {pids[last.name]}    # the agent {last.name}: the others go on, and it comes back",
+        f"  kill -9 {pids[last.name]}    # the agent {last.name}: it restarts while the others keep serving",
         f"  {command} why http://{first.egress}/personas/ada --proxy http://{first.egress} --admin http://{first.admin}",
         "",
-        "Ctrl-C ends all of it",
+        "Ctrl-C stops everything",
     ]
     return "\n".join(lines)
 

@@ -101,7 +101,7 @@ class Node:
             asked, reply = next(iter(self._open.values()))
             if now < asked + ANSWER_S:
                 break
-            reply(_error(texts.TIMEOUT, "no answer in time: it may have happened, or may yet"))
+            reply(_error(texts.TIMEOUT, "timed out: the outcome is unknown"))
         if self._replica is not None:
             if now >= self._core.next_wake():
                 self._core.wake()
@@ -150,7 +150,7 @@ class Node:
             if outcome.error == "compare_failed" and outcome.value is None:
                 return _error(texts.KEY_DOES_NOT_EXIST, "no such key")
             if outcome.error == "compare_failed":
-                return _error(texts.PRECONDITION_FAILED, "the value is another")
+                return _error(texts.PRECONDITION_FAILED, "the value does not match")
             return {"type": "cas_ok"}
 
         self._propose(Put(octets(field(body, "key")), octets(field(body, "to")), checks=(check,)), reply, then)
@@ -174,7 +174,7 @@ class Node:
         def ready(so: bool) -> None:
             record = self._core.machine.kv.records.get(key)
             if not so:
-                reply(_error(texts.TEMPORARILY_UNAVAILABLE, "nobody leads"))
+                reply(_error(texts.TEMPORARILY_UNAVAILABLE, "no leader"))
             elif record is None:
                 reply(_error(texts.KEY_DOES_NOT_EXIST, "no such key"))
             else:
@@ -187,7 +187,7 @@ class Node:
             if outcome is not None:
                 reply(then(outcome))
             elif reason == "lost":
-                reply(_error(texts.ABORT, "another leader's entry took its place"))
+                reply(_error(texts.ABORT, "overwritten by another leader's entry"))
             else:
                 reply(_error(texts.TEMPORARILY_UNAVAILABLE, reason))
 
@@ -199,7 +199,7 @@ class Node:
             if len(self._forwarded) > FORWARDED_MAX:
                 del self._forwarded[next(iter(self._forwarded))]
         else:
-            answer(None, "nobody leads")
+            answer(None, "no leader")
 
     def _on_propose(self, source: str, body: dict[str, Any]) -> None:
         """A command that another node forwards. It is forwarded once, so that it is executed once at most."""

@@ -49,7 +49,7 @@ async def _serve() -> int:
         try:
             message = json.loads(line)
         except ValueError as error:
-            print(f"{node.name}: no JSON: {error}", file=sys.stderr)
+            print(f"{node.name}: invalid JSON: {error}", file=sys.stderr)
             continue
         turn(message)
     return 0

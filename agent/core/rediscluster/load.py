@@ -66,10 +66,10 @@ def of_load(
     ops = sum(load.ops for load in loads.values())
     for slot, load in sorted(loads.items()):
         if ops > 0 and load.ops / ops >= bounds.hot_slot_share:
-            told = f"{load.ops / ops:.0%} of all operations ({load.ops:.0f} a second)"
+            told = f"{load.ops / ops:.0%} of all operations ({load.ops:.0f} per second)"
             fair = 1.0 / max(len(names), 1)
             advice = (
-                "more than a node's fair share: no placement evens it; split or replicate its hottest key"
+                "the slot exceeds a node's fair share, so moving it cannot help; split or replicate its hottest key"
                 if load.ops / ops > fair
                 else "`pilotfish redis plan` shows whether moving it or others helps"
             )

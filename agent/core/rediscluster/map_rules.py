@@ -30,7 +30,7 @@ def _slots(topology: Topology) -> Iterator[Finding]:
             f"slots {text(uncovered)}",
             f"{len(uncovered)} slots that no node owns",
             f"all {SLOTS} owned",
-            f"{FIX} gives them to the nodes that hold their keys, or to the emptiest",
+            f"{FIX} assigns them to the nodes that hold their keys, or to the emptiest node",
         )
     down = {id_ for id_, member in topology.members.items() if member.failed}
     lost = [slot for slot in range(SLOTS) if topology.owners[slot] in down]
@@ -41,8 +41,8 @@ def _slots(topology: Topology) -> Iterator[Finding]:
             "slots_down",
             f"slots {text(lost)}",
             f"{len(lost)} slots whose owner failed and was not replaced: {', '.join(whose)}",
-            "every slot served by a node that answers",
-            "start that node again, or make a replica of it take over by hand (CLUSTER FAILOVER TAKEOVER); its data are there only",
+            "every slot served by a reachable node",
+            "restart the node or promote one of its replicas (CLUSTER FAILOVER TAKEOVER); no other node has its data",
         )
     if topology.disputed:
         yield Finding(
@@ -50,8 +50,8 @@ def _slots(topology: Topology) -> Iterator[Finding]:
             "map_disputed",
             f"slots {text(topology.disputed)}",
             f"nodes disagree on who owns {len(topology.disputed)} slots",
-            "one map",
-            f"gossip settles it within seconds after a change; where it stays, {FIX}",
+            "a consistent slot map",
+            f"gossip normally converges within seconds; if this persists, run {FIX}",
         )
 
 
@@ -64,8 +64,8 @@ def _open(topology: Topology) -> Iterator[Finding]:
             "slot_open",
             f"slot {one.slot}",
             f"{verb} on {topology.name(id_)} {way} {topology.name(one.other)}",
-            "closed, unless a rebalance is at work",
-            f"if none is: {FIX} finishes or undoes it without losing a key",
+            "closed, unless a rebalance is running",
+            f"if no rebalance is running, {FIX} finishes or rolls back the migration without losing keys",
         )
 
 
@@ -81,8 +81,8 @@ def _epochs(topology: Topology) -> Iterator[Finding]:
                 "epoch_shared",
                 "cluster",
                 f"configuration epoch {epoch} at {', '.join(member.address for member in members)}",
-                "an epoch of its own for each primary with slots",
-                "nodes settle it by themselves when they hear of each other; where it stays they do not: look at their links",
+                "a unique epoch for each primary with slots",
+                "connected nodes resolve this automatically; if it persists, check the cluster bus links",
             )
 
 
@@ -95,17 +95,22 @@ def _members(topology: Topology, samples: Mapping[str, Sample]) -> Iterator[Find
             yield Finding(bad, "node_failed", member.address, f"the {role} is marked failed", "alive", "start it, or CLUSTER FORGET it")
         elif member.suspected:
             yield Finding(
-                WARNING, "node_suspected", member.address, f"the {role} is suspected (fail?)", "alive", "look at it and its links"
+                WARNING,
+                "node_suspected",
+                member.address,
+                f"the {role} is suspected (fail?)",
+                "alive",
+                "check the node and its network links",
             )
         elif not member.placed:
             yield Finding(WARNING, "node_nowhere", member.address, "no address, or in a handshake", "known", "CLUSTER MEET, or FORGET")
         if sample is not None and sample.error and member.placed and not member.failed:
             bad = CRITICAL if member.is_primary else WARNING
-            advice = "look whether it runs, and whether this machine reaches it"
-            yield Finding(bad, "node_unreachable", member.address, sample.error, "an answer", advice)
+            advice = "check that it is running and reachable from this machine"
+            yield Finding(bad, "node_unreachable", member.address, sample.error, "a response", advice)
         if sample is not None and sample.info.get("cluster_state") == "fail":
-            found = "says that the cluster is down, and refuses every request (CLUSTERDOWN)"
-            advice = f"see to slots that nobody serves; a node that imports a slot does not hear that its owner failed over: {FIX}"
+            found = "reports that the cluster is down and rejects every request (CLUSTERDOWN)"
+            advice = f"restore the unserved slots; a node importing a slot does not learn that its owner failed over: {FIX}"
             yield Finding(CRITICAL, "cluster_down", member.address, found, "ok", advice)
         strangers = [topology.name(other) for other, view in topology.views.items() if view.member(id_) is None]
         if strangers and member.placed:
@@ -116,17 +121,15 @@ def _members(topology: Topology, samples: Mapping[str, Sample]) -> Iterator[Find
 def _replicas(topology: Topology) -> Iterator[Finding]:
     served = [member for member in topology.primaries if member.slots and not member.failed]
     if served and len(served) < 3:
-        found, expected = f"{len(served)} primaries with slots", "3 at least: fewer cannot agree on a failover"
+        found, expected = f"{len(served)} primaries with slots", "at least 3, to form a failover quorum"
         yield Finding(WARNING, "primaries_few", "cluster", found, expected, "add primaries")
     for member in topology.primaries:
         well = [other for other in topology.replicas(member.id) if not other.failed]
         if member.slots and not member.failed and not well:
-            advice = "give it one (CLUSTER REPLICATE): without, its slots go down with it"
-            yield Finding(
-                WARNING, "replica_missing", member.address, "a primary without a replica that lives", "one replica at least", advice
-            )
+            advice = "add a replica (CLUSTER REPLICATE), or its slots become unavailable when it fails"
+            yield Finding(WARNING, "replica_missing", member.address, "a primary without a live replica", "at least one replica", advice)
         if not member.slots and not member.failed and member.placed:
-            advice = "`pilotfish redis rebalance` gives it its share, or forget it"
+            advice = "assign it slots with `pilotfish redis rebalance`, or remove it with CLUSTER FORGET"
             yield Finding(INFO, "primary_empty", member.address, "a primary without slots", "a share of the slots", advice)
 
 
@@ -137,7 +140,7 @@ def _hosts(topology: Topology) -> Iterator[Finding]:
         hosts.setdefault(member.host, []).append(member)
     if len(hosts) == 1 and len(alive) > 1:
         host = next(iter(hosts))
-        advice = "spread the nodes: the cluster goes with its host"
+        advice = "spread the nodes across hosts: one host failure would stop the cluster"
         yield Finding(WARNING, "one_host", host, f"all {len(alive)} nodes on one host", "several hosts", advice)
         return
     for member in topology.primaries:
@@ -150,7 +153,7 @@ def _hosts(topology: Topology) -> Iterator[Finding]:
     for host, members in sorted(hosts.items()):
         count = sum(1 for member in members if member in served)
         if len(served) > 2 and count * 2 >= len(served) and count > 1:
-            advice = "move primaries away (CLUSTER FAILOVER on replicas elsewhere): without this host nobody can fail over"
+            advice = "move primaries to other hosts (CLUSTER FAILOVER on their replicas): losing this host would prevent failover"
             yield Finding(WARNING, "majority_on_host", host, f"{count} of {len(served)} primaries", "fewer than half of them", advice)
 
 
@@ -161,6 +164,6 @@ def _versions(samples: Mapping[str, Sample]) -> Iterator[Finding]:
             found.setdefault(sample.version, []).append(sample.address)
     if len(found) > 1:
         told = "; ".join(f"{version}: {len(addresses)}" for version, addresses in sorted(found.items()))
-        expected = "one version, but while an upgrade is under way"
+        expected = "one version, except during an upgrade"
         advice = "finish the upgrade, replicas first: keys do not move from a newer to an older server"
         yield Finding(WARNING, "versions_mixed", "cluster", told, expected, advice)

@@ -163,7 +163,9 @@ class _Planner:
                 self._move(slot, id_, min(takers, key=lambda other: (self._over(other), self.targets[other].name)))
             left = sum(1 for owner in self.owners if owner == id_)
             if left:
-                self.reasons.append(f"{target.name} keeps {left} slots: pinned, or neither budget nor anybody's room allows more")
+                self.reasons.append(
+                    f"{target.name} keeps {left} slots: they are pinned, or exceed the budget or the other nodes' free memory"
+                )
 
     def _even(self) -> None:
         taking = [id_ for id_, target in self.targets.items() if target.capacity > 0]
@@ -267,14 +269,14 @@ class _Planner:
             owner = self.owners[slot]
             if owner in self.targets and self.targets[owner].capacity > 0 and weight > self.fair[owner]:
                 self.reasons.append(
-                    f"slot {slot} alone carries {weight:.1%}, more than the fair share of {self.targets[owner].name}: no placement evens"
-                    " that; its hottest or largest key must be split or replicated"
+                    f"slot {slot} alone carries {weight:.1%}, more than the fair share of {self.targets[owner].name}: moving it "
+                    "cannot help; its hottest or largest key must be split or replicated"
                 )
         left = max((abs(node.over) for node in after if node.fair), default=0.0)
         if left > self.rules.tolerance and self.moves:
-            self.reasons.append(f"{left:.0%} stay uneven: {self._why_not_more()}")
+            self.reasons.append(f"{left:.0%} imbalance remains: {self._why_not_more()}")
         elif left > self.rules.tolerance:
-            self.reasons.append(f"{left:.0%} uneven, and no move helps: {self._why_not_more()}")
+            self.reasons.append(f"{left:.0%} imbalance, and no move helps: {self._why_not_more()}")
 
     def _why_not_more(self) -> str:
         if len(self.moves) >= self.rules.slots_max:
@@ -286,5 +288,5 @@ class _Planner:
         ):
             return f"the budget of {size(self.rules.bytes_max)} allows no further slot"
         if any(room is not None for room in self.room.values()):
-            return "no slot is small enough for it, or the nodes with less load have no room (maxmemory)"
-        return "every slot that could go is too heavy for whoever would take it, or must stay where it is"
+            return "no slot is small enough, or the less loaded nodes lack free memory (maxmemory)"
+        return "every candidate slot is pinned or would overload its target"

@@ -69,27 +69,27 @@ def _ownerless(topology: Topology, slot: int, held: Mapping[str, int], given: di
     owner = topology.owners[slot]
     marked = {id_ for id_, one in topology.open() if one.slot == slot}
     if owner and not topology.members[owner].failed:
-        why = f"its owner {topology.name(owner)} cannot be asked from here, and the cluster does not say that it failed"
+        why = f"its owner {topology.name(owner)} is unreachable from here, but the cluster has not marked it failed"
         yield Repair(slot, STUCK, owner, "", why)
         return
     # Who imports holds a part: the rest is with the owner that failed, and would be dropped when it comes back to find the slot taken.
     holders = {id_: keys for id_, keys in held.items() if not owner or id_ not in marked}
     if holders:
         best = max(holders, key=lambda id_: (id_ in marked, holders[id_], id_))
-        yield Repair(slot, ASSIGN, best, owner, "it holds the keys, and no living node owns the slot")
+        yield Repair(slot, ASSIGN, best, owner, "it holds the keys, and no live node owns the slot")
         for id_ in sorted(holders):
             if id_ != best:
-                yield Repair(slot, BRING_HOME, id_, best, "keys of a slot that goes to another")
+                yield Repair(slot, BRING_HOME, id_, best, "the slot is being assigned to another node")
         given[best] += 1
     elif owner:
         name = topology.name(owner)
-        yield Repair(slot, STUCK, owner, "", f"its owner {name} cannot be asked, and nobody else has its keys: start it or fail it over")
+        yield Repair(slot, STUCK, owner, "", f"its owner {name} is unreachable and no other node has its keys: start it or fail it over")
     elif given:
         best = min(given, key=lambda id_: (given[id_], id_))
-        yield Repair(slot, ASSIGN, best, "", "nobody owns it and nobody has keys of it; this node has the fewest slots")
+        yield Repair(slot, ASSIGN, best, "", "the slot is unowned and empty; this node has the fewest slots")
         given[best] += 1
     else:
-        yield Repair(slot, STUCK, "", "", "no primary can be asked")
+        yield Repair(slot, STUCK, "", "", "no primary is reachable")
 
 
 class _Owned:
@@ -115,19 +115,19 @@ class _Owned:
         marked = sorted(set(self.marks) - {self.owner, target})
         for id_ in marked:
             if self.held.get(id_):
-                yield self._repair(BRING_HOME, id_, target or self.owner, "keys of a slot that another owns")
+                yield self._repair(BRING_HOME, id_, target or self.owner, "another node owns the slot")
             elif self.marks[id_].state == IMPORTING:
-                yield self._repair(CLOSE, id_, "", "it was to import the slot, and no key came")
+                yield self._repair(CLOSE, id_, "", "it is marked as importing the slot but received no keys")
             else:
-                yield self._repair(SETTLE, id_, self.owner, "it gave the slot away and still says that it is on its way")
+                yield self._repair(SETTLE, id_, self.owner, "it no longer owns the slot but still marks it as migrating")
         if target:
             yield self._repair(FINISH, self.owner, target, self._why(target))
         elif self.lost:
             name = self.topology.name(self.lost)
-            why = f"keys may have moved to {name}, which cannot be asked: start it; if it is gone for good, CLUSTER FORGET it"
+            why = f"keys may have moved to {name}, which is unreachable: start it, or CLUSTER FORGET it if it is permanently gone"
             yield self._repair(STUCK, self.owner, self.lost, why)
         elif self.owner in self.marks:
-            yield self._repair(CLOSE, self.owner, "", "nothing was moved, and nobody imports it")
+            yield self._repair(CLOSE, self.owner, "", "no keys were moved and no node is importing the slot")
         if self.slot in self.topology.disputed:
             yield from self._settle()
 
@@ -140,10 +140,10 @@ class _Owned:
 
     def _why(self, target: str) -> str:
         if not self.leaving:
-            return "keys were moved, and the owner does not know it: since a failover they cannot be seen"
+            return "the owner lost its migration state in a failover, so the moved keys are inaccessible"
         if target not in self.importers:
-            return "keys were moved, and the target does not know it: since a failover they cannot be seen"
-        return "it is on its way: to go on is safe under load, to go back is not"
+            return "the target lost its import state in a failover, so the moved keys are inaccessible"
+        return "migration is in progress: finishing is safe under load, rolling back is not"
 
     def _settle(self) -> Iterator[Repair]:
         for member in self.topology.serving():
@@ -151,10 +151,10 @@ class _Owned:
             if seen == self.owner or member.id == self.owner or member.id in self.marks:
                 continue
             if self.held.get(member.id) and seen == member.id:
-                why = f"{member.address} says that the slot is its own, and holds keys of it: wait until it hears of the other"
+                why = f"{member.address} still claims the slot and holds keys in it: wait until it learns of the other owner"
                 yield self._repair(STUCK, member.id, self.owner, why)
             else:
-                yield self._repair(SETTLE, member.id, self.owner, "it sees another owner")
+                yield self._repair(SETTLE, member.id, self.owner, "it reports a different owner")
 
     def _repair(self, kind: str, node: str, other: str, why: str) -> Repair:
         return Repair(self.slot, kind, node, other, why)

@@ -25,22 +25,27 @@ def of_sentinels(name: str, views: Sequence[SentinelView]) -> Iterator[Finding]:
     heard = [view for view in views if not view.error]
     for view in views:
         if view.error:
-            yield Finding(WARNING, "sentinel_unreachable", view.address, view.error, "an answer", "look whether it runs")
+            yield Finding(WARNING, "sentinel_unreachable", view.address, view.error, "a response", "check that it is running")
     if not heard:
         return
     known = max(view.others for view in heard) + 1
     if known < 3:
-        found, advice = f"{known} of them", "add Sentinels on hosts of their own"
-        yield Finding(WARNING, "sentinels_few", name, found, "3 at least: fewer cannot agree when one is lost", advice)
+        found, advice = f"{known} of them", "add Sentinels on separate hosts"
+        yield Finding(WARNING, "sentinels_few", name, found, "at least 3, to keep a quorum when one fails", advice)
     told = sorted({view.primary for view in heard})
     if len(told) > 1:
-        found = f"they name {', '.join(told)}"
+        found = f"Sentinels report {', '.join(told)}"
         yield Finding(
-            CRITICAL, "sentinels_disagree", name, found, "one primary", "wait for a failover to end; else SENTINEL RESET the odd ones"
+            CRITICAL,
+            "sentinels_disagree",
+            name,
+            found,
+            "one primary",
+            "wait for any failover to finish, then run SENTINEL RESET on those that disagree",
         )
     for view in heard:
         if view.quorum:
-            advice = "start or reach the missing Sentinels: without them nobody fails over"
+            advice = "restore the missing Sentinels: failover is impossible without them"
             yield Finding(CRITICAL, "sentinel_quorum", view.address, view.quorum, "enough Sentinels for a failover", advice)
     down = [view.address for view in heard if "o_down" in view.flags]
     seen = [view.address for view in heard if "s_down" in view.flags]
@@ -50,7 +55,7 @@ def of_sentinels(name: str, views: Sequence[SentinelView]) -> Iterator[Finding]:
     replicas = {address: flags for view in heard for address, flags in view.replicas.items()}
     bad = sorted(address for address, flags in replicas.items() if "down" in flags or "disconnected" in flags)
     if not set(replicas) - set(bad):
-        advice = "give it one: there is nobody to fail over to"
-        yield Finding(WARNING, "replica_missing", name, "the primary has no replica that lives", "one at least", advice)
+        advice = "add a replica to allow failover"
+        yield Finding(WARNING, "replica_missing", name, "the primary has no live replica", "at least one", advice)
     for address in bad:
         yield Finding(WARNING, "replica_down", address, replicas[address], "up", "start it, or SENTINEL RESET to forget it")

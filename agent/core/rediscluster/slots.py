@@ -32,4 +32,4 @@ def text(slots: Iterable[int], runs_max: int = 4) -> str:
     """Such as ``0-5460, 7, 9-12 and 3 more runs``."""
     runs = ranges(slots)
     shown = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in runs[:runs_max])
-    return shown + (f" and {len(runs) - runs_max} more runs" if len(runs) > runs_max else "")
+    return shown + (f" and {len(runs) - runs_max} more ranges" if len(runs) > runs_max else "")

@@ -105,7 +105,7 @@ def parse(answer: str, host: str = "") -> View:
             myself = member.id
             opened = its_open
     if not myself:
-        raise NodesError("CLUSTER NODES: found no node that says `myself`")
+        raise NodesError("CLUSTER NODES: no node has the `myself` flag")
     return View(myself, tuple(members), tuple(opened))
 
 

@@ -156,7 +156,7 @@ def test_the_same_command_by_module_and_by_name() -> None:
     by_name = subprocess.run([command, "--help"], capture_output=True, text=True, check=True).stdout
     by_module = pilotfish("--help").stdout
     assert by_name.splitlines()[0] == by_module.splitlines()[0] == "usage: pilotfish COMMAND [options]"
-    assert {"agent", "check", "status", "why"} <= {line.split()[0] for line in by_name.splitlines()[2:]}
+    assert {"agent", "check", "status", "why"} <= {line.split()[0] for line in by_name.splitlines()[2:] if line}
 
 
 def test_why_asks_through_the_agent_whatever_no_proxy_says() -> None:

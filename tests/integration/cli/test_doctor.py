@@ -61,7 +61,7 @@ def test_a_well_agent_an_endpoint_that_is_gone_and_a_broken_file(tmp_path: Path)
             assert code == 1
             assert says(found, f"old: {gone.address} fails its health check", "connection refused")
             assert says(found, "the configuration file cannot be used", "services.web.endpoints")
-            assert says(found, "the agent goes on with its old configuration")
+            assert says(found, "the agent is still using its previous configuration")
             with tarfile.open(bundle) as archive:
                 files = {name: archive.extractfile(name) for name in archive.getnames()}
                 texts = {name: file.read().decode() for name, file in files.items() if file is not None}
@@ -85,9 +85,9 @@ def test_requests_that_no_service_claims_and_logs_and_traces_that_nobody_takes(t
             wait_until(lambda: agent.metric("pilotfish_access_log_lines_total", result="failed") == 3, "the access log")
             code, found = doctor("{}:{}".format(*agent.admin))
             assert code == 1
-            assert says(found, "2 of 3 requests had a host or path that no service has", "pilotfish why")
+            assert says(found, "2 of 3 requests matched no service", "pilotfish why")
             assert says(found, "3 lines of the access log could not be written")
-            assert says(found, "the collector of traces took 0 of 1 exports", "4318")
+            assert says(found, "the trace collector accepted 0 of 1 exports", "4318")
 
 
 @pytest.mark.slow
@@ -103,7 +103,7 @@ def test_an_agent_that_is_not_ready_and_one_that_stands_still() -> None:
         assert says(doctor(address)[1], "not ready", "the application fails its health checks")
         agent.signal(signal.SIGSTOP)
         try:
-            assert says(doctor(address)[1], f"pid {agent.pid} listens there and does not answer")
+            assert says(doctor(address)[1], f"pid {agent.pid} is listening but not responding")
         finally:
             agent.signal(signal.SIGCONT)
 
@@ -120,4 +120,4 @@ def test_agents_whose_caches_cannot_be_reached_are_named() -> None:
         mesh.wait_for(["a", "b"], a="alive", b="alive")
         wait_until(lambda: mesh.agents["a"].get("/cluster/cache")["peers"], "a to hear where b's cache is")
         _, found = doctor("{}:{}".format(*mesh.agents["a"].admin))
-        assert says(found, "1 of 1 agents cannot be asked for what they have cached: b at", "cluster.peers.bind")
+        assert says(found, "1 of 1 cache peers are unreachable: b at", "cluster.peers.bind")

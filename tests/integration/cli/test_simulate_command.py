@@ -17,8 +17,8 @@ def test_a_table_and_json_of_the_same_run() -> None:
     words = ("swim", "--nodes", "10", "--minutes", "1", "--seed", "5", "--scenario", "crash")
     table = simulate(*words)
     assert table.returncode == 0, table.stderr
-    assert "first confirmed dead" in table.stdout and "octets / member / s" in table.stdout
-    assert "for a member and simulated second" in table.stdout
+    assert "first confirmed dead" in table.stdout and "bytes / member / s" in table.stdout
+    assert "per member and simulated second" in table.stdout
     report = json.loads(simulate(*words, "--json").stdout)
     assert report["crashes"] == report["detected"] >= 1
     assert report["plan"]["seed"] == 5

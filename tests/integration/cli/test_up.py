@@ -80,7 +80,7 @@ def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(
     run = Run("--agents", "3")
     runs.append(run)
     terminal = run.terminal
-    text = terminal.until(r"3 agents in 3 regions.*Ctrl-C ends all of it", "the screen").group()
+    text = terminal.until(r"3 agents in 3 regions.*Ctrl-C stops everything", "the screen").group()
     console = re.search(r"console +http://([^/\s]+)", text)
     metrics = re.search(r"metrics +http://([^/\s]+)", text)
     victim = re.search(r"kill -9 (\d+) +# the agent ([\w-]+)", text)
@@ -89,7 +89,7 @@ def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(
     status = Admin(metrics.group(1)).get("/status")
     assert ("l2" in json.dumps(status["tiers"])) == ("Redis  " in text)
     assert (
-        sum(f"left out     {name}" in text for name in ("Redis", "PostgreSQL", "Prometheus"))
+        sum(f"skipped      {name}" in text for name in ("Redis", "PostgreSQL", "Prometheus"))
         + sum(f"  {name}  " in text for name in ("Redis ", "PostgreSQL ", "Prometheus "))
         == 3
     )
@@ -97,8 +97,8 @@ def test_a_fleet_runs_as_the_screen_says_mends_itself_and_ctrl_c_leaves_nothing(
         first = wait_until(lambda: ask(shown.group(1), shown.group(2))["visits"], "a visit to be counted")
         assert ask(shown.group(1), shown.group(2))["visits"] > first
     os.kill(int(victim.group(1)), signal.SIGKILL)
-    terminal.until(rf"{victim.group(2)} has ended \(SIGKILL\)", "the end of an agent")
-    terminal.until(rf"{victim.group(2)} is started again", "its next start")
+    terminal.until(rf"{victim.group(2)} exited \(SIGKILL\)", "the end of an agent")
+    terminal.until(rf"{victim.group(2)} restarted", "its next start")
     terminal.press("\x03")
     assert terminal.exit_code() == 0
     assert "Traceback" not in terminal.text
@@ -113,9 +113,9 @@ def test_a_program_that_does_not_start_is_left_out_and_not_shown_as_there(runs: 
         (tmp_path / name).chmod(0o755)
     run = Run("--agents", "1", PATH=f"{tmp_path}:{os.environ['PATH']}")
     runs.append(run)
-    text = run.terminal.until(".*Ctrl-C ends all of it", "the screen").group()
-    assert re.search(r"left out +redis-1: has ended: no room", text)
-    assert re.search(r"left out +postgresql: has ended", text)
+    text = run.terminal.until(".*Ctrl-C stops everything", "the screen").group()
+    assert re.search(r"skipped +redis-1: exited: no room", text)
+    assert re.search(r"skipped +postgresql: exited", text)
     assert not re.search(r"^  (Redis|PostgreSQL|Prometheus) ", text, re.MULTILINE)
 
 
@@ -130,11 +130,11 @@ def test_nothing_runs_on_however_it_ends_and_what_is_missing_is_said(runs: list[
         assert terminal.exit_code() == 0
         assert "Traceback" not in terminal.text
     else:
-        text = terminal.until(".*Ctrl-C ends all of it", "the screen").group()
+        text = terminal.until(".*Ctrl-C stops everything", "the screen").group()
         if how == "SIGKILL":
             terminal.process.kill()
         else:
-            assert re.search(r"left out +PostgreSQL: .*left out +Prometheus: ", text, re.DOTALL)
+            assert re.search(r"skipped +PostgreSQL: .*skipped +Prometheus: ", text, re.DOTALL)
             terminal.hang_up()
             terminal.exit_code()
     run.nothing_is_left()

@@ -64,7 +64,7 @@ def test_a_cluster_is_looked_at_probed_rekeyed_and_left() -> None:
         assert all([row["fingerprint"] for row in mesh.agents[name].get("/cluster/keys")["keys"]] == [new] for name in "abc")
         wait_until(lambda: cluster(a, "health").returncode == 0, "all to be well with the new key")
         assert cluster(a, "keys", "use", "-", given=KEY).returncode == 1
-        assert cluster(b, "leave").stdout == "left; the agent goes on alone\n"
+        assert cluster(b, "leave").stdout == "left the cluster; the agent keeps serving traffic\n"
         mesh.wait_for(["a", "c"], b="left")
         assert b.get("/readyz")["ready"]
         assert cluster(b, "leave").returncode == 0  # there is nothing more to leave

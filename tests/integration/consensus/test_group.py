@@ -117,5 +117,5 @@ def test_a_damaged_log_switches_consensus_off_and_nothing_else() -> None:
         assert "offset" in status["reason"] and "expected" in status["reason"]
         assert agent.get("/healthz")["status"] == "ok"
         said = pilotfish("doctor", "--admin", "{}:{}".format(*agent.admin))
-        assert said.returncode == 1 and "takes no part in its group" in said.stdout
+        assert said.returncode == 1 and "is not participating in consensus" in said.stdout
         assert group.leader(*(name for name in "abc" if name != lost))

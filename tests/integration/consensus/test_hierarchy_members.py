@@ -120,7 +120,7 @@ def test_when_a_majority_of_the_regions_is_lost_for_good_one_begins_anew_and_oth
 
         wait_until(lambda: not realm.globally("a")["leader_region"], "nobody to lead", BOUND_S)
         said = regions_said("a", "recover")
-        assert said.returncode == 1 and "would begin the global group anew with ap alone" in said.stdout
+        assert said.returncode == 1 and "would bootstrap a new global group with only ap" in said.stdout
         wait_until(lambda: regions_said("a", "recover", "--yes").returncode == 0, "the word to be taken", BOUND_S)
         assert wait_until(lambda: GlobalClient(realm, "a").get("k"), "the global state to be there", BOUND_S) == "kept"
         assert GlobalClient(realm, "a").put("k", "anew") == 200

@@ -70,4 +70,4 @@ def test_a_node_ends_with_its_input_and_says_nothing_but_messages() -> None:
     (answer,) = [json.loads(line) for line in done.stdout.splitlines()]
     assert (answer["src"], answer["dest"]) == ("n1", "c0")
     assert (answer["body"]["type"], answer["body"]["in_reply_to"]) == ("init_ok", 1)
-    assert "no JSON" in done.stderr
+    assert "invalid JSON" in done.stderr

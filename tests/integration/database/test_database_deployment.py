@@ -33,7 +33,7 @@ def test_fleet_demo_shows_its_shards_and_moves(runs):  # noqa: F811
     if chromium() is None:
         pytest.skip("Chromium is not installed")
     runs.append(Run("--agents", "1", PATH=f"{server_programs()}:{os.environ['PATH']}"))
-    screen = runs[0].terminal.until(".*Ctrl-C ends all of it", "the screen").group()
+    screen = runs[0].terminal.until(".*Ctrl-C stops everything", "the screen").group()
     egress, config, console = (
         re.search(pattern, screen)[1] for pattern in (r"//(\S+)/visits", r"status --config (\S+)", r"console +(\S+)")
     )

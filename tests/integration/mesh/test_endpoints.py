@@ -35,10 +35,10 @@ def test_an_application_that_fails_its_check_is_withdrawn_and_comes_back_as_it_d
             assert fleet.agents["a"].get("/cluster/health")["withheld"] == [f"web at {fleet.apps['a'].address}"]
             admin = "{}:{}".format(*fleet.agents["a"].admin)
             assert (
-                f"not announced, since its check fails: web at {fleet.apps['a'].address}"
+                f"not announced because the health check fails: web at {fleet.apps['a'].address}"
                 in pilotfish("cluster", "health", "--admin", admin).stdout
             )
-            assert "is not announced, since its check fails" in pilotfish("doctor", "--admin", admin).stdout
+            assert "is not announced because its health check fails" in pilotfish("doctor", "--admin", admin).stdout
         finally:
             os.kill(fleet.apps["a"].process.pid, signal.SIGCONT)
         fleet.wait_for_endpoints("a", "b")

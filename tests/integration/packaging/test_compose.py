@@ -139,7 +139,7 @@ def test_services_find_each_other_when_their_commands_run_in_such_networks(servi
         assert wait_until(lambda: asked("http://eu-1:15001/chat/now"), "an answer")["instance"] in {"eu-1", "eu-2"}
         assert composed.processes["redis-cluster"].wait(60) == 0
         status = [sys.executable, "-m", "agent", "status", "--once"]
-        wait_until(lambda: "3 of 3 nodes well" in composed.said("eu-1-agent", *status), "the agents' L2")
+        wait_until(lambda: "3 of 3 nodes healthy" in composed.said("eu-1-agent", *status), "the agents' L2")
         healthy = [sys.executable, "-m", "agent", "pod", "await", "--timeout", "0s"]
         for name in ("coordinator", "eu-1-agent"):
             assert subprocess.run(composed.inside(name, *healthy), cwd=ROOT, check=False).returncode == 0, name

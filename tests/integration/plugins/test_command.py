@@ -65,7 +65,7 @@ def test_names_that_are_not_usable(name: str, tmp_path: Path) -> None:
 def test_nothing_is_overwritten(made: Path) -> None:
     before = {file: file.read_bytes() for file in made.rglob("*.py")}
     done = pilotfish("plugin", "new", "rate-card", "--dir", str(made.parent))
-    assert done.returncode == 2 and "is there already" in done.stderr
+    assert done.returncode == 2 and "already exists" in done.stderr
     assert before == {file: file.read_bytes() for file in made.rglob("*.py")}
 
 

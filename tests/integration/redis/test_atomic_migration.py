@@ -117,7 +117,7 @@ def test_a_target_without_room_is_left_as_it_is(cluster: RedisCluster) -> None:
             outcome = await Rebalance(fleet, mover).run(moves(slots, owner, other))
         finally:
             target.empty_out()
-        assert "has no memory for it" in outcome.stopped and outcome.figures.slots == 0
+        assert "has too little memory" in outcome.stopped and outcome.figures.slots == 0
         await nothing_is_left_open(fleet)
         assert {fleet.topology.owners[slot] for slot in slots} == {owner}
 

@@ -102,7 +102,7 @@ def test_a_plan_says_what_would_move_and_moves_nothing(
     assert hot["moves"][0]["slot"] in (5, 6)
     assert any("alone carries" in line for line in hot["reasons"])
     shown = Command(capsys, "rebalance", *place, "--slots-max", "3", "--by", "keys")
-    assert "nothing was moved: --yes carries it out" in shown.out
+    assert "nothing was moved: pass --yes to apply the plan" in shown.out
     assert "the budget of 3 slots is used up" in shown.out
     for wrong in ("-2", "nan", "inf"):
         refused = Command(capsys, "plan", *place, "--weight", f"{cluster.addresses[0]}={wrong}")
@@ -224,7 +224,7 @@ def test_a_rebalance_that_is_ended_under_load_loses_nothing(
             out, err = await asyncio.to_thread(process.communicate)
             if number == signal.SIGINT:
                 assert process.returncode == 1
-                assert "stops after the slot that is on its way" in err and "the rest stay where they are" in out
+                assert "stopping after the current slot" in err and "the rest were not moved" in out
                 check = await asyncio.to_thread(
                     Command, capsys, "check", "--nodes", cluster.addresses[0], "--password-file", password, "--json"
                 )
@@ -251,7 +251,7 @@ def test_a_second_rebalance_is_refused_while_one_is_at_work(
         wait_until(lambda: left_by(cluster) < before, "the first to begin")
         refused = Command(capsys, "check", "--fix", "--nodes", cluster.addresses[0], "--password-file", password, *QUICK)
         assert refused.code == 3
-        assert "changes this cluster since" in refused.err
+        assert "has been modifying this cluster" in refused.err
     finally:
         process.send_signal(signal.SIGTERM)
         process.communicate()
@@ -292,7 +292,7 @@ def test_wrong_use_and_servers_that_do_not_answer_are_told_in_a_line(
 ) -> None:
     nodes = ("--nodes", cluster.addresses[0])
     for words, told in [
-        ((), "--nodes host:port,… or --config FILE is needed"),
+        ((), "--nodes host:port,… or --config FILE is required"),
         (("--nodes", "nonsense"), "found node 'nonsense', expected host:port"),
         ((*nodes, "--password-file", "/nowhere"), "the password in /nowhere"),
         ((*nodes, "--hot", str(tmp_path / "none.json")), "none.json"),

@@ -138,11 +138,11 @@ def test_two_managers_do_not_work_at_once_and_one_that_is_gone_is_no_obstacle(cl
         await second.close()
         await first.refresh()
         await see_that_alone(first)
-        with pytest.raises(Held, match="changes this cluster since"):
+        with pytest.raises(Held, match="has been modifying this cluster"):
             await see_that_alone(second)
         slots, owner, other = slots_of(second, 0, 1)
         outcome = await Rebalance(second, mover).run(moves(slots, owner, other))
-        assert outcome.figures.slots == 0 and "changes this cluster" in outcome.stopped
+        assert outcome.figures.slots == 0 and "has been modifying this cluster" in outcome.stopped
         await first.close()
         await see_that_alone(second)
 
@@ -221,7 +221,7 @@ def test_a_target_that_is_full_stops_it_where_it_can_go_on(cluster: RedisCluster
         target = cluster.node_of(fleet.node(other).address)
         target.fill()
         outcome = await Rebalance(fleet, mover).run(moves(slots, owner, other))
-        assert "OOM" in outcome.stopped and f"slot {slots[0]} stays where it is" in outcome.stopped
+        assert "OOM" in outcome.stopped and f"slot {slots[0]} was not moved" in outcome.stopped
         await nothing_is_left_open(fleet)
         target.empty_out()
         take = mover.throttle.take
@@ -233,7 +233,7 @@ def test_a_target_that_is_full_stops_it_where_it_can_go_on(cluster: RedisCluster
 
         mover.throttle.take = fills  # type: ignore[method-assign]
         outcome = await Rebalance(fleet, mover).run(moves(slots, owner, other))
-        assert "half of it there" in outcome.stopped
+        assert "partly migrated" in outcome.stopped
         target.empty_out()
         done = await Repairer(Mover(fleet, Throttle(Pace(), time.monotonic, asyncio.sleep))).run()
         assert [one.repair.kind for one in done] == ["finish"]

@@ -45,7 +45,7 @@ def test_what_a_tier_goes_through_is_told_in_metrics_status_and_log(tmp_path: Pa
             wait_until(lambda: samples(agent)[state % "reads"] == 1, "the breaker to be open in the metrics")
             assert samples(agent)['pilotfish_tier_available{tier="l2"}'] == 0
             snapshot = {"status": agent.get("/status"), "cache": agent.get("/cache"), "clusters": []}
-            assert f"  l2: Redis (standalone), 0 of 1 nodes well, {server.address} gone" in lines(snapshot)
+            assert f"  l2: Redis (standalone), 0 of 1 nodes healthy, {server.address} gone" in lines(snapshot)
             server.restart()
             wait_until(lambda: agent.get("/status")["tiers"][0]["nodes"][0]["why"] == "", "the tier to be back")
             wait_until(lambda: agent.event("tier breaker closed"), "the log to say so")

@@ -188,7 +188,9 @@ def test_the_command_prints_it_for_a_person(header: bool) -> None:
 def test_the_command_names_the_listener_that_it_did_not_reach() -> None:
     run = pilotfish("why", "http://shop.local/a", "--proxy", "127.0.0.1:1")
     assert run.returncode == 1
-    assert run.stderr == "pilotfish why: no agent takes requests at 127.0.0.1:1: [Errno 111] Connection refused. Say --proxy HOST:PORT\n"
+    assert (
+        run.stderr == "pilotfish why: cannot connect to an agent at 127.0.0.1:1: [Errno 111] Connection refused. Pass --proxy HOST:PORT\n"
+    )
 
 
 def test_the_command_says_why_it_cannot_tell_of_https_and_takes_an_address_without_a_scheme() -> None:

@@ -114,7 +114,7 @@ def test_an_agent_is_found_by_its_place_alone_and_past_any_proxy(agent: Agent, m
 
 def test_an_agent_that_does_not_answer_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     watch(["127.0.0.1:1"], [], lambda known: BY_ORDER, 0.0, 1, None)
-    assert capsys.readouterr().err == "127.0.0.1:1 does not answer\n"
+    assert capsys.readouterr().err == "127.0.0.1:1 is unreachable\n"
 
 
 def test_a_worse_one_is_never_handed_over(agent: Agent) -> None:

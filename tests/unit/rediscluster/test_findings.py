@@ -186,7 +186,7 @@ def test_hot_slots_and_imbalance() -> None:
         ("hot_slot", "slot 1 on a:1"),
         ("hot_slot", "slot 9000 on b:1"),
     ]
-    assert "no placement evens it" in warm[2].advice and "no placement" not in warm[0].advice
+    assert "moving it cannot help" in warm[2].advice and "cannot help" not in warm[0].advice
     assert {(one.code, one.where) for one in warm[3:]} == {("imbalance", "b:1")}
     assert of_load(owners, {slot: SlotLoad(ops=1.0) for slot in range(SLOTS)}, names, Bounds()) == []
 

@@ -92,7 +92,7 @@ def test_nothing_goes_where_there_is_no_room() -> None:
     moved = {to: sum(move.bytes for move in found.moves if move.target == to) for to in "bc"}
     assert moved["b"] <= 10_000
     assert moved["c"] == 0
-    assert any("no room" in line for line in found.reasons)
+    assert any("lack free memory" in line for line in found.reasons)
 
 
 def test_the_budget_says_that_it_is_used_up() -> None:

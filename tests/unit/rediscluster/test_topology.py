@@ -41,7 +41,7 @@ def test_the_slot_of_a_key_is_as_redis_has_it() -> None:
 
 def test_runs_of_slots() -> None:
     assert ranges([5, 1, 2, 3, 9]) == [(1, 3), (5, 5), (9, 9)]
-    assert text([1, 2, 3, 5, 7, 9, 11]) == "1-3, 5, 7, 9 and 1 more runs"
+    assert text([1, 2, 3, 5, 7, 9, 11]) == "1-3, 5, 7, 9 and 1 more ranges"
 
 
 def test_who_claims_a_slot_itself_with_the_highest_epoch_owns_it() -> None:

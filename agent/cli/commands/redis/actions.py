@@ -35,8 +35,8 @@ from agent.runtime.redis.manager.throttle import Pace, Throttle
 FAILURES: Final = (NotReached, NodeError, Refused, Held)
 PROGRESS_S: Final = 5.0
 MIXED: Final = (
-    "some nodes are older than Redis 8.4, others are not: those lose what a slot on its way has brought them if they fail over meanwhile. "
-    "Finish the upgrade first, or keep the nodes up until it is done"
+    "some nodes are older than Redis 8.4, others are not: the newer ones lose the keys imported so far if they fail over during a "
+    "slot migration. Finish the upgrade first, or avoid failovers until the rebalance completes"
 )
 
 __all__ = ["COMMANDS", "FAILURES", "UsageError", "where"]
@@ -90,7 +90,7 @@ async def _check(place: RedisTarget, args: argparse.Namespace) -> int:
 
 async def _fix(place: RedisTarget, args: argparse.Namespace) -> list[Any]:
     if (place.mode or await look.mode_of(place.seeds, place.access)) != look.CLUSTER:
-        raise UsageError("--fix is for a cluster")
+        raise UsageError("--fix requires Redis Cluster")
     fleet = Fleet(place.seeds, place.access)
     try:
         await fleet.refresh()
@@ -163,7 +163,7 @@ async def _rebalance(place: RedisTarget, args: argparse.Namespace) -> int:
         first = in_the_way(seen.findings)
         if first:
             told = "; ".join(f"{one.where}: {one.found}" for one in first[:3])
-            raise Held(f"{told}; first `pilotfish redis check --fix`, or what `check` says")
+            raise Held(f"{told}; run `pilotfish redis check --fix` first, or follow the advice from `check`")
         if len({moves_whole(version_of(sample.info)) for sample in seen.samples.values() if sample.info}) == 2:
             print(MIXED, file=sys.stderr, flush=True)
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
@@ -192,7 +192,9 @@ async def _carry_out(fleet: Fleet, mover: Mover, made: Plan) -> Outcome:
         if rebalance.stopping:
             task.cancel()
         else:
-            print("stops after the slot that is on its way; again: at once, and `check --fix` goes on", file=sys.stderr, flush=True)
+            print(
+                "stopping after the current slot; interrupt again to stop immediately, then run `check --fix`", file=sys.stderr, flush=True
+            )
             rebalance.stop()
 
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -200,7 +202,7 @@ async def _carry_out(fleet: Fleet, mover: Mover, made: Plan) -> Outcome:
     try:
         return await task
     except asyncio.CancelledError:
-        why = "stopped at once: a slot may be open, and is served; `pilotfish redis check --fix` finishes it"
+        why = "stopped immediately: a slot may be left open but is still served; run `pilotfish redis check --fix` to finish it"
         return Outcome(mover.figures, (), why, 0.0, mover.throttle.paused_s)
 
 

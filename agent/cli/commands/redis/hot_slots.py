@@ -24,7 +24,7 @@ def reported_operations(sources: Sequence[str]) -> dict[int, float]:
         except (OSError, ValueError, AttributeError, TypeError) as error:
             raise UsageError(f"{source}: {error}") from error
         if not all(0 <= slot < SLOTS and 0 <= ops < float("inf") for slot, ops in rates):
-            raise UsageError(f"{source}: expected slots 0 to {SLOTS - 1} and operations a second of 0 or more")
+            raise UsageError(f"{source}: expected slots 0 to {SLOTS - 1} and non-negative operations per second")
         for slot, ops in rates:
             found[slot] = found.get(slot, 0.0) + ops
     return found

@@ -64,8 +64,8 @@ def _head(seen: Look) -> Text:
     primaries = [row for row in seen.rows if row.role == "primary"]
     up = [row for row in seen.rows if row.state == "up"]
     figures = (
-        f"{sum(row.keys for row in primaries)} keys, {size(sum(row.memory_bytes for row in primaries))},"
-        f" {sum(row.ops for row in up):.0f} operations a second"
+        f"{sum(row.keys for row in primaries)} keys, {size(sum(row.memory_bytes for row in primaries))}, "
+        f"{sum(row.ops for row in up):.0f} operations per second"
     )
     who = {CLUSTER: "cluster", SENTINEL: f"{plain(seen.name)}, watched by {_many(len(seen.sentinels), 'Sentinel', 'Sentinels')}"}.get(
         seen.mode, "standalone"
@@ -154,7 +154,7 @@ def _heaviest(seen: Look) -> list[tuple[int, float]]:
 
 def _findings(findings: list[Finding]) -> RenderableType:
     if not findings:
-        return Text("nothing is wrong", style="green")
+        return Text("no problems found", style="green")
     places: dict[tuple[str, ...], list[str]] = {}
     for one in findings:
         places.setdefault((one.severity, one.code, one.found, one.expected, one.advice), []).append(one.where)
@@ -214,7 +214,7 @@ def plan(made: Plan, hint: bool = False) -> RenderableType:
         first = made.moves[0]
         parts.append(Text(f"first: slot {first.slot}, {first.share:.2%} of the load, {first.keys} keys, about {size(first.bytes)}"))
     if hint:
-        parts += [Text(""), Text("nothing was moved: --yes carries it out", style="yellow")]
+        parts += [Text(""), Text("nothing was moved: pass --yes to apply the plan", style="yellow")]
     return Group(*parts)
 
 
@@ -227,14 +227,14 @@ def outcome(found: Outcome, planned: int) -> RenderableType:
     )
     parts = [Text(told, style="" if found.stopped or found.skipped else "green")]
     extra = [
-        ("calls made again", figures.repeated),
+        ("calls retried", figures.repeated),
         ("calls after which replicas lagged", figures.lagging),
         ("failovers", figures.recovered),
     ]
     parts += [Text(f"{name}: {count}", style="yellow") for name, count in extra if count]
-    parts += [Text(plain(f"slot {one.slot} stays: {one.why}"), style="yellow") for one in found.skipped[:SHOWN]]
+    parts += [Text(plain(f"slot {one.slot} skipped: {one.why}"), style="yellow") for one in found.skipped[:SHOWN]]
     if len(found.skipped) > SHOWN:
-        parts.append(Text(f"and {len(found.skipped) - SHOWN} more stay", style="yellow"))
+        parts.append(Text(f"and {len(found.skipped) - SHOWN} more skipped", style="yellow"))
     if found.stopped:
         parts.append(Text(plain(found.stopped), style="red"))
     return Group(*parts)
@@ -244,10 +244,10 @@ def repair(one: Repair, topology: Topology) -> str:
     """A line."""
     node, other = topology.name(one.node), topology.name(one.other)
     told = {
-        FINISH: f"goes on from {node} to {other}",
-        CLOSE: f"is closed on {node}",
-        SETTLE: f"{node} is told that {other} owns it",
-        BRING_HOME: f"its keys on {node} go to {other}",
-        ASSIGN: f"goes to {node}",
+        FINISH: f"resume migration from {node} to {other}",
+        CLOSE: f"clear migration state on {node}",
+        SETTLE: f"notify {node} that {other} owns it",
+        BRING_HOME: f"move its keys from {node} to {other}",
+        ASSIGN: f"assign to {node}",
     }
     return plain(f"slot {one.slot}: {told[one.kind]} ({one.why})")

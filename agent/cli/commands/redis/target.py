@@ -74,7 +74,7 @@ def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:
 
 def _from_file(args: argparse.Namespace) -> tuple[TierConfig, str]:
     if args.config is None:
-        raise UsageError("--nodes host:port,… or --config FILE is needed")
+        raise UsageError("--nodes host:port,… or --config FILE is required")
     try:
         settings = load(Path(args.config), os.environ)
     except ConfigError as error:

@@ -19,17 +19,17 @@ MASK: Final = (1 << 64) - 1
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("trace", type=Path, help="a key trace; .gz and .xz are unpacked on the way")
+    parser.add_argument("trace", type=Path, help="key trace file, optionally compressed as .gz or .xz")
     parser.add_argument("--size", default="1000,5000,10000", help="cache sizes in entries, separated by commas")
     parser.add_argument("--policy", default=",".join(NAMES), help="policies, separated by commas")
-    parser.add_argument("--limit", type=int, default=0, help="read only so many requests")
+    parser.add_argument("--limit", type=int, default=0, help="maximum number of requests to read (default: all)")
     parser.add_argument(
         "--format",
         choices=("auto", "arc", "int64", "text"),
         default="auto",
-        help="arc: 'start count ...' blocks; int64: big-endian keys; text: a key a line",
+        help="arc: 'start count ...' blocks; int64: big-endian keys; text: one key per line",
     )
-    parser.add_argument("--json", action="store_true", help="one JSON document instead of a table")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def read_trace(path: Path, kind: str = "auto", limit: int = 0) -> "array[int]":
@@ -168,7 +168,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _print_table(report: dict[str, Any], names: list[str]) -> None:
-    print(f"{report['trace']}: {report['requests']:,} requests for {report['distinct']:,} keys; hit % (share of Belady, us a request)")
+    print(f"{report['trace']}: {report['requests']:,} requests for {report['distinct']:,} keys; hit % (share of Belady, us per request)")
     print(f"{'entries':>9} " + " ".join(f"{name:>24}" for name in names) + f" {'belady':>8}")
     for row in report["rows"]:
         cells = []

@@ -20,31 +20,38 @@ from agent.sim.scenarios import SCENARIOS
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     protocols = parser.add_subparsers(dest="protocol", required=True)
-    simulate_raft.add_arguments(protocols.add_parser("raft", help="consensus: schedules of crashes, cuts and worse, promises checked"))
-    simulate_regions.add_arguments(protocols.add_parser("regions", help="consensus in regions, and between them: the same"))
-    sessions = "the cache of objects before tiers: what fetching ahead is worth"
+    simulate_raft.add_arguments(protocols.add_parser("raft", help="check Raft invariants under crashes, partitions and other faults"))
+    simulate_regions.add_arguments(protocols.add_parser("regions", help="check multi-region consensus under injected faults"))
+    sessions = "measure the benefit of object prefetching"
     simulate_sessions.add_arguments(protocols.add_parser("sessions", help=sessions))
-    scaling = "replicas of a service under a traffic trace: slow requests and replica-hours by the HPA's rules and by ours"
+    scaling = "compare Pilotfish autoscaling with the HPA on a traffic trace"
     simulate_scaling.add_arguments(protocols.add_parser("scaling", help=scaling))
-    simulate_scaling.add_forecast_arguments(protocols.add_parser("forecast", help="how good forecasts of load are on a traffic trace"))
-    fleet = "a fleet of up to 10,000 agents and 100,000 users while agents, a zone or coordinators fail"
+    simulate_scaling.add_forecast_arguments(protocols.add_parser("forecast", help="measure forecast accuracy on a traffic trace"))
+    fleet = "simulate agent, zone and coordinator failures with up to 10,000 agents and 100,000 users"
     simulate_fleet.add_arguments(protocols.add_parser("fleet", help=fleet))
-    swim = protocols.add_parser("swim", help="membership", formatter_class=argparse.RawDescriptionHelpFormatter)
+    swim = protocols.add_parser("swim", help="measure gossip failure detection", formatter_class=argparse.RawDescriptionHelpFormatter)
     swim.epilog = "scenarios:\n" + "\n".join(f"  {name:<11} {scenario.__doc__}" for name, scenario in SCENARIOS.items())
-    swim.add_argument("--nodes", type=int, default=100, help="members (default %(default)s)")
-    swim.add_argument("--minutes", type=float, default=2.0, help="of simulated time (default %(default)s)")
-    swim.add_argument("--seed", type=int, default=1, help="the same seed gives the same run (default %(default)s)")
-    swim.add_argument("--scenario", choices=tuple(SCENARIOS), default="crash", help="what happens (default %(default)s)")
-    swim.add_argument("--preset", choices=tuple(PRESETS), default="lan")
-    swim.add_argument("--setting", choices=SETTINGS, default="ours", help="lifeguard: as in the paper; phi: phi-accrual timeouts")
+    swim.add_argument("--nodes", type=int, default=100, help="number of members")
+    swim.add_argument("--minutes", type=float, default=2.0, help="simulated minutes")
+    swim.add_argument("--seed", type=int, default=1, help="random seed")
+    swim.add_argument("--scenario", choices=tuple(SCENARIOS), default="crash", help="failure scenario")
+    swim.add_argument("--preset", choices=tuple(PRESETS), default="lan", help="gossip timing preset")
+    swim.add_argument(
+        "--setting",
+        choices=SETTINGS,
+        default="ours",
+        help="failure detector; ours: Pilotfish's; lifeguard: as in the paper; phi: phi-accrual timeouts",
+    )
     swim.add_argument("--plain", action="store_true", help="SWIM without Lifeguard: --setting plain")
-    swim.add_argument("--compare", action="store_true", help="every setting with the same seed and the same misfortunes")
-    swim.add_argument("--loss", type=float, default=0.0, help="share of the packets that are lost")
-    swim.add_argument("--regions", type=int, default=1, help="regions that the members are in")
-    swim.add_argument("--across", type=float, default=0.04, metavar="S", help="from region to region, one way (default %(default)s s)")
-    swim.add_argument("--set", type=_change, action="append", default=[], metavar="FIELD=NUMBER", help="change the preset")
-    swim.add_argument("--json", action="store_true", help="one JSON document instead of a table")
-    swim.add_argument("--plot", type=Path, metavar="FILE", help="draw it too (.png, .svg, .pdf); needs matplotlib")
+    swim.add_argument("--compare", action="store_true", help="run every detector with the same seed and faults")
+    swim.add_argument("--loss", type=float, default=0.0, help="fraction of packets to drop (default: 0)")
+    swim.add_argument("--regions", type=int, default=1, help="number of regions")
+    swim.add_argument("--across", type=float, default=0.04, metavar="S", help="one-way latency between regions, in seconds")
+    swim.add_argument(
+        "--set", type=_change, action="append", default=[], metavar="FIELD=NUMBER", help="override a preset value; repeatable"
+    )
+    swim.add_argument("--json", action="store_true", help="print JSON")
+    swim.add_argument("--plot", type=Path, metavar="FILE", help="also plot to this .png, .svg or .pdf file; requires matplotlib")
 
 
 def _change(word: str) -> tuple[str, float]:
@@ -128,7 +135,7 @@ def _print_table(reports: list[Report], took_s: list[float]) -> None:
         rows.append((title, cells))
 
     if any(report.crashes for report in reports):
-        row("crashes: noticed by all", [f"{report.detected} of {report.crashes}" for report in reports])
+        row("crashes: detected by all", [f"{report.detected} of {report.crashes}" for report in reports])
         for title, field in (
             ("first suspected", "suspected_s"),
             ("first confirmed dead", "confirmed_s"),
@@ -136,17 +143,17 @@ def _print_table(reports: list[Report], took_s: list[float]) -> None:
         ):
             row(f"  {title}: p50 / p99 / max s", [_times(getattr(report, field)) for report in reports])
     if any(report.convergence_s for report in reports):
-        row("agreed again after a heal: worst s", [_worst(report.convergence_s) for report in reports])
+        row("convergence after a partition: max s", [_worst(report.convergence_s) for report in reports])
     row("false positives about healthy members", [str(report.false_positives) for report in reports])
     row("  noted at healthy members", [str(report.false_positives_at_healthy) for report in reports])
-    row("false suspicions, healthy of healthy", [str(report.false_suspicions) for report in reports])
-    row("unwell members declared dead", [str(report.unwell_declared_dead) for report in reports])
-    row("datagrams sent, octets / member / s", [f"{report.bytes_s:.0f}" for report in reports])
+    row("false suspicions among healthy members", [str(report.false_suspicions) for report in reports])
+    row("degraded members declared dead", [str(report.unwell_declared_dead) for report in reports])
+    row("datagrams sent, bytes / member / s", [f"{report.bytes_s:.0f}" for report in reports])
     row("datagrams sent / member / s", [f"{report.packets_s:.2f}" for report in reports])
-    row("on streams, octets / member / s", [f"{report.stream_bytes_s:.0f}" for report in reports])
+    row("on streams, bytes / member / s", [f"{report.stream_bytes_s:.0f}" for report in reports])
     row("CPU of the simulation, s", [f"{took:.1f}" for took in took_s])
     member_s = plan.nodes * plan.minutes * 60
-    row("  for a member and simulated second, µs", [f"{took / member_s * 1e6:.0f}" for took in took_s])
+    row("  per member and simulated second, µs", [f"{took / member_s * 1e6:.0f}" for took in took_s])
     row("trace", [report.trace for report in reports])
     width = max(18, *(len(cell) + 2 for _, cells in rows for cell in cells))
     for title, cells in rows:

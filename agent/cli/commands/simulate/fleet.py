@@ -18,16 +18,16 @@ USUAL: Final = Workload()
 AGENTS_MAX: Final = 10_000
 USERS_MAX: Final = 200_000
 ROWS: Final[tuple[tuple[str, Callable[[Found], str]], ...]] = (
-    ("requests a second", lambda one: f"{one.requests_per_s:,.0f}"),
-    ("answered from caches, of what could be", lambda one: f"{one.hit_ratio:.1%}"),
+    ("requests per second", lambda one: f"{one.requests_per_s:,.0f}"),
+    ("hit ratio of cacheable requests", lambda one: f"{one.hit_ratio:.1%}"),
     ("p50 / p99 ms", lambda one: f"{one.p50_ms:.1f} / {one.p99_ms:.1f}"),
     ("longest s", lambda one: f"{one.longest_s:.1f}"),
     ("waited for a shard's owner", lambda one: f"{one.waited:,}"),
     ("failed", lambda one: f"{one.failed:,}"),
-    ("all shards answered for again after s", lambda one: f"{one.whole_s:.1f}"),
+    ("time until all shards recover, s", lambda one: f"{one.whole_s:.1f}"),
     ("keys that changed owner", lambda one: f"{one.keys_moved:.1%}"),
     ("replicas before / fewest / at the end", lambda one: " / ".join(f"{count:,}" for count in one.replicas)),
-    ("cores that agents use", lambda one: f"{one.agent_cores:,.1f}"),
+    ("agent CPU cores", lambda one: f"{one.agent_cores:,.1f}"),
     ("memory of agents GiB", lambda one: f"{one.memory_gib:,.1f}"),
     ("leading coordinator, share of a core", lambda one: f"{one.coordinator_cpu:.1%}"),
     ("leading coordinator, kB/s", lambda one: f"{one.coordinator_kb_s:,.0f}"),
@@ -35,15 +35,19 @@ ROWS: Final[tuple[tuple[str, Callable[[Found], str]], ...]] = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--agents", type=int, default=USUAL.agents, help=f"up to {AGENTS_MAX:,} (default %(default)s)")
-    parser.add_argument("--users", type=int, default=USUAL.users, help=f"at the same time, up to {USERS_MAX:,} (default %(default)s)")
-    parser.add_argument("--think", type=float, default=USUAL.think_s, metavar="S", help="between a user's requests (default %(default)s s)")
-    parser.add_argument("--seconds", type=float, default=USUAL.seconds, help="of simulated time (default %(default)s)")
-    parser.add_argument("--scenario", default=",".join(SCENARIOS), help="what happens after a third of them (default %(default)s)")
-    parser.add_argument("--share", type=float, default=USUAL.share, help="of the agents that fail in `agents` (default %(default)s)")
-    parser.add_argument("--assumed", type=Path, metavar="FILE", help="JSON that `python -m loadtest fleet-model --out FILE` wrote")
-    parser.add_argument("--seed", type=int, default=USUAL.seed, help="the same seed gives the same run (default %(default)s)")
-    parser.add_argument("--json", action="store_true", help="JSON instead of a table")
+    parser.add_argument("--agents", type=int, default=USUAL.agents, help=f"number of agents, up to {AGENTS_MAX:,}")
+    parser.add_argument("--users", type=int, default=USUAL.users, help=f"concurrent users, up to {USERS_MAX:,}")
+    parser.add_argument("--think", type=float, default=USUAL.think_s, metavar="S", help="seconds between a user's requests")
+    parser.add_argument("--seconds", type=float, default=USUAL.seconds, help="simulated seconds")
+    parser.add_argument(
+        "--scenario", default=",".join(SCENARIOS), help="comma-separated failures, each injected a third of the way into a run"
+    )
+    parser.add_argument("--share", type=float, default=USUAL.share, help="fraction of agents that fail in the `agents` scenario")
+    parser.add_argument(
+        "--assumed", type=Path, metavar="FILE", help="model parameters written by `python -m loadtest fleet-model --out FILE`"
+    )
+    parser.add_argument("--seed", type=int, default=USUAL.seed, help="random seed")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:

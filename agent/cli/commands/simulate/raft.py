@@ -29,14 +29,16 @@ class Result(Struct, frozen=True):
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--seed", type=int, default=1, help="the first; the same seed gives the same run (default %(default)s)")
-    parser.add_argument("--seeds", type=int, default=100, help="schedules (default %(default)s)")
-    parser.add_argument("--seconds", type=float, default=2.0, help="of misfortunes in each, simulated (default %(default)s)")
-    parser.add_argument("--voters", type=int, default=0, help="0: 3 or 5, as the seed has it")
-    parser.add_argument("--feature", action="append", choices=FEATURES, default=[], help="these misfortunes only, not a random choice")
-    parser.add_argument("--processes", type=int, default=1, help="at once (default %(default)s)")
-    parser.add_argument("--failover", action="store_true", help="instead: from a leader's crash to the next command, default timings")
-    parser.add_argument("--json", action="store_true", help="one JSON document instead of a table")
+    parser.add_argument("--seed", type=int, default=1, help="first random seed")
+    parser.add_argument("--seeds", type=int, default=100, help="number of fault schedules")
+    parser.add_argument("--seconds", type=float, default=2.0, help="simulated seconds of faults per schedule")
+    parser.add_argument("--voters", type=int, default=0, help="number of voters (default: 3 or 5, chosen by the seed)")
+    parser.add_argument(
+        "--feature", action="append", choices=FEATURES, default=[], help="inject only this fault; repeatable (default: a random selection)"
+    )
+    parser.add_argument("--processes", type=int, default=1, help="number of parallel processes")
+    parser.add_argument("--failover", action="store_true", help="instead, measure the time from a leader crash to the next commit")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -54,7 +56,7 @@ def run(args: argparse.Namespace) -> int:
     else:
         _print_table([result.report for result in results if result.report], sum(result.cpu_s for result in results), len(failures))
     for result in failures[:3]:
-        print(f"\nseed {result.seed} breaks a promise: pilotfish simulate raft --seed {result.seed} --seeds 1", file=sys.stderr)
+        print(f"\nseed {result.seed} violates an invariant: pilotfish simulate raft --seed {result.seed} --seeds 1", file=sys.stderr)
         print(result.failure, file=sys.stderr)
     return 1 if failures else 0
 
@@ -87,23 +89,23 @@ def _print_table(reports: list[Report], cpu_s: float, failed: int) -> None:
         print(f"{title:<44}{value:>20}")
 
     row("schedules", len(reports) + failed)
-    row("  in which a promise was broken", failed)
+    row("  with an invariant violation", failed)
     if not reports:
         return
     healed = sorted(report.healed_s for report in reports)
     row("simulated time, minutes", f"{sum(report.simulated_s for report in reports) / 60:.1f}")
     row("events", sum(report.events for report in reports))
-    row("entries checked against those of others", sum(report.checks for report in reports))
+    row("entries compared across replicas", sum(report.checks for report in reports))
     row("entries committed", sum(report.committed for report in reports))
     row("terms with a leader", sum(report.terms for report in reports))
     row("crashes", sum(report.crashes for report in reports))
-    row("snapshots taken over from another", sum(report.snapshots_installed for report in reports))
-    row("operations of clients", sum(report.operations for report in reports))
-    row("  whose outcome nobody was told", sum(report.unknown for report in reports))
+    row("snapshots installed", sum(report.snapshots_installed for report in reports))
+    row("client operations", sum(report.operations for report in reports))
+    row("  with unknown outcome", sum(report.unknown for report in reports))
     row("  and reads of bounded staleness", sum(report.stale_reads for report in reports))
-    row("all well after the last: p50 / max s", f"{healed[len(healed) // 2]:.2f} / {healed[-1]:.2f}")
+    row("recovery time: p50 / max s", f"{healed[len(healed) // 2]:.2f} / {healed[-1]:.2f}")
     row("CPU of the simulation, s", f"{cpu_s:.1f}")
-    row("  for a schedule, ms", f"{cpu_s / (len(reports) + failed) * 1000:.0f}")
+    row("  per schedule, ms", f"{cpu_s / (len(reports) + failed) * 1000:.0f}")
     counts: Counter[str] = Counter()
     for report in reports:
         counts.update(report.misfortunes)

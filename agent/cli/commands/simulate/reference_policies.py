@@ -215,5 +215,5 @@ def make(name: str, capacity: int) -> ReplayPolicy:
     if name == "gdsf":
         return Gdsf(capacity)
     if name not in OFFERED:
-        raise ValueError(f"no eviction policy {name!r}; there are {', '.join(NAMES)}")
+        raise ValueError(f"unknown eviction policy {name!r}; expected one of {', '.join(NAMES)}")
     return make_policy(name, capacity)

@@ -9,11 +9,11 @@ from agent.sim.consensus.hierarchy_run import ACROSS, INSIDE, HierarchyPlan, Hie
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--seed", type=int, default=1, help="the first; the same seed gives the same run (default %(default)s)")
-    parser.add_argument("--seeds", type=int, default=50, help="schedules (default %(default)s)")
-    parser.add_argument("--seconds", type=float, default=7.0, help="of misfortunes in each, simulated (default %(default)s)")
-    parser.add_argument("--regions", type=int, choices=(1, 2, 3, 4, 5), default=3)
-    parser.add_argument("--feature", action="append", choices=(*INSIDE, *ACROSS), default=[], help="these misfortunes only")
+    parser.add_argument("--seed", type=int, default=1, help="first random seed")
+    parser.add_argument("--seeds", type=int, default=50, help="number of fault schedules")
+    parser.add_argument("--seconds", type=float, default=7.0, help="simulated seconds of faults per schedule")
+    parser.add_argument("--regions", type=int, choices=(1, 2, 3, 4, 5), default=3, help="number of regions")
+    parser.add_argument("--feature", action="append", choices=(*INSIDE, *ACROSS), default=[], help="inject only this fault; repeatable")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -28,7 +28,7 @@ def run(args: argparse.Namespace) -> int:
             reports.append(simulate_hierarchy(plan))
         except Exception as error:
             failed += 1
-            print(f"seed {seed} breaks a promise: pilotfish simulate regions --seed {seed} --seeds 1", file=sys.stderr)
+            print(f"seed {seed} violates an invariant: pilotfish simulate regions --seed {seed} --seeds 1", file=sys.stderr)
             print("\n".join((f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ()))), file=sys.stderr)
         if seed % 50 == 0:
             gc.collect()
@@ -40,16 +40,16 @@ def run(args: argparse.Namespace) -> int:
 def _print_table(reports: list[HierarchyReport], failed: int, cpu_s: float) -> None:
     rows: list[tuple[str, object]] = [
         ("schedules", len(reports) + failed),
-        ("  in which a promise was broken", failed),
+        ("  with an invariant violation", failed),
         ("events", sum(report.events for report in reports)),
         ("global entries committed", sum(report.global_committed for report in reports)),
         ("global terms with a leader", sum(report.global_terms for report in reports)),
-        ("times that a node began to act for its region", sum(report.acting_changes for report in reports)),
-        ("global snapshots taken over from another region", sum(report.global_snapshots for report in reports)),
-        ("global operations of clients", sum(report.global_operations for report in reports)),
-        ("local operations of clients", sum(report.local_operations for report in reports)),
+        ("changes of region representative", sum(report.acting_changes for report in reports)),
+        ("global snapshots installed", sum(report.global_snapshots for report in reports)),
+        ("global client operations", sum(report.global_operations for report in reports)),
+        ("local client operations", sum(report.local_operations for report in reports)),
         ("global reads of bounded staleness", sum(report.stale_reads for report in reports)),
-        ("all well after the last misfortune, most s", f"{max((report.healed_s for report in reports), default=0.0):.1f}"),
+        ("recovery time after the last fault, max s", f"{max((report.healed_s for report in reports), default=0.0):.1f}"),
         ("CPU of the simulation, s", f"{cpu_s:.1f}"),
     ]
     for title, value in rows:

@@ -24,26 +24,26 @@ REPLICAS_MAX: Final = 1_000
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_trace(parser)
-    parser.add_argument("--hpa", default="0.5,0.6,0.7", help="the HPA's targets for cpu (default %(default)s)")
-    parser.add_argument("--ours", default="0.7,0.75", help="ours (default %(default)s)")
-    parser.add_argument("--start-up", type=float, default=60.0, metavar="S", help="of a replica (default %(default)s s)")
-    parser.add_argument("--capacity", type=float, default=50.0, help="requests a second that a replica can do (default %(default)s)")
+    parser.add_argument("--hpa", default="0.5,0.6,0.7", help="comma-separated CPU utilization targets for the HPA")
+    parser.add_argument("--ours", default="0.7,0.75", help="comma-separated CPU utilization targets for Pilotfish")
+    parser.add_argument("--start-up", type=float, default=60.0, metavar="S", help="replica startup time in seconds")
+    parser.add_argument("--capacity", type=float, default=50.0, help="requests per second that one replica can serve")
 
 
 def add_forecast_arguments(parser: argparse.ArgumentParser) -> None:
     _add_trace(parser)
-    parser.add_argument("--minutes", default="3,5,10,15", help="how far ahead (default %(default)s)")
+    parser.add_argument("--minutes", default="3,5,10,15", help="comma-separated forecast horizons in minutes")
     parser.add_argument("--quantile", type=float, default=0.5, help="the quantile for --learned (default %(default)s)")
 
 
 def _add_trace(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("trace", help=f"a CSV file of 'time,requests' by the minute, .gz too; or one that is made: {', '.join(MADE)}")
+    parser.add_argument("trace", help=f"CSV of per-minute 'time,requests', optionally gzipped, or a synthetic trace: {', '.join(MADE)}")
     series_options.add_arguments(parser)
-    parser.add_argument("--from", dest="first", metavar="DATE", help="first day that is judged; days before it are learnt from")
-    parser.add_argument("--to", dest="last", metavar="DATE", help="last day that is judged")
+    parser.add_argument("--from", dest="first", metavar="DATE", help="first day to evaluate; earlier days are used for training")
+    parser.add_argument("--to", dest="last", metavar="DATE", help="last day to evaluate")
     parser.add_argument("--learned", action="store_true", help="train and use the LightGBM forecast (needs the ml extra)")
-    parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run (default %(default)s)")
-    parser.add_argument("--json", action="store_true", help="JSON instead of a table")
+    parser.add_argument("--seed", type=int, default=1, help="random seed")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(args: argparse.Namespace) -> int:
@@ -59,7 +59,7 @@ def run(args: argparse.Namespace) -> int:
         first = trace.day(args.first) if args.first else min(WARM_DAYS * DAY, len(trace.requests) // 2)
         last = min(trace.day(args.last) + DAY, len(trace.requests)) if args.last else len(trace.requests)
         if first >= last:
-            raise ValueError(f"found --from {trace.date(first)} and --to {trace.date(last)}, expected a day at least")
+            raise ValueError(f"found --from {trace.date(first)} and --to {trace.date(last)}, expected at least one day")
         if args.protocol == "forecast":
             return _forecast(args, trace, range(first, last))
         return _scaling(args, trace, range(first, last))
@@ -155,8 +155,8 @@ def _forecast(args: argparse.Namespace, trace: Trace, judged: range) -> int:
         )
         print(f"| {' | '.join(cells)} |")
     print(
-        f"\nThe next day's busiest minutes by the hour, planned at midnight ({day.hours} hours): WAPE {day.wape:.1%}, of yesterday's",
+        f"\nDay-ahead forecast of hourly peaks, made at midnight ({day.hours} hours): WAPE {day.wape:.1%}, previous-day baseline",
         end="",
     )
-    print(f" {day.naive:.1%}; {day.inside:.1%} within the bands that are to hold 80 %; the upper is {day.width:.1f} × the lower.")
+    print(f" {day.naive:.1%}; {day.inside:.1%} within the 80 % interval, whose upper bound is {day.width:.1f} × the lower.")
     return 0

@@ -11,19 +11,19 @@ FAR = (0.0, 1.0)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run (default %(default)s)")
-    parser.add_argument("--reads", type=int, default=30_000, help="in each run (default %(default)s)")
-    parser.add_argument("--users", type=int, default=3_000, help="(default %(default)s)")
-    parser.add_argument("--room", type=int, default=1_500, help="objects in the agent's memory (default %(default)s)")
-    parser.add_argument("--likely", type=float, default=AheadConfig().likely, help="objects.ahead.likely (default %(default)s)")
+    parser.add_argument("--seed", type=int, default=1, help="random seed")
+    parser.add_argument("--reads", type=int, default=30_000, help="reads per run")
+    parser.add_argument("--users", type=int, default=3_000, help="number of users")
+    parser.add_argument("--room", type=int, default=1_500, help="L1 capacity in objects")
+    parser.add_argument(
+        "--likely", type=float, default=AheadConfig().likely, help="minimum probability for a prefetch (objects.ahead.likely)"
+    )
 
 
 def run(args: argparse.Namespace) -> int:
     config = AheadConfig()
     price = Price(config.fetch_price * 1e3, config.mib_price * 1e3)
-    print(
-        "| a page reads each of its objects with | the tier answers in | L1 misses removed | waiting removed | precision | wasted | reads |"
-    )
+    print("| read probability | tier latency | L1 misses removed | waiting removed | precision | wasted | reads |")
     print("|---|---|---|---|---|---|---|")
     for certain in CERTAIN:
         for far in FAR:
@@ -32,8 +32,8 @@ def run(args: argparse.Namespace) -> int:
             base = Sessions(world, args.seed, None, budgets[0], 0.0).run(args.reads)
             found = Sessions(world, args.seed, price, budgets[1], args.likely).run(args.reads)
             print(f"| {certain:.0%} | {world.far_ms if far else world.near_ms:g} ms | {' | '.join(_cells(base, found))} |", flush=True)
-    print("\nPrecision: of what was fetched ahead, what was read in time or while it was on its way. Wasted: octets fetched in")
-    print("vain, beside those that misses transfer without fetching ahead. Reads: of the tier, beside those without.")
+    print("\nPrecision: share of prefetched objects read in time or while in flight. Wasted: unused prefetched bytes,")
+    print("relative to the bytes fetched without prefetching. Reads: tier reads, relative to those without prefetching.")
     return 0
 
 

@@ -39,7 +39,7 @@ class Fleet:
                 if isinstance(answer, View) and answer.myself == id_:
                     views[id_] = answer
                 else:
-                    errors[id_] = f"another node answers there: {answer.myself}" if isinstance(answer, View) else str(answer)
+                    errors[id_] = f"a different node is at this address: {answer.myself}" if isinstance(answer, View) else str(answer)
         now = Topology(views)
         self.topology = Topology(views, now.heirs_since(self.topology))
         self.errors = {id_: errors.get(id_, "not asked") for id_ in self.topology.members if id_ not in views}
@@ -60,7 +60,7 @@ class Fleet:
         found = await _all(self._view(seed) for seed in self._seeds)
         views = {answer.myself: answer for answer in found if isinstance(answer, View)}
         if not views:
-            raise NotReached("; ".join(str(answer) for answer in found) or "no node is named")
+            raise NotReached("; ".join(str(answer) for answer in found) or "no nodes were specified")
         return views
 
     async def _view(self, address: str) -> View | Exception:

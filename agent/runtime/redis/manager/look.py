@@ -55,7 +55,7 @@ async def mode_of(seeds: Sequence[str], access: Access) -> str:
             errors.append(str(error))
         finally:
             await node.close()
-    raise NotReached("; ".join(errors) or "no node is named")
+    raise NotReached("; ".join(errors) or "no nodes were specified")
 
 
 async def at_cluster(
@@ -128,9 +128,9 @@ def _of_servers(samples: Mapping[str, Sample], named: Sequence[str], bounds: Bou
     found = [finding for sample in samples.values() for finding in of_node(sample, bounds)]
     for sample in samples.values():
         if sample.error:
-            advice = "look whether it runs, and whether this machine reaches it"
+            advice = "check that it is running and reachable from this machine"
             severity = CRITICAL if sample.address in named else WARNING
-            found.append(Finding(severity, "node_unreachable", sample.address, sample.error, "an answer", advice))
+            found.append(Finding(severity, "node_unreachable", sample.address, sample.error, "a response", advice))
     return found
 
 
@@ -141,7 +141,7 @@ async def _sentinel(address: str, access: Access, name: str) -> tuple[str, Senti
         if not name:
             watched = [_pairs(one).get("name", "") for one in await node.ask("SENTINEL", "MASTERS")]
             if len(watched) != 1:
-                return "", SentinelView(address, f"watches {', '.join(watched) or 'nothing'}: say which is meant"), []
+                return "", SentinelView(address, f"monitors {', '.join(watched) or 'nothing'}: select a primary with --master"), []
             name = watched[0]
         primary = _pairs(await node.ask("SENTINEL", "MASTER", name))
         replicas = [_pairs(one) for one in await node.ask("SENTINEL", "REPLICAS", name)]

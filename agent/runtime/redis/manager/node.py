@@ -116,7 +116,7 @@ class Node:
                         answers.extend(await self._chunk(commands[at : at + CHUNK]))
             except TimeoutError as error:
                 await self.close()
-                raise NodeError(self.address, f"no answer within {timeout_s or self._access.timeout_s:g} s") from error
+                raise NodeError(self.address, f"no response within {timeout_s or self._access.timeout_s:g} s") from error
             except (OSError, RedisError) as error:
                 await self.close()
                 raise NodeError(self.address, str(error) or type(error).__name__) from error

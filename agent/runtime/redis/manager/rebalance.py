@@ -80,7 +80,7 @@ class Rebalance:
         left = list(moves)
         while left:
             if self._stop:
-                stopped = f"stopped after {len(moves) - len(left)} of {len(moves)} slots; the rest stay where they are"
+                stopped = f"stopped after {len(moves) - len(left)} of {len(moves)} slots; the rest were not moved"
                 break
             try:
                 await self._alone()
@@ -136,7 +136,7 @@ class Rebalance:
         except Unmovable as error:
             return str(error)
         if why:
-            raise NodeError("cluster", f"{len(moves)} slots stay where they are: {why}")
+            raise NodeError("cluster", f"{len(moves)} slots were not moved: {why}")
         self._heirs[moves[0].target] = self.fleet.topology.owners[moves[0].slot]
         return ""
 
@@ -154,13 +154,13 @@ class Rebalance:
         except Full as error:
             raise Full(f"{error}; {await self._leave(move.slot, owner, target)}") from error
         except (NodeError, Refused, Changed) as error:
-            self.trouble(f"slot {move.slot}: {error}; waits until it can go on")
+            self.trouble(f"slot {move.slot}: {error}; waiting to retry")
             why = await self.repairer.recover(move.slot, target, self.patience_s)
             self.mover.figures.recovered += 1
             now = self.fleet.topology.owners[move.slot]
             if not why and now != target:
                 self._heirs[move.target] = now
-            if why.startswith("given up"):
+            if why.startswith("aborted"):
                 raise NodeError("cluster", f"slot {move.slot}: {error}; {why}") from error
             return why
 
@@ -170,10 +170,10 @@ class Rebalance:
             if (await self.fleet.counts([slot]))[slot].get(target) == 0:
                 for id_ in (owner, target):
                     await self.fleet.node(id_).ask("CLUSTER", "SETSLOT", slot, "STABLE")
-                return f"slot {slot} stays where it is"
+                return f"slot {slot} was not moved"
         except (NodeError, Refused) as error:
             return f"slot {slot} is left open: {error}"
-        return f"slot {slot} is left open, half of it there: make room, and `pilotfish redis check --fix` goes on"
+        return f"slot {slot} is left open, partly migrated: free memory, then run `pilotfish redis check --fix`"
 
     async def _settle(self) -> str:
         """Every node knows the new map. Empty, or what is left."""

@@ -52,7 +52,7 @@ class Repairer:
                 (errors if error else done).append(Repaired(repair, error))
             if len(done) == before:
                 return done + errors
-        return done + [Repaired(repair, "still needed after it was done") for repair in await self.needed()]
+        return done + [Repaired(repair, "the problem persists after the repair") for repair in await self.needed()]
 
     async def needed(self) -> list[Repair]:
         """What there is to repair, once nodes had time to agree by themselves. Raises NotReached."""
@@ -86,7 +86,7 @@ class Repairer:
                 why = str(error)
                 refused = refused + 1 if isinstance(error, Refused | Full) else 0
             await asyncio.sleep(LOOK_S)
-        return f"given up: {why}"
+        return f"aborted: {why}"
 
     async def _try(self, repair: Repair) -> str:
         if repair.kind == STUCK:

@@ -48,8 +48,8 @@ async def see_that_alone(fleet: Fleet) -> None:
             if match and match.group(2).startswith(PREFIX) and match.group(2) != own:
                 at, name, age = match.groups()
                 raise Held(
-                    f"{name.removeprefix(PREFIX)} changes this cluster since {age} s (seen on {fleet.topology.name(id_)});"
-                    f" if that is gone: CLIENT KILL ADDR {at} there"
+                    f"{name.removeprefix(PREFIX)} has been modifying this cluster for {age} s (seen on {fleet.topology.name(id_)}); "
+                    f"if that process is gone, run CLIENT KILL ADDR {at} on that node"
                 )
     if not asked:
-        raise NodeError("cluster", "no primary lists its clients: whether another manager is at work cannot be seen")
+        raise NodeError("cluster", "cannot check for another running manager: CLIENT LIST failed on every primary")

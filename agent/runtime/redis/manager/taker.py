@@ -62,7 +62,7 @@ class Taker:
                 topology = await self.fleet.refresh()
                 heir = topology.successor(target)
                 if heir is None:
-                    raise Changed(f"{topology.name(target)} has failed, and nobody took over yet")
+                    raise Changed(f"{topology.name(target)} has failed and no replica has taken over yet")
                 left = [move for move in moves if topology.owners[move.slot] != heir.id]
                 if not left:
                     self.mover.figures.slots += len(moves)
@@ -73,11 +73,11 @@ class Taker:
                 continue
             except (NodeError, NotReached, Refused, Changed) as error:
                 if not why:
-                    self.trouble(f"{len(moves)} slots: {error}; waits until it can go on")
+                    self.trouble(f"{len(moves)} slots: {error}; waiting to retry")
                 why = str(error)
                 refused = refused + 1 if isinstance(error, Refused) else 0
             await asyncio.sleep(RETRY_S)
-        return f"given up: {why}"
+        return f"aborted: {why}"
 
     async def _import(self, moves: list[Move], owner: str, heir: str) -> None:
         """Raises NodeError, Refused, Changed, Full, Unmovable."""
@@ -105,7 +105,7 @@ class Taker:
         """Raises NodeError, Changed."""
         while True:
             found = await target.ask("CLUSTER", "MIGRATION", "STATUS", "ID", task)
-            told = _names(found[0]) if found else {"state": "unknown", "last_error": "it was started again"}
+            told = _names(found[0]) if found else {"state": "unknown", "last_error": "the node restarted"}
             if told["state"] == "completed":
                 return
             if told["state"] in ("failed", "canceled", "unknown"):
@@ -126,4 +126,4 @@ async def _see_room(target: Node, octets: int) -> None:
     memory = parse_info(await target.text("INFO", "memory"))
     most, used = int(memory.get("maxmemory", 0)), int(memory.get("used_memory", 0))
     if most and used + octets > most and memory.get("maxmemory_policy") == "noeviction":
-        raise Full(f"{target.address} has no memory for it: {used} of {most} bytes are used, some {octets} were to come")
+        raise Full(f"{target.address} has too little memory: {used} of {most} bytes are used, and the import needs about {octets}")

@@ -1,0 +1,82 @@
+"""`--help` output: commands grouped by task, examples and option defaults."""
+
+import argparse
+from collections.abc import Mapping
+
+# Task -> command -> example arguments. A command that is missing here is listed under "Other".
+GROUPS = {
+    "Run": {
+        "up": "--fleet",
+        "demo": "--for 30s",
+        "agent": "--config pilotfish.yaml",
+        "coordinator": "--config config/coordinator.yaml",
+    },
+    "Configure and extend": {
+        "check": "--config pilotfish.yaml",
+        "config": "schema",
+        "plugin": "new rate-card",
+    },
+    "Monitor and troubleshoot": {
+        "status": "--once",
+        "why": "http://app/personas/zoe",
+        "doctor": "--bundle support.tar.gz",
+        "insights": "--json",
+        "analyze": "anomalies latency.csv",
+        "monitoring": "dashboards --out grafana/",
+        "audit": "show --limit 50",
+    },
+    "Operate a fleet": {
+        "fleet": "agents",
+        "cluster": "members",
+        "consensus": "status",
+        "rollout": "start web web-v2 --steps 10%,50%,100%",
+        "scaling": "set web max_replicas=20",
+        "shards": "show rooms",
+    },
+    "Manage data": {
+        "objects": "put personas zoe @zoe.json --ttl 5m",
+        "documents": "get personas zoe",
+        "database": "status --config pilotfish.yaml",
+        "redis": "check --nodes 127.0.0.1:6379",
+        "wal": "verify /var/lib/pilotfish/main/wal",
+    },
+    "Deploy on Kubernetes": {
+        "injector": "--patch deployment.yaml",
+        "certificate": "--namespace pilotfish",
+        "pod": "await --timeout 30s",
+    },
+    "Simulate and test": {
+        "simulate": "swim --nodes 100 --scenario crash",
+        "cache-sim": "keys.txt --size 1000,10000",
+        "maelstrom": "run --workload lin-kv --partition",
+    },
+}
+EXAMPLES = {name: f"pilotfish {name} {arguments}" for group in GROUPS.values() for name, arguments in group.items()}
+
+
+def overview(summaries: Mapping[str, str]) -> str:
+    """The top-level help for the given commands."""
+    lines = ["usage: pilotfish COMMAND [options]"]
+    for title in (*GROUPS, "Other"):
+        names = GROUPS.get(title) or [name for name in summaries if name not in EXAMPLES]
+        lines += ["", f"{title}:", *(f"  {name:<12} {summaries[name]}" for name in names if name in summaries)]
+    return "\n".join([*lines, "", "Run `pilotfish COMMAND --help` for options and an example."])
+
+
+class Formatter(argparse.RawDescriptionHelpFormatter):
+    """Appends an option's default, unless it is empty or the help text already states it."""
+
+    def _get_help_string(self, action: argparse.Action) -> str:
+        text, default = action.help or "", action.default
+        if not default or action.nargs == 0 or "default" in text:
+            return text
+        shown = ",".join(map(str, default)) if isinstance(default, (list, tuple)) else str(default)
+        return f"{text} (default: {shown.replace('%', '%%')})"
+
+
+class Parser(argparse.ArgumentParser):
+    """Uses `Formatter`. Subcommands inherit their parent's class but not its formatter, hence the subclass."""
+
+    def format_help(self) -> str:
+        self.formatter_class = Formatter
+        return super().format_help()
