@@ -27,7 +27,7 @@ def status(found: dict[str, Any]) -> RenderableType:
     lines = [
         ("agent", f"{found['name']}: {found['state']}, {found['role']}" + ("" if found["durable"] else ", in memory")),
         ("group", f"{found['group']} {found['group_id']}".strip()),
-        ("leader", found["leader_name"] or "nobody"),
+        ("leader", found["leader_name"] or "none"),
         ("term, mode", f"{found['term']}, {found['mode']} (epoch {found['epoch']})"),
         ("committed, applied", f"{found['commit']}, {found['applied']}"),
         ("log, snapshot", f"{size(found['log_bytes'])}, {size(found['snapshot_bytes'])} up to {found['snapshot_index']}"),
@@ -100,7 +100,7 @@ def mode(found: dict[str, Any]) -> RenderableType:
         ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', a switch is under way' if found['switching'] else ''}"),
         ("epoch", f"{found['epoch']}, after index {found['since_index']}, since {since}"),
         ("reason", found["why"]),
-        ("election", f"{found['election_ms']} ms, set through the log" if found["election_ms"] else ""),
+        ("election", f"{found['election_ms']} ms, by the log" if found["election_ms"] else ""),
         ("configured", found["configured"]),
     ]
     if found["blank"]:
@@ -132,7 +132,7 @@ def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
         ("model recommends", advised),
         ("rules recommend", f"{rules['wish']}: {rules['why']}" if rules["wish"] else "nothing yet"),
         (
-            "figures",
+            "metrics",
             (
                 f"{figures['commands_s']:.1f} commands/s, {figures['conflicts']:.1%} in conflict, round trip "
                 f"{figures['rtt_s'] * 1000:.1f} ms, {figures['loss']:.2%} lost, {figures['wrong']} invalid messages"
@@ -149,7 +149,7 @@ def ordered_mode(found: dict[str, Any]) -> str:
             f"{consent['mode']} is requested by {consent['voters']} voters, {consent['needed']} required: repeat the command on the "
             "other voters"
         )
-    return f"{found['mode']}: started; run `pilotfish consensus mode` to see progress"
+    return f"{found['mode']}: begun; run `pilotfish consensus mode` to see progress"
 
 
 def members(rows: list[dict[str, Any]]) -> RenderableType:

@@ -51,7 +51,7 @@ def _show(args: argparse.Namespace) -> int:
     page = coordinator_client.client(args).get(f"/v1/audit?limit={args.limit}{after}")
 
     def shown() -> RenderableType:
-        table = text.columns("number", "at", "who", "action", "subject", "before", "after", "reason", right=("number",))
+        table = text.columns("number", "time", "actor", "action", "subject", "before", "after", "reason", right=("number",))
         for row in page["records"]:
             at = datetime.fromtimestamp(row["at"]).isoformat(" ", "seconds")
             cells = [row["actor"], row["action"], row["subject"], _short(row["before"]), _short(row["after"]), row["reason"]]
@@ -90,7 +90,7 @@ def _verify(args: argparse.Namespace) -> int:
         head, live = _live(coordinator_client.client(args), number)
         if head["archived"] > number:
             if args.files:
-                faults.append(missing(number + 1, head["archived"], " from the given files"))
+                faults.append(missing(number + 1, head["archived"], " from the files that were given"))
             number, tip = head["archived"], head["archived_hash"]
             hashes.add(tip)
         found = list(live)

@@ -69,7 +69,7 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
         page = coordinator.get(f"/v1/agents?after={quote(page[-1]['id'], safe='')}")
 
     def shown() -> RenderableType:
-        table = text.columns("agent", "state", "region", "zone", "silent", "admin", "version", right=("silent",))
+        table = text.columns("agent", "state", "region", "zone", "last report", "admin", "version", right=("last report",))
         for row in rows:
             state = "draining" if row["draining"] and row["state"] == "alive" else row["state"]
             table.add_row(

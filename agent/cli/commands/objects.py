@@ -85,7 +85,7 @@ def _status(api: Admin, args: argparse.Namespace) -> int:
 def _table(found: dict[str, Any]) -> Table:
     title = f"{found['entries']} objects, {found['used_bytes']:,} of {found['size_bytes']:,} B ({found['policy']})"
     for tier in found["tiers"]:
-        state = "well" if tier["available"] and tier["writable"] else "read-only" if tier["available"] else "AWAY"
+        state = "healthy" if tier["available"] and tier["writable"] else "read-only" if tier["available"] else "UNAVAILABLE"
         waits = f", {tier['queued']} writes queued, the oldest for {tier['oldest_queued_s']:g} s" if tier["queued"] else ""
         title += f"\n{tier['name']}: {state}{waits}"
     table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")

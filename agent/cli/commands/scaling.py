@@ -66,7 +66,7 @@ def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
 def _all(found: list[dict[str, Any]]) -> RenderableType:
     if not found:
         return Text("no service is autoscaled: start with `pilotfish scaling set SERVICE max_replicas=10`")
-    table = text.columns("service", "replicas", "recommended", "load", "prepared for", "acts", "price per hour")
+    table = text.columns("service", "replicas", "recommended", "load", "prepared for", "enabled", "price per hour")
     for row in found:
         figures = (row["current"], row["replicas"], _number(row["load"]), _number(row["load_ahead"]))
         table.add_row(
@@ -76,10 +76,10 @@ def _all(found: list[dict[str, Any]]) -> RenderableType:
 
 
 def _one(row: dict[str, Any]) -> RenderableType:
-    trouble = f"trouble: {text.plain(row['trouble'])}" if row["trouble"] else ""
+    trouble = f"error: {text.plain(row['trouble'])}" if row["trouble"] else ""
     if not row["at"]:
         return Text(trouble or f"{text.plain(row['service'])}: no decision yet")
-    lines = [f"{row['service']}: {row['current']} replicas, {row['replicas']} recommended ({'acts' if row['apply'] else 'dry run'})"]
+    lines = [f"{row['service']}: {row['current']} replicas, {row['replicas']} recommended ({'enabled' if row['apply'] else 'dry run'})"]
     lines += [f"  {reason}" for reason in row["reasons"]]
     if row["pools"]:
         lines.append(

@@ -87,7 +87,7 @@ def _sets(found: dict[str, Any]) -> RenderableType:
 
 
 def _key(found: dict[str, Any]) -> RenderableType:
-    return Text(f"slot {found['key']['slot']}: {', '.join(map(text.plain, found['key']['owners'])) or 'nobody'}")
+    return Text(f"slot {found['key']['slot']}: {', '.join(map(text.plain, found['key']['owners'])) or 'none'}")
 
 
 def _set(found: dict[str, Any]) -> RenderableType:
@@ -99,7 +99,7 @@ def _set(found: dict[str, Any]) -> RenderableType:
     slices = text.columns("slots", "owner", "moving to", "generation", "load")
     hot = sorted(found["slices"], key=lambda one: (not one["to"], -one["load"]))[:ROWS_MAX]
     for one in sorted(hot, key=lambda one: int(one["start"])):
-        names = (text.plain(", ".join(one["owners"]) or "nobody"), text.plain(", ".join(one["to"])))
+        names = (text.plain(", ".join(one["owners"]) or "none"), text.plain(", ".join(one["to"])))
         slices.add_row(f"{one['start']}-{one['end'] - 1}", *names, str(one["generation"]), f"{one['load']:.2%}")
     head = f"{found['name']}: {found['mode']}, version {found['version']}, the hottest owner has {found['imbalance']:.2f} times the mean"
     left = len(found["slices"]) - len(hot)
@@ -127,7 +127,7 @@ def _moves(found: dict[str, Any]) -> RenderableType:
     if found["moves"]:
         table = text.columns("slots", "from", "to", "load", "why")
         for move in found["moves"][:ROWS_MAX]:
-            names = (text.plain(", ".join(move["before"]) or "nobody"), text.plain(", ".join(move["after"])))
+            names = (text.plain(", ".join(move["before"]) or "none"), text.plain(", ".join(move["after"])))
             table.add_row(f"{move['start']}-{move['end'] - 1}", *names, f"{move['load']:.2%}", text.plain(move["why"]))
         parts.append(table)
     if len(found["moves"]) > ROWS_MAX:

@@ -136,7 +136,7 @@ def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
             str(row["classes"].get("5xx", 0)),
         )
     endpoints = Table()
-    for name in (*(["instance"] if names else []), "endpoint", "condition", "breaker", "EWMA ms", "in flight", "tries", "failed"):
+    for name in (*(["instance"] if names else []), "endpoint", "condition", "breaker", "EWMA ms", "in flight", "attempts", "failed"):
         endpoints.add_column(name, justify="left" if name in ("instance", "endpoint", "condition", "breaker") else "right")
     for cluster in snapshot["clusters"]:
         for row in cluster["endpoints"]:

@@ -201,7 +201,7 @@ def test_replicas_that_cannot_be_read_are_left_alone_and_said(stage: Stage) -> N
     assert ask(stage.head, "PUT", "/v1/scaling/lost", {"max_replicas": 3, "kubernetes": {"namespace": "shop", "name": "lost"}})[0] == 200
     told = wait_until(lambda: ask(stage.head, "GET", "/v1/scaling/lost")[1]["trouble"], "the trouble to be told", WAIT_S)
     assert "404" in told and "deployments/lost/scale" in told
-    assert "trouble: GET" in stage.command("show", "lost").stdout
+    assert "error: GET" in stage.command("show", "lost").stdout
     assert stage.command("remove", "lost").returncode == 0
 
 

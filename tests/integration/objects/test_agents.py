@@ -164,7 +164,7 @@ def test_the_command_line(agents: list[ObjectAgent], capfd: pytest.CaptureFixtur
     value, known = pilotfish("get", "through", "a/b c")
     assert value == "value" and known.startswith("cache l1, age 0, ")
     table = pilotfish("status")[0]
-    assert "through" in table and "l2: well" in table
+    assert "through" in table and "l2: healthy" in table
     assert json.loads(pilotfish("status", "--json")[0])["entries"] > 0
     assert "purged; 1 " in pilotfish("purge", "through", "--tag", "cli")[0]
     pilotfish("delete", "through", "a/b c")
