@@ -61,6 +61,8 @@ class AccessLog(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A file, or ``-`` for standard output. Empty: no access log."""
     sample: Share = 1.0
     """Share of requests that are logged; errors (5xx or made by the agent) are always logged."""
+    query: bool = False
+    """Log query values. By default they are masked, because they often hold tokens."""
     queue_max: Positive = 10_000
     """Lines that may wait to be written; more are dropped and counted."""
 

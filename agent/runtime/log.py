@@ -10,6 +10,8 @@ import sys
 import time
 from typing import Any, Final
 
+from agent.runtime.redaction import redact_values
+
 LEVELS: Final = {"debug": 0, "info": 1, "warning": 2, "error": 3}
 REPEATS_PER_S: Final = 20
 """Lines of one event in a second; more are counted and said once."""
@@ -47,6 +49,7 @@ class Logger:
             return
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now)) + f".{int(now % 1 * 1000):03d}Z"
         try:
+            details = {key: redact_values(value) for key, value in details.items()}
             if self.form == "json":
                 line = json.dumps({"ts": stamp, "level": level, "event": event, **details}, default=str)
             else:

@@ -16,6 +16,7 @@ from agent.proxy.config import AccessLog
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry import counters
+from agent.runtime.redaction import redact, redact_query
 
 _REOPEN = "reopen"
 _STOP = "stop"
@@ -136,7 +137,7 @@ class AccessLogger:
                 lines += 1
                 if file is None:
                     file = sys.stdout if self.config.path == "-" else _opened(self.config.path)
-                file.write(json.dumps(row) + "\n")
+                file.write(json.dumps(self._redacted(row)) + "\n")
                 if self._queue.empty() or lines >= LINES:
                     file.flush()
                     self.written += lines
@@ -146,6 +147,12 @@ class AccessLogger:
                 lines = 0
                 self.last_error = str(error)
                 file = None
+
+    def _redacted(self, row: dict[str, Any]) -> dict[str, Any]:
+        if "target" in row and not self.config.query:
+            row["target"] = redact_query(row["target"])
+        row["detail"] = redact(row["detail"])
+        return row
 
     def reopen(self) -> None:
         """Go on in a file opened anew by its name, after log rotation has moved the old one."""

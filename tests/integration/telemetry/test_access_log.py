@@ -46,7 +46,7 @@ def test_lines_say_what_was_asked_and_what_became_of_it(tmp_path: Path) -> None:
             "client": "127.0.0.1",
             "method": "GET",
             "authority": "web",
-            "target": "/a?b=c",
+            "target": "/a?b=***",
             "status": 200,
             "service": "web",
             "flag": "",
@@ -147,3 +147,10 @@ def test_a_line_that_a_full_disk_has_cut_does_not_take_the_next_with_it(tmp_path
     path.write_text('{"status": 200}\n{"sta')
     write_lines(str(path), 2)
     assert [line.endswith("}") for line in path.read_text().splitlines()] == [True, False, True, True]
+
+
+def test_query_setting_restores_query_values(tmp_path):
+    path = tmp_path / "access.log"
+    with Upstream() as upstream, AgentProcess(config_of(upstream, path, query=True)) as agent, RawClient(agent.egress) as client:
+        client.get("/a?b=c", "web")
+        assert rows_of(path, bool)[0]["target"] == "/a?b=c"
