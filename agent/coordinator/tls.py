@@ -5,6 +5,7 @@ from typing import Any
 
 from agent.coordinator.config import CoordinatorTls
 from agent.runtime.transport.cert_reload import ReloadingFiles
+from agent.runtime.trust import client_context
 
 
 class ApiTls(ReloadingFiles):
@@ -39,7 +40,7 @@ class ApiTls(ReloadingFiles):
         return context
 
     def _make_client(self) -> ssl.SSLContext:
-        context = ssl.create_default_context(cafile=self._config.authorities or None)
+        context = client_context(self._config.authorities)
         if self._config.authorities:
             context.check_hostname = False  # SPIFFE certificates name no hosts; where a replica is says the store
         context.load_cert_chain(self._config.certificate, self._config.key)

@@ -1,13 +1,14 @@
 """A Kubernetes API client that uses the pod's service account."""
 
 import json
-import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 import aiohttp
+
+from agent.runtime.trust import client_context
 
 ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 """Where a pod finds its own token, and whose certificate its API server has."""
@@ -64,7 +65,7 @@ class Kubernetes:
             token = self._token_file.read_text(encoding="utf-8").strip()  # each time: the kubelet renews it
             if self._session is None:
                 secured = self._url.startswith("https")
-                context = ssl.create_default_context(cafile=self._authorities) if secured else True
+                context = client_context(self._authorities) if secured else True
                 self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context, limit=16), timeout=self._timeout)
             headers = {"Authorization": f"Bearer {token}", "Accept": "application/json", "Content-Type": kind}
             async with self._session.request(method, self._url + path, headers=headers, allow_redirects=False, **options) as response:

@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import gzip
 import random
-import ssl
 import time
 from collections import deque
 from collections.abc import Callable
@@ -20,6 +19,7 @@ from agent.core.http.dates import parse_http_date
 from agent.runtime.log import Logger
 from agent.runtime.otlp import wire
 from agent.runtime.otlp.config import TracingConfig
+from agent.runtime.trust import client_context
 
 SLICE: Final = 16
 """So many are put together before the loop may do something else; about 0.3 ms."""
@@ -168,7 +168,7 @@ class Exporter:
         """The response's status, Retry-After in seconds, and body."""
         config = self.config
         if self._session is None:
-            context = ssl.create_default_context(cafile=config.authorities or None) if self.url.scheme == "https" else False
+            context = client_context(config.authorities) if self.url.scheme == "https" else False
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(ssl=context, limit=1), timeout=aiohttp.ClientTimeout(total=config.timeout)
             )

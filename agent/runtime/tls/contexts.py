@@ -12,6 +12,7 @@ from typing import Final
 from agent.core.routing.config import UpstreamTls
 from agent.runtime.transport.cert_reload import ReloadingFiles
 from agent.runtime.transport.tls import MutualTls, TlsFiles
+from agent.runtime.trust import client_context
 
 MESH_ALPN: Final = "pilotfish-mtls"
 """Distinguishes a sidecar's handshake from an application's own TLS on the same port."""
@@ -49,7 +50,7 @@ class ClientTls(ReloadingFiles):
 
     def read(self) -> None:
         config = self._config
-        context = ssl.create_default_context(cafile=config.authorities or None)
+        context = client_context(config.authorities)
         self.context = _configure(context, config.certificate, config.key, self._alpn)
 
 
