@@ -71,12 +71,12 @@ def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float
         upstream = Upstream(folder)
         stack.callback(upstream.stop)
         place = Place(folder, upstream.port, options.agent_python)
-        files = _certificates(folder)
+        files = certificates(folder)
         chains = [_start(stack, name, scenario, place, files) for name in ("agent-pure" if options.interpreted else "agent", "envoy")]
         return [[_load(chain, scenario, options.seconds) for chain in chains] for _ in range(options.rounds + 1)][1:]
 
 
-def _certificates(folder: Path) -> dict[str, str]:
+def certificates(folder: Path) -> dict[str, str]:
     now = time.time()
     root = advance(None, now, 0, 86_400, 0).roots[0]
     key, request = new_request()
