@@ -123,7 +123,7 @@ def health(found: dict[str, Any]) -> RenderableType:
     own.append_text(_level(found["health"]))
     score, trouble = found["health_score"], found.get("trouble")  # which earlier builds do not tell
     if not trouble:
-        own.append("; hears others well" if score == 0 else f"; local health is degraded (score {score}: probe timeouts are extended)")
+        own.append("; local health is good" if score == 0 else f"; local health is degraded (score {score}: probe timeouts are extended)")
     own.append("; encrypted" if found["encrypted"] else "; NOT encrypted", style="" if found["encrypted"] else "yellow")
     parts: list[RenderableType] = [own, _totals(found["counts"])]
     if trouble:

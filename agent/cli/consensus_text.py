@@ -100,7 +100,7 @@ def mode(found: dict[str, Any]) -> RenderableType:
         ("mode", f"{found['mode']}{', pinned' if found['pinned'] else ''}{', a switch is under way' if found['switching'] else ''}"),
         ("epoch", f"{found['epoch']}, after index {found['since_index']}, since {since}"),
         ("reason", found["why"]),
-        ("election", f"{found['election_ms']} ms, by the log" if found["election_ms"] else ""),
+        ("election", f"{found['election_ms']} ms, set through the log" if found["election_ms"] else ""),
         ("configured", found["configured"]),
     ]
     if found["blank"]:
@@ -149,7 +149,7 @@ def ordered_mode(found: dict[str, Any]) -> str:
             f"{consent['mode']} is requested by {consent['voters']} voters, {consent['needed']} required: repeat the command on the "
             "other voters"
         )
-    return f"{found['mode']}: begun; run `pilotfish consensus mode` to see progress"
+    return f"{found['mode']}: started; run `pilotfish consensus mode` to see progress"
 
 
 def members(rows: list[dict[str, Any]]) -> RenderableType:

@@ -9,6 +9,6 @@ def objects_of(who: str, wrong: Callable[[str], Exception]) -> type[dict[str, An
 
     class Answer(dict[str, Any]):
         def __missing__(self, name: str) -> Any:
-            raise wrong(f"{who} says nothing of {name!r}: it is of another build, so use the pilotfish command of that version")
+            raise wrong(f"{who} did not return {name!r}: it runs a different version, so use the pilotfish command of that version")
 
     return Answer

@@ -90,7 +90,7 @@ def _verify(args: argparse.Namespace) -> int:
         head, live = _live(coordinator_client.client(args), number)
         if head["archived"] > number:
             if args.files:
-                faults.append(missing(number + 1, head["archived"], " from the files that were given"))
+                faults.append(missing(number + 1, head["archived"], " from the given files"))
             number, tip = head["archived"], head["archived_hash"]
             hashes.add(tip)
         found = list(live)

@@ -103,7 +103,7 @@ def _regions(admin: Admin, args: argparse.Namespace) -> int:
 def _mode(admin: Admin, args: argparse.Namespace) -> int:
     wanted = args.mode or ("auto" if args.unpin else "")
     if (args.unpin and (args.pin or wanted != "auto")) or (args.pin and wanted in ("", "auto")):
-        raise ValueError("--pin goes with ordered, fast or byzantine; --unpin takes no mode")
+        raise ValueError("--pin requires ordered, fast or byzantine; --unpin takes no mode")
     if not wanted:
         found = admin.get("/consensus/mode")
         text.tell(args.json, found, lambda: consensus_text.mode(found))

@@ -46,7 +46,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
     fresh = _fresh(standing, name)
     if not sure:
         print(
-            f"would bootstrap the group {fresh.group} {fresh.group_id:x} from this state with {name} as its only voter; pass --yes does it"
+            f"would bootstrap the group {fresh.group} {fresh.group_id:x} from this state with {name} as its only voter; pass --yes to apply"
         )
         print(
             "First stop all other members of the old group and move their data directories away. Prefer the survivor with the highest "
@@ -85,7 +85,7 @@ def _replayed(registry: Registry, wal: Wal, recovered: Recovered) -> tuple[Machi
     epoch = decode_kept(recovered.hard.extra, recovered.snapshot.members)
     if epoch.blank and recovered.snapshot.index < epoch.state.index:
         reached = f"this agent was still fetching the state of epoch {epoch.state.number}, which began after index {epoch.state.index}"
-        raise ValueError(f"{reached}, and only has state up to index {recovered.snapshot.index}: take another survivor")
+        raise ValueError(f"{reached}, and only has state up to index {recovered.snapshot.index}: use another survivor")
     machine = Machine(registry)
     if recovered.snapshot.size:
         machine.adopt(read_snapshot(registry, wal.read_snapshot(recovered.snapshot)))

@@ -133,7 +133,7 @@ def _one(row: dict[str, Any]) -> RenderableType:
             f"{evidence['slow']} (fails at {evidence['suffices']})"
         ),
         *(f"  waiting for {agent}" for agent in row["missing"][:5]),
-        f"  unreachable, and may still share out requests as before: {', '.join(row['unreached'][:5])}" if row["unreached"] else "",
+        f"  unreachable, and may still use the previous traffic split: {', '.join(row['unreached'][:5])}" if row["unreached"] else "",
         *(f"  refused by {agent}: {why}" for agent, why in sorted(row["refused"].items())[:5]),
     ]
     for one in row["history"]:

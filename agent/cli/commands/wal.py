@@ -55,7 +55,7 @@ def _plain(report: Report) -> Any:
 
 def _print(folder: Path, report: Report) -> None:
     if not report.segments:
-        print(f"{folder}: no log here")
+        print(f"{folder}: no log found")
         return
     print(f"{folder}: group {report.group!r}")
     for row in report.segments:

@@ -58,7 +58,7 @@ def test_health_says_by_its_exit_code_whether_all_is_well(admin: AdminThread) ->
     assert admin.fabric is not None
     done = cluster(admin, "health")
     assert (done.returncode, done.stderr) == (0, "")
-    assert "test-1: ok; hears others well; encrypted" in done.stdout
+    assert "test-1: ok; local health is good; encrypted" in done.stdout
     admin.fabric.rows[1]["health"] = {"level": "degraded", "reason": "event loop lags"}
     done = cluster(admin, "health")
     assert done.returncode == 1
@@ -71,7 +71,7 @@ def test_health_says_that_nobody_lets_an_agent_in_that_is_well_itself(admin: Adm
     admin.fabric.trouble = "no member accepts this agent; 10.0.0.9:7946: refused"
     done = cluster(admin, "health")
     assert done.returncode == 1
-    assert admin.fabric.trouble in done.stdout and "hears others well" not in done.stdout
+    assert admin.fabric.trouble in done.stdout and "local health is good" not in done.stdout
     found = json.loads(pilotfish("doctor", "--admin", admin.address, "--json").stdout)
     assert any(one["what"] == admin.fabric.trouble and one["grave"] for one in found)
 
@@ -195,7 +195,11 @@ def test_an_agent_of_another_build_may_say_less() -> None:
     }
     with Upstream(lambda _: response(json.dumps(told))) as agent:
         done = cluster(agent.address, "health")
-        assert (done.returncode, done.stderr) == (0, "") and "hears others well" in done.stdout
+        assert (done.returncode, done.stderr) == (0, "") and "local health is good" in done.stdout
         del told["counts"]
         done = cluster(agent.address, "health")
-        assert done.returncode == 1 and "says nothing of 'counts': it is of another build" in done.stderr and "Traceback" not in done.stderr
+        assert (
+            done.returncode == 1
+            and "did not return 'counts': it runs a different version" in done.stderr
+            and "Traceback" not in done.stderr
+        )

@@ -137,11 +137,11 @@ def test_what_cannot_be_is_refused_with_the_reason_and_what_is_pinned_stays() ->
         code, said = cli_says(group, follower, "mode", "fast")
         assert code == 1 and "consensus.mode is ordered" in said and "--pin" in said
         code, said = cli_says(group, follower, "mode", "auto", "--pin")
-        assert code == 1 and "--pin goes with" in said
+        assert code == 1 and "--pin requires" in said
         code, said = cli_says(group, follower, "mode", "--unpin")
         assert code == 1 and "not pinned" in said
         code, said = cli_says(group, follower, "mode", "fast", "--pin")
-        assert code == 0 and "begun" in said
+        assert code == 0 and "started" in said
         group.wait_for_mode("fast")
         code, said = cli_says(group, follower, "mode")
         assert code == 0 and all(word in said for word in ("fast, pinned", "1, after index", "an operator", "ordered"))
@@ -303,7 +303,7 @@ def test_what_a_model_chooses_goes_through_the_log_and_holds_for_all(tmp_path: P
         assert group.agents[leader].metric("pilotfish_consensus_election_seconds") == 1.2
         assert Client(group, "a").put("k", "v") == 200
         code, said = cli_says(group, leader, "mode")
-        assert code == 0 and "1200 ms, by the log" in said
+        assert code == 0 and "1200 ms, set through the log" in said
 
 
 def test_a_file_without_a_model_is_refused(tmp_path: Path) -> None:

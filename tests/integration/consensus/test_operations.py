@@ -170,7 +170,7 @@ def test_from_a_survivor_of_a_lost_majority_a_new_group_begins_with_all_that_was
             group.wipe(name)
         folder = str(group.folders / "a" / "main")
         code, said = command("recover", folder, "--name", "a")
-        assert code == 1 and "--yes does it" in said
+        assert code == 1 and "--yes to apply" in said
         code, said = command("recover", folder, "--name", "a", "--yes")
         assert code == 0 and "done" in said, said
         group.start("a")

@@ -330,5 +330,5 @@ def test_the_command_verifies_and_prints_a_log_and_says_the_way_out_of_damage(tm
     with pytest.raises(WalCorrupt, match=segment.name):
         opened(folder)
     none = command("verify", str(tmp_path))
-    assert none.returncode == 1 and "no log here" in none.stdout
+    assert none.returncode == 1 and "no log found" in none.stdout
     assert command("verify", str(tmp_path / "nothing")).returncode == 2

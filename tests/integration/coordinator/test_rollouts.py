@@ -130,7 +130,7 @@ def test_a_version_that_has_all_requests_keeps_them_until_somebody_takes_it_back
         status, told = ask(head, "PUT", "/v1/rollouts/web", {"to": "web-2"})  # it would begin with everything at the old version
         assert status == 409 and "web-2 has received all requests" in told["detail"]
         assert stands(head)["share"] == 1.0
-        assert "back, 0.0%" in command(head, "back", "web")
+        assert "back, 0.0%" in command(head, "rollback", "web")
         wait_until(lambda: not stands(head)["missing"], "every agent to have heard")
         with RawClient(agent.egress) as client:
             assert {client.get("/").body for _ in range(20)} == {b"old"}
@@ -226,7 +226,7 @@ def test_an_agent_that_did_not_hear_that_a_version_was_taken_back_is_named() -> 
         try:
             assert ask(head, "POST", "/v1/rollouts/web/back")[1]["phase"] == "back"
             wait_until(lambda: (stands(head)["missing"], stands(head)["unreached"]) == ([], ["b"]), "it to be found silent")
-            assert "may still share out requests as before: b" in command(head, "status", "web")
+            assert "may still use the previous traffic split: b" in command(head, "status", "web")
         finally:
             os.kill(two.process.pid, signal.SIGCONT)
         wait_until(lambda: not stands(head)["unreached"] and not stands(head)["missing"], "it to follow")

@@ -124,7 +124,7 @@ def survivor(folder: Path, kept: Kept) -> None:
 def test_a_survivor_that_was_still_fetching_its_epoch_s_state_is_no_beginning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     state = EpochState(2, FAST, index=40, term=3, members=members(b"k" * 32))
     survivor(tmp_path, Kept(state, True, b""))
-    with pytest.raises(ValueError, match=r"still fetching the state of epoch 2.*take another survivor"):
+    with pytest.raises(ValueError, match=r"still fetching the state of epoch 2.*use another survivor"):
         recover(str(tmp_path), "a", sure=True)
 
 

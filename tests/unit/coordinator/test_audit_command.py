@@ -101,7 +101,7 @@ def test_archives_and_what_is_live_are_one_chain(replicas: Replicas, audit: Run,
     assert "20 records" in audit("verify")[1]
     assert "110 records" in audit("verify", *files)[1]
     assert f"{COUNT} records" in audit("verify", "--live", *reversed(files))[1]
-    assert audit("verify", "--live", files[0]) == (1, "missing: records 51 to 110 are missing from the files that were given\n")
+    assert audit("verify", "--live", files[0]) == (1, "missing: records 51 to 110 are missing from the given files\n")
     export = tmp_path / "export.jsonl"
     export.write_text(audit("export")[1])
     assert f"{COUNT} records" in audit("verify", *files, str(export))[1]
