@@ -17,6 +17,7 @@ import yaml
 
 from agent.app.config_env import expand
 from agent.core.units import BOOLEANS, quantity
+from agent.runtime.redaction import redact, redact_config_error
 
 NODES_MAX = 200_000
 CHARACTERS_MAX = 16 * 1024 * 1024
@@ -36,7 +37,7 @@ class Problem(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         where = f" (line {self.line})" if self.line else ""
-        return f"{self.path or 'file'}{where}: {self.message}"
+        return f"{redact(self.path) or 'file'}{where}: {redact_config_error(self.message)}"
 
 
 class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc] # chosen at run time
