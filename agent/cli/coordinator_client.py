@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from agent.cli import http_client
 from agent.cli.responses import objects_of
 from agent.coordinator.etag import edition
+from agent.runtime.trust import client_context
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0
@@ -59,7 +60,7 @@ def client(args: argparse.Namespace) -> "Coordinator":
     """Raises CoordinatorError where files cannot be read."""
     try:
         token = args.token_file.read_text(encoding="utf-8").strip() if args.token_file else os.environ.get("PILOTFISH_TOKEN", "")
-        context = ssl.create_default_context(cafile=args.authorities)
+        context = client_context(args.authorities)
         if args.authorities:
             context.check_hostname = False  # certificates of a mesh name no hosts
         if args.certificate:

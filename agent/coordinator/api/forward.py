@@ -108,7 +108,8 @@ class Forwarder:
             raise no_leader(f"the leader {leader.id} does not respond at {leader.address}: {error.strerror}") from None
         except (aiohttp.ClientError, TimeoutError) as error:
             if response is None:
-                text = f"the leader {leader.id} did not respond: {type(error).__name__}"
+                cause = error if isinstance(error, aiohttp.ClientSSLError) else type(error).__name__
+                text = f"the leader {leader.id} did not respond: {cause}"
                 raise (no_leader(text) if request.method == "GET" else ApiError(504, "no_answer", text, UNKNOWN)) from None
             if request.transport is not None:
                 request.transport.abort()  # so that half an answer is not taken for a whole one

@@ -12,6 +12,7 @@ import msgspec
 
 from agent.coordinator.config import CoordinatorStore
 from agent.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, TooLarge
+from agent.runtime.trust import client_context
 
 SILENCE_S: Final = 15.0
 """A watch that says nothing for so long is made anew: the member behind it may have stopped."""
@@ -37,7 +38,7 @@ class EtcdClient:
         self._session: aiohttp.ClientSession | None = None
         self._ssl: ssl.SSLContext | bool = True
         if config.certificate or config.authorities:
-            self._ssl = ssl.create_default_context(cafile=config.authorities or None)
+            self._ssl = client_context(config.authorities)
             if config.certificate:
                 self._ssl.load_cert_chain(config.certificate, config.key)
 
@@ -79,7 +80,7 @@ class EtcdClient:
                         return found
                 last = str(found.get("message") or found.get("error"))
             except aiohttp.ClientConnectorError as error:
-                last = f"{url}: {error.strerror or error}"
+                last = f"{url}: {error}"
                 self._next(url)
                 continue
             except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError) as error:
@@ -119,7 +120,7 @@ class EtcdClient:
             except msgspec.DecodeError:
                 raise StoreUnavailable(f"{url} rejected the user {self._config.user}: {text[:200]!r}") from None
             except (aiohttp.ClientError, TimeoutError) as error:
-                raise StoreUnavailable(f"{url}: {type(error).__name__}") from None
+                raise StoreUnavailable(f"{url}: {str(error) or type(error).__name__}") from None
         return {"Authorization": self._token}
 
     def _password(self) -> str:

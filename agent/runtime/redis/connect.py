@@ -13,6 +13,7 @@ from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connection import Argument, Connection
 from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.tracking import HELLO, Tracker
+from agent.runtime.trust import client_context
 
 CLIENT_NAME: Final = "pilotfish"
 PASSWORD_BYTES_MAX: Final = 4096
@@ -52,7 +53,7 @@ async def connect(
         raise TierError("gone", f"{host}:{port}: not connected in {config.connect_timeout:g} s") from None
     except ssl.SSLError as error:
         lane.close("TLS failed")
-        raise TierError("refused", f"{host}:{port}: TLS: {error.reason or error}") from None
+        raise TierError("refused", f"{host}:{port}: TLS: {error}") from None
     except (OSError, UnicodeError) as error:  # UnicodeError: a host that is no name
         lane.close("not connected")
         raise TierError("gone", f"{host}:{port}: {error}") from None
@@ -127,7 +128,7 @@ def tls_context(config: TierConfig) -> ssl.SSLContext | None:
 
 @lru_cache(maxsize=4)
 def _load_context(tls: TierTls, file_versions: tuple[tuple[int, int, int], ...]) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=tls.authorities or None)
+    context = client_context(tls.authorities)
     if tls.certificate:
         context.load_cert_chain(tls.certificate, tls.key)
     return context
