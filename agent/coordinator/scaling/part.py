@@ -17,6 +17,7 @@ from agent.coordinator.scaling.outputs import Actuator, ScalerServers
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
 from agent.coordinator.scaling.rollouts import Floor, floors
 from agent.coordinator.scaling.status_cache import STANDINGS
+from agent.coordinator.scaling.stored_statuses import StoredStatuses
 from agent.coordinator.scaling.webhook import WebhookError
 from agent.coordinator.store import lenient
 from agent.coordinator.store.interfaces import StoreError, StoreUnavailable, Term, TermOver
@@ -30,8 +31,6 @@ POLICIES: Final = "policies/scaling/"
 LOADS: Final = "scaling/loads/"
 AT_ONCE: Final = 16
 """Questions to Kubernetes."""
-TELL_S: Final = 15.0
-"""How stands are stored is renewed so often where nothing changed."""
 GATHER_S: Final = 8.0
 """A new leader decides nothing before agents have had so long to report."""
 STORE_MINUTES: Final = 5
@@ -60,7 +59,7 @@ class ScalingPart(Part):
         self.decisions: dict[str, int] = {}
         """By service, as failures."""
         self.failures: dict[str, int] = {}
-        self._told_at: dict[str, float] = {}
+        self._stored = StoredStatuses()
         self._rollouts: list[Rollout] = []
         self._turns = asyncio.Semaphore(AT_ONCE)
         self._learning: asyncio.Task[None] | None = None
@@ -81,6 +80,8 @@ class ScalingPart(Part):
         hands = Actuator(context.config.scaling)
         self._learning = asyncio.create_task(self._learn(list(keepers.values())))
         work = self._work = {}
+        self._stored = StoredStatuses()
+        heartbeat = asyncio.create_task(self._stored.send_heartbeats(context.store, term))
         try:
             await asyncio.sleep(GATHER_S)
             while True:
@@ -97,7 +98,7 @@ class ScalingPart(Part):
             self.keepers = self.term = None
             for name in keepers:
                 self._set_model(name, None)
-            tasks = (self._learning, *work.values())
+            tasks = (self._learning, heartbeat, *work.values())
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -217,16 +218,15 @@ class ScalingPart(Part):
         )
 
     async def _remember(self, keeper: Autoscaler, decision: Decision, told: ScalingDecision | None) -> None:
-        """A decision goes into the audit log with the standing that it leads to; the rest is renewed now and then."""
-        wall, now = self.context.wall(), self.context.now()
-        before = keeper.standing
-        standing = keeper.stand(decision, wall, told)
-        puts = {STANDINGS + keeper.name: msgspec.json.encode(standing)}
-        moved = (before.replicas, before.current) != (standing.replicas, standing.current)
-        if told is None and not moved and now - self._told_at.get(keeper.name, float("-inf")) < TELL_S:
-            return
+        """Store the status if it changed, with an audit record for a new decision."""
+        standing = keeper.stand(decision, self.context.wall(), told)
+        changed = told is not None or not self._stored.confirm(keeper.name, standing)
         hours = _loads(keeper) if keeper.news >= STORE_MINUTES else {}
-        puts.update(hours)
+        puts = {STANDINGS + keeper.name: msgspec.json.encode(standing), **hours} if changed else hours
+        if not puts:
+            return
+        if changed:
+            self._stored.forget(keeper.name)  # a failed write may still take effect
         try:
             if told is None:
                 await self.context.store.commit(puts, term=self.fence())
@@ -234,7 +234,8 @@ class ScalingPart(Part):
                 after = {"replicas": told.replicas, "applied": told.applied, "error": told.error}
                 note = Note("coordinator", "scaling.decide", keeper.name, {"replicas": told.before}, after, "; ".join(told.reasons))
                 await self.context.audit.commit(note, puts, term=self.fence())
-            self._told_at[keeper.name] = now
+            if changed:
+                self._stored.record(keeper.name, standing)
             self.decisions[keeper.name] = self.decisions.get(keeper.name, 0) + (told is not None)
             if hours:
                 keeper.stored()
@@ -278,6 +279,7 @@ class ScalingPart(Part):
             if work is not None:
                 work.cancel()
                 await asyncio.gather(work, return_exceptions=True)
+            self._stored.forget(name)
             loads = [entry.key for entry in (await store.list(f"{LOADS}{name}/"))[0]]
             for start in range(0, len(loads), AT_A_TIME):
                 await store.commit({}, loads[start : start + AT_A_TIME], term=term)
@@ -286,8 +288,7 @@ class ScalingPart(Part):
             keepers[name] = keeper
             raise
         self._set_model(name, None)
-        tables: tuple[dict[str, Any], ...] = (self._told_at, self.decisions, self.failures)
-        for table in tables:
+        for table in (self.decisions, self.failures):
             table.pop(name, None)
 
     def routes(self) -> Iterable[Route]:

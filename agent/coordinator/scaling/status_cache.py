@@ -9,6 +9,8 @@ from agent.coordinator.scaling.policy import ScalingStatus
 from agent.coordinator.store.interfaces import Store
 
 STANDINGS: Final = "scaling/now/"
+HEARTBEAT: Final = "heartbeats/scaling"
+"""Maps each service to the Unix time of the last evaluation that confirmed its stored status."""
 FRESH_S: Final = 1.0
 OLD_S: Final = 90.0
 """A decision that is older is none: whoever asks must not scale by it."""
@@ -27,7 +29,10 @@ class StatusCache:
     async def standings(self) -> dict[str, ScalingStatus]:
         """Those that are not too old. Raises StoreError."""
         if self._now() - self._read_at > FRESH_S:
+            heartbeat = await self._store.get(HEARTBEAT)  # read first, so that it never confirms a superseded status
+            confirmed = msgspec.json.decode(heartbeat.value, type=dict[str, float]) if heartbeat is not None else {}
             entries, _ = await self._store.list(STANDINGS)
-            self._found = {entry.key.removeprefix(STANDINGS): msgspec.json.decode(entry.value, type=ScalingStatus) for entry in entries}
+            stored = {entry.key.removeprefix(STANDINGS): msgspec.json.decode(entry.value, type=ScalingStatus) for entry in entries}
+            self._found = {name: msgspec.structs.replace(one, at=max(one.at, confirmed.get(name, 0))) for name, one in stored.items()}
             self._read_at = self._now()
         return {name: one for name, one in self._found.items() if self._wall() - one.at <= OLD_S}

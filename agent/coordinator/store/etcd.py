@@ -75,6 +75,18 @@ class EtcdStore(RemoteStore[Granted]):
         answer = await self._gateway.call("/v3/kv/range", {"key": coded(key)})
         return self._entry(answer["kvs"][0]) if answer.get("kvs") else None
 
+    async def revision(self) -> int:
+        return int((await self._gateway.call("/v3/kv/range", {"key": coded(self._data)}))["header"]["revision"])
+
+    async def is_compacted(self, revision: int) -> bool:
+        try:
+            await self._gateway.call("/v3/kv/range", {"key": coded(self._data), "revision": str(revision)})
+        except StoreError as error:
+            if "has been compacted" in str(error):
+                return True
+            raise
+        return False
+
     def _entry(self, item: dict[str, Any]) -> Entry:
         return Entry(self._name(item), base64.b64decode(item.get("value", "")), int(item["mod_revision"]))
 

@@ -10,6 +10,7 @@ from agent.coordinator.agents import AgentsPart
 from agent.coordinator.audit import Audit
 from agent.coordinator.config import CoordinatorConfig
 from agent.coordinator.console.part import ConsolePart
+from agent.coordinator.etcd_compaction import EtcdCompactionPart
 from agent.coordinator.fleet import Fleet
 from agent.coordinator.models import ModelsPart
 from agent.coordinator.part import Context, Part
@@ -116,6 +117,7 @@ def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
         ShardsPart,
         ScalingPart,
         ModelsPart,
+        *([EtcdCompactionPart] if config.store.kind == "etcd" else []),
         lambda context: RolloutsPart(context, LATENCY_BOUNDS_S),
         lambda context: ConsolePart(context, LATENCY_BOUNDS_S),
     ]
