@@ -1,0 +1,1 @@
+"""A mixed role-play workload, for sizing and as a memory soak."""
