@@ -12,6 +12,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "identity",
         "discovery",
         "cluster",
+        "network",
         "consensus",
         "prefetch",
         "objects",

@@ -19,6 +19,7 @@ from agent.core.units import Duration, Positive
 from agent.database.config import DatabaseConfig
 from agent.documents.config import DocumentsConfig
 from agent.injector.config import InjectorConfig
+from agent.network.config import NetworkConfig
 from agent.proxy.config import AccessLog, Announcement, Egress, Listen
 from agent.rooms.config import RoomsConfig
 from agent.runtime.api.config import ApiConfig
@@ -95,6 +96,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Absent: there is no cache of the application's own objects."""
     documents: DocumentsConfig | None = None
     """Geo-replicated documents and personas. Absent: disabled."""
+    network: NetworkConfig | None = None
+    """Absent: traffic to other regions takes the direct path, unshaped."""
     rooms: RoomsConfig | None = None
     """Limits of collaboration rooms, and their listener for browsers. Rooms need only `documents`."""
     database: DatabaseConfig | None = None

@@ -203,6 +203,9 @@ class Link(asyncio.Protocol):
         """What has not gone yet."""
         return self._pending_bytes + (self._transport.get_write_buffer_size() if self.open else 0)
 
+    def get_socket(self) -> Any:
+        return self._transport.get_extra_info("socket") if self.open and not self._transport.is_closing() else None
+
     def flush(self) -> None:
         """All that is queued, in one write."""
         frames = self._pending

@@ -31,6 +31,8 @@ all others out."""
 CROWD: Final = 8
 BACKLOG: Final = 256
 ACCEPT_PAUSE_S: Final = 0.5
+REDIRECTS: Final[dict[Place, Place]] = {}
+"""Maps a peer's address to the tunnel that every transport of this process dials first (`network.redirects`)."""
 
 
 def no_keys() -> tuple[bytes, ...]:
@@ -153,6 +155,11 @@ class PeerTransport:
         link = self._outgoing.get(name) or self._incoming.get(name)
         return link.waiting_bytes if link is not None else 0
 
+    def socket_to(self, name: str) -> Any:
+        """The event loop's wrapper of the socket that `send` uses, or None."""
+        link = self._outgoing.get(name) or self._incoming.get(name)
+        return link.get_socket() if link is not None else None
+
     def peers(self) -> dict[str, dict[str, Any]]:
         """For people: whom we want or have, and how it stands."""
         names = sorted({*self._wanted, *self._outgoing, *self._incoming})
@@ -233,14 +240,17 @@ class PeerTransport:
     async def _keep(self, name: str, place: Place) -> None:
         """Keep a connection to a peer, until cancelled."""
         wait_s = BACKOFF_FIRST_S
+        direct = False
         while True:
             try:
-                link = await self._dial(name, place)
+                link = await self._dial(name, place if direct else REDIRECTS.get(place, place))
             except (OSError, TimeoutError):  # ssl.SSLError is an OSError
+                direct = not direct
                 self.counters.dial_failures += 1
                 if not self.connected(name):
                     self._unreachable(name)
             else:
+                direct = False
                 wait_s = BACKOFF_FIRST_S
                 age_s = AGE_S * (1.0 - 0.1 * self._random.random())
                 with contextlib.suppress(TimeoutError):

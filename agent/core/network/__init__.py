@@ -1,0 +1,1 @@
+"""Path selection and fair queuing between regions, without I/O."""

@@ -1,0 +1,82 @@
+"""Weighted fair queuing between traffic classes, with round robin between the flows of a class."""
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Final
+
+BURST_S: Final = 0.005
+QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
+
+
+class Pacer:
+    """Spaces packets to `rate` bytes per second. 0 is unlimited."""
+
+    def __init__(self, rate: int) -> None:
+        self._rate = rate
+        self.ready_at = 0.0
+
+    def charge(self, size: int, now: float) -> None:
+        if self._rate:
+            self.ready_at = max(self.ready_at, now - BURST_S) + size / self._rate
+
+
+class ClassQueue:
+    def __init__(self, weight: int, rate: int) -> None:
+        self.weight = weight
+        self.pacer = Pacer(rate)
+        self.start_tag = 0.0
+        self.queued_bytes = self.sent_bytes = 0
+        self._flows: OrderedDict[int, OrderedDict[int, bytes]] = OrderedDict()
+
+    def push(self, flow: int, sequence: int, packet: bytes) -> bool:
+        """False if the queue is full. A retransmission of a packet that is still queued takes no room."""
+        if sequence in self._flows.get(flow, ()):
+            return True
+        if self.queued_bytes + len(packet) > QUEUE_BYTES_MAX:
+            return False
+        self._flows.setdefault(flow, OrderedDict())[sequence] = packet
+        self.queued_bytes += len(packet)
+        return True
+
+    def pop(self) -> bytes:
+        flow, packets = self._flows.popitem(last=False)
+        _, packet = packets.popitem(last=False)
+        if packets:
+            self._flows[flow] = packets
+        self.queued_bytes -= len(packet)
+        self.sent_bytes += len(packet)
+        return packet
+
+    def discard(self, flow: int) -> None:
+        if packets := self._flows.pop(flow, None):
+            self.queued_bytes -= sum(map(len, packets.values()))
+
+    def clear(self) -> None:
+        self._flows.clear()
+        self.queued_bytes = 0
+
+
+class FairQueue:
+    """Start-time fair queuing. A class earns no credit while it is idle or over its limit."""
+
+    def __init__(self, classes: Mapping[str, ClassQueue], rate: int) -> None:
+        self.classes = classes
+        self.pacer = Pacer(rate)
+        self._virtual_time = 0.0
+
+    def ready_at(self) -> float | None:
+        """When the next packet may leave, or None if there is none."""
+        times = [queue.pacer.ready_at for queue in self.classes.values() if queue.queued_bytes]
+        return max(self.pacer.ready_at, min(times)) if times else None
+
+    def pop(self, now: float) -> bytes | None:
+        eligible = [queue for queue in self.classes.values() if queue.queued_bytes and queue.pacer.ready_at <= now]
+        if not eligible or self.pacer.ready_at > now:
+            return None
+        queue = min(eligible, key=lambda candidate: candidate.start_tag)
+        packet = queue.pop()
+        self._virtual_time = max(self._virtual_time, queue.start_tag)
+        queue.start_tag = self._virtual_time + len(packet) / queue.weight
+        queue.pacer.charge(len(packet), now)
+        self.pacer.charge(len(packet), now)
+        return packet

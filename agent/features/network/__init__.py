@@ -1,0 +1,1 @@
+"""Connects the regional gateway to the agent."""

@@ -1,0 +1,1 @@
+"""Regional gateways that tunnel TCP connections over the best path."""

@@ -1,0 +1,88 @@
+"""Measures and paces the connection to one other gateway."""
+
+import asyncio
+import socket
+import struct
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+from agent.core.network.paths import LinkEstimator, LinkQuality, TcpSample
+from agent.core.network.queuing import ClassQueue, FairQueue
+from agent.network.config import DEFAULT_CLASS, TrafficClass
+from agent.network.messages import PROTOCOL, Message, Probe, encode
+from agent.runtime.peers.transport import PeerTransport
+from agent.runtime.peers.wire import SERVICE, Frame
+
+UNSENT_BYTES_MAX: Final = 32 * 1024
+"""Bytes handed to the socket can no longer be reordered, so few may wait there."""
+POLL_S: Final = 0.001
+_TCP_INFO: Final = struct.Struct("=100xI16xQ16xI8xI")
+"""tcpi_total_retrans, tcpi_bytes_acked, tcpi_notsent_bytes and tcpi_data_segs_out of Linux's `struct tcp_info`."""
+
+
+class RegionLink:
+    def __init__(self, region: str, bandwidth: int, classes: Mapping[str, TrafficClass], transport: PeerTransport) -> None:
+        self.estimator = LinkEstimator(bandwidth)
+        self.quality: LinkQuality | None = None
+        self.onward: dict[str, LinkQuality] = {}
+        self.queue = FairQueue({name: ClassQueue(one.weight, one.bandwidth) for name, one in classes.items()}, bandwidth)
+        self._region = region
+        self._transport = transport
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.Handle | None = None
+        self._woken = False
+
+    def probe(self, now: float) -> None:
+        self.estimator.observe_tcp(self._sample(), now)
+        self.quality = self.estimator.quality(now) if self._transport.connected(self._region) else None
+        if self.quality is None:
+            self.clear()
+        self.send_control(Probe(now))
+
+    def clear(self) -> None:
+        for queue in self.queue.classes.values():
+            queue.clear()
+
+    def send_control(self, message: Message) -> None:
+        """Skips the queue, but counts towards the link's bandwidth."""
+        payload = encode(message)
+        self.queue.pacer.charge(len(payload), monotonic())
+        self._write(payload)
+
+    def class_queue(self, name: str) -> ClassQueue:
+        return self.queue.classes.get(name) or self.queue.classes[DEFAULT_CLASS]
+
+    def wake(self) -> None:
+        if not self._woken:
+            self._woken = True
+            if self._timer is not None:
+                self._timer.cancel()
+            self._loop.call_soon(self._pump)
+
+    def _pump(self) -> None:
+        self._woken = False
+        now, transport = monotonic(), self._transport
+        while transport.waiting_bytes(self._region) < UNSENT_BYTES_MAX and (payload := self.queue.pop(now)):
+            self._write(payload)
+        transport.flush()
+        if (ready_at := self.queue.ready_at()) is None:
+            return
+        if ready_at <= now and not transport.waiting_bytes(self._region):
+            self.wake()
+        else:
+            self._timer = self._loop.call_later(max(POLL_S, ready_at - now), self.wake)
+
+    def _write(self, payload: bytes) -> None:
+        self._transport.send(self._region, Frame(PROTOCOL, SERVICE, 0, 0, payload))
+
+    def _sample(self) -> TcpSample | None:
+        sock = self._transport.socket_to(self._region)
+        if sys.platform == "linux" and sock is not None:
+            with suppress(OSError, struct.error):
+                # Repeated because the transport replaces connections.
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+                return TcpSample(*_TCP_INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)))
+        return None
