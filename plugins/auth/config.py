@@ -15,7 +15,7 @@ class ApiKeys(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     header: str = "X-Api-Key"
     """Field with the key; empty: none."""
     query: str = ""
-    """Query parameter with the key. It ends up in access logs and stays in the URL that the upstream gets."""
+    """Query parameter with the key. It stays in the URL that the upstream gets, and may end up in its logs."""
     cookie: str = ""
     keys: dict[str, str] = {}
     """Caller's name to key, or to ``sha256:`` and the hex digest of the key."""
@@ -31,7 +31,7 @@ class Jwt(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     header: str = "Authorization"
     """Field with the token; behind ``Bearer`` in Authorization, alone in any other. Empty: none."""
     query: str = ""
-    """Query parameter with the token. It ends up in access logs and stays in the URL that the upstream gets."""
+    """Query parameter with the token. It stays in the URL that the upstream gets, and may end up in its logs."""
     cookie: str = ""
     algorithms: tuple[Algorithm, ...]
     """The only ones that are accepted, whatever a token says of itself."""

@@ -185,10 +185,10 @@ class Exporter:
             self.log.info("traces are taken again", endpoint=str(self.url))
         count, why = wire.rejected(said)
         if count or why:
-            self.log.warning("the collector did not take all of it", endpoint=str(self.url), spans=count, said=why[:200])
+            self.log.warning("the collector did not take all of it", endpoint=str(self.url), spans=count, said=why[:500])
         return count
 
     def _say(self, trouble: str) -> None:
         if not self.trouble:
-            self.log.warning("traces are not taken", endpoint=str(self.url), error=trouble[:200])
+            self.log.warning("traces are not taken", endpoint=str(self.url), error=trouble[:500])
         self.trouble = trouble
