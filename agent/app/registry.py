@@ -29,6 +29,7 @@ FEATURES: Final[tuple[FeatureSpec, ...]] = tuple(
         "database",
         "injector",
         "routing",
+        "backup",
     )
 )
 """In start order."""

@@ -4,6 +4,8 @@ import argparse
 import json
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
+from http.client import HTTPResponse
 from typing import Any
 
 from agent.cli import http_client
@@ -68,6 +70,17 @@ class Admin:
             told = (value.get("error") or value.get("reason") or "") if isinstance(value, dict) else ""
             raise AdminError(f"{self.address}{path}: {status} {told}")
         return value
+
+    @contextmanager
+    def download(self, path: str) -> Iterator[HTTPResponse]:
+        """A successful response whose body the caller streams. Raises AdminError."""
+        try:
+            with http_client.request(self.address, "GET", path, stream=True, timeout_s=http_client.STREAM_IDLE_S) as response:
+                if response.status != 200:
+                    raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
+                yield response
+        except (OSError, ValueError) as error:
+            raise AdminError(f"{self.address}{path}: {error}") from error
 
     def events(self, path: str) -> Iterator[tuple[str, Any]]:
         """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""

@@ -6,8 +6,9 @@ import os
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -138,19 +139,26 @@ class Coordinator:
             code = "unreachable" if method == "GET" and not isinstance(error, ssl.SSLError) else "no_answer"
             raise CoordinatorError(f"{url}{path}: no response: {error!r}", 0, code) from None
 
+    @contextmanager
+    def download(self, path: str) -> Iterator[HTTPResponse]:
+        """A successful response whose body the caller streams. Raises CoordinatorError or OSError."""
+        connection, response = self._patiently(partial(self._stream, path, ""))
+        with connection:
+            yield response
+
     def events(self, path: str) -> Iterator[dict[str, Any]]:
         """Yield server-sent events indefinitely, resuming at the next leader when a stream ends. Raises CoordinatorError."""
         latest = ""
         while True:
-            connection, events = self._patiently(partial(self._stream, path, latest))
+            connection, response = self._patiently(partial(self._stream, path, latest))
             with suppress(OSError, ValueError), connection:
-                for _, data in events:
+                for _, data in http_client.server_sent_events(response):
                     event = json.loads(data)
                     latest = event.get("id", latest)
                     yield event
             time.sleep(PAUSE_S)
 
-    def _stream(self, path: str, latest: str, url: str) -> tuple[ExitStack, Iterator[tuple[str, str]]]:
+    def _stream(self, path: str, latest: str, url: str) -> tuple[ExitStack, HTTPResponse]:
         """Open a replica's stream after event `latest`. The returned stack closes the connection."""
         headers = {**({"Last-Event-ID": latest} if latest else {}), **self._headers()}
         try:
@@ -159,7 +167,7 @@ class Coordinator:
                 response = stack.enter_context(request)
                 if response.status != 200:
                     _read(url + path, response.status, response.read())
-                return stack.pop_all(), http_client.server_sent_events(response)
+                return stack.pop_all(), response
         except OSError as error:
             code = "" if isinstance(error.__cause__ or error, ssl.SSLError) else "unreachable"
             raise CoordinatorError(f"{url} is unreachable: {error}", 0, code) from None

@@ -1,16 +1,26 @@
-"""Writes small files atomically: a crash leaves the old or the new content."""
+"""Writes files atomically: a crash leaves the old or the new content."""
 
 import os
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
 
 
 def write(path: Path, octets: bytes) -> None:
     """Put the file in place of the one there was, readable for this user alone. It is on disk when this returns. Raises OSError."""
+    with replacing(path) as file:
+        file.write(octets)
+
+
+@contextmanager
+def replacing(path: Path) -> Iterator[BinaryIO]:
+    """Like `write`, for streamed content. An exception leaves the old file in place."""
     handle, fresh = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}-")
     try:
         with os.fdopen(handle, "wb") as file:
-            file.write(octets)
+            yield file
             file.flush()
             os.fsync(file.fileno())
         os.replace(fresh, path)
@@ -18,7 +28,12 @@ def write(path: Path, octets: bytes) -> None:
         if os.path.exists(fresh):
             os.unlink(fresh)
         raise
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Make renames within a directory durable."""
+    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(directory)
     finally:

@@ -185,6 +185,24 @@ fleet:
   keyring: []
   # A Secret of yours with `keyring.json`, in the release's namespace and in those of the agents.
   existingSecret: ""
+# Scheduled [backups](../../docs/operations/backup.md) of the coordinator and its consensus group.
+backup:
+  # Create the CronJob.
+  enabled: false
+  # Its cron schedule.
+  schedule: "7 * * * *"
+  # Number of backups to keep.
+  keep: 48
+  # The PersistentVolumeClaim that receives the files.
+  existingClaim: ""
+  # A Secret whose `token` key is an admin token from `coordinator.tokens`.
+  tokenSecret: ""
+  # A Secret whose `ca.crt` verifies the coordinator's HTTPS certificate. Empty uses the system's CAs.
+  caSecret: ""
+  # Resources of the backup container.
+  resources: {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}}
+  # Renders a Job that restores this file from the claim. Set it only with `helm template`.
+  restoreFile: ""
 # Who may reach the chart's pods.
 networkPolicy:
   # Whether there are NetworkPolicies.

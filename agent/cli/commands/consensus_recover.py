@@ -11,19 +11,18 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
 
 from agent.cluster.consensus import member_state as kept
-from agent.cluster.consensus.bootstrap import ballot_of, floor_now
-from agent.cluster.consensus.member_state import MemberState, MemberStateError, draw_id
+from agent.cluster.consensus.bootstrap import floor_now
+from agent.cluster.consensus.member_state import MemberState, MemberStateError
+from agent.cluster.consensus.recovery import sole_member, write_group
 from agent.core.hierarchy.part import global_part
 from agent.core.machine.machine import BUILT_IN, Machine, built_in
 from agent.core.machine.registry import Registry, SnapshotError, UnknownCommand
 from agent.core.machine.snapshot import read_snapshot
 from agent.core.modes.epoch import decode_kept
-from agent.core.replica.log import MEMBERS, HardState, Members, Peer, Recovered, SnapshotMeta
+from agent.core.replica.log import MEMBERS, Members, Recovered, SnapshotMeta
 from agent.core.wal.errors import WalCorrupt
-from agent.core.wal.opening import Beginning
 from agent.runtime.log import Logger
 from agent.runtime.wal.folder import WalInUse
 from agent.runtime.wal.store import Wal
@@ -43,7 +42,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
         raise ValueError(str(error)) from None
     print(f"{folder}: member {standing.member} of the group {standing.group} {standing.group_id:x}")
     print(f"state up to index {meta.index}, term {meta.term}; its voters were {', '.join(_names(members)) or 'unknown'}")
-    fresh = _fresh(standing, name)
+    fresh = sole_member(standing.cluster, standing.group, name)
     if not sure:
         print(
             f"would bootstrap the group {fresh.group} {fresh.group_id:x} from this state with {name} as its only voter; pass --yes to apply"
@@ -56,10 +55,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
     machine.kv.rise(floor_now())
     aside = folder / f"{ASIDE}{int(time.time())}"
     os.rename(folder / kept.WAL, aside)
-    beginning = Beginning(replace(meta, members=_alone(fresh, name)), b"".join(machine.snapshot()), HardState(meta.term))
-    wal, _ = Wal.open(folder / kept.WAL, f"{fresh.group}/{fresh.group_id:x}", lambda: fresh.member, Logger("error"), beginning)
-    asyncio.run(wal.close())
-    kept.write(folder, fresh)
+    write_group(folder, fresh, machine, meta.index, meta.term)
     print(
         f"done: {name} is the only voter of {fresh.group} {fresh.group_id:x}. Start it, then start the others with empty data directories."
     )
@@ -98,17 +94,6 @@ def _replayed(registry: Registry, wal: Wal, recovered: Recovered) -> tuple[Machi
                 members = msgspec.msgpack.decode(entry.data, type=Members)
             index, term = entry.index, entry.term
     return machine, SnapshotMeta(index, max(term, recovered.hard.term) + 1, Members()), members
-
-
-def _fresh(standing: MemberState, name: str) -> MemberState:
-    member = draw_id()
-    voters = ((name, member),)
-    group_id = ballot_of(standing.cluster, standing.group, voters)
-    return MemberState(cluster=standing.cluster, group=standing.group, member=member, state="member", group_id=group_id, voters=voters)
-
-
-def _alone(standing: MemberState, name: str) -> Members:
-    return Members(voters=(standing.member,), peers=(Peer(standing.member, name),))
 
 
 def _names(members: Members) -> list[str]:

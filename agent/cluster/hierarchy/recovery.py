@@ -8,11 +8,12 @@ import asyncio
 import time
 from typing import Final
 
+from agent.cluster.consensus.bootstrap import floor_now
 from agent.cluster.consensus.interfaces import Job
 from agent.cluster.consensus.member_state import draw_id
 from agent.cluster.hierarchy.bootstrap import groups_of
 from agent.cluster.hierarchy.group_state import GlobalState
-from agent.core.hierarchy.commands import Regroup
+from agent.core.hierarchy.commands import Recover, Regroup
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
 from agent.core.replica.log import Members, Peer
@@ -61,7 +62,8 @@ async def regroup(shared: GlobalState, what: str) -> None:
         if len(groups) != 1:
             raise RegionCommandError(f"found {len(groups)} other global groups, expected one: run `recover` in another region first")
         group = groups.pop()
-    command = encode_command(Regroup(me, members, group, consensus.life.group_id))
+    change = Regroup(me, members, group, consensus.life.group_id)
+    command = encode_command(Recover(change, floor_now()) if members.voters else change)
     future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
     host.submit(_Decided(command, future))
     problem = await future

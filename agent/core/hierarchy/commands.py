@@ -29,6 +29,13 @@ class Regroup(Struct, frozen=True, array_like=True, gc=False, tag="global.regrou
     home: Count
 
 
+class Recover(Struct, frozen=True, array_like=True, gc=False, tag="global.recover", forbid_unknown_fields=True):
+    """A `Regroup` whose new group issues revisions and fencing tokens above `floor`, since the lost regions may have been ahead."""
+
+    regroup: Regroup
+    floor: Count
+
+
 class Keep(Struct, frozen=True, array_like=True, gc=False, tag="global.keep", forbid_unknown_fields=True):
     """What the global core wants durable, and how far it is committed. `life`: the region's term in which this was proposed; `serial`
     counts such commands in it. Each of `batches` replaces whatever stands at its indices and after. `number`: of the last `Persist`."""

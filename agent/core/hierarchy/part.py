@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.hierarchy.commands import Found, Keep, Mark, Piece, Regroup
+from agent.core.hierarchy.commands import Found, Keep, Mark, Piece, Recover, Regroup
 from agent.core.machine.config import Limits
 from agent.core.machine.machine import BUILT_IN, Machine
 from agent.core.machine.outcome import Outcome
@@ -129,12 +129,20 @@ class GlobalPart(Part):
         return Outcome("", self.shared.revision)
 
     def on_regroup(self, command: Regroup) -> Outcome:
+        return self._regroup(command, 0)
+
+    def on_recover(self, command: Recover) -> Outcome:
+        return self._regroup(command.regroup, command.floor)
+
+    def _regroup(self, command: Regroup, floor: int) -> Outcome:
         """All that the log here holds counts as committed, as with `pilotfish consensus recover`."""
         if not self.me or command.me == self.me or command.home != self.home:
             return Outcome("conflict", self.shared.revision, self.me)
         serial = self.serial + FENCE
         if command.members.voters:
             self._apply(self.last)
+            if floor:
+                self.machine.kv.rise(floor)
             term = max(self.hard.term, self.entries[-1].term if self.entries else self.meta.term) + 1
             image = b"".join(self.machine.snapshot())
             digest = hashlib.sha256(image).digest()
@@ -277,5 +285,6 @@ def global_part(kind: Callable[[Shared], GlobalPart] = GlobalPart) -> PartType:
         CommandType(Keep, GlobalPart.on_keep),
         CommandType(Piece, GlobalPart.on_piece),
         CommandType(Regroup, GlobalPart.on_regroup),
+        CommandType(Recover, GlobalPart.on_recover),
     )
     return PartType("global", VERSION, kind, commands)

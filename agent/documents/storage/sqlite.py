@@ -31,7 +31,7 @@ class SqliteDatabase(Database):
         super().__init__()
         self._path = directory / FILE_NAME
         self._owner = owner
-        self._lock = None if read_only else _lock(directory)
+        self._lock = None if read_only else lock(directory)
         try:
             self._connection = sqlite3.connect(self._path, timeout=0.1, isolation_level=None, check_same_thread=False)
             self._connection.executescript(SETTINGS)
@@ -80,7 +80,8 @@ class SqliteDatabase(Database):
             self._lock.close()
 
 
-def _lock(directory: Path) -> BinaryIO:
+def lock(directory: Path) -> BinaryIO:
+    """Exclude other processes from a store until the returned file is closed. Raises OSError."""
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     file = (directory / "documents.lock").open("ab")
     try:
@@ -98,7 +99,7 @@ def backup(directory: Path, target: Path) -> None:
 
 def restore(source: Path, directory: Path) -> None:
     """Install a backup in a directory that has no store. The agent that opens it becomes a new replica. Raises OSError."""
-    with _lock(directory):
+    with lock(directory):
         _copy(source, directory / FILE_NAME)
 
 

@@ -1,0 +1,63 @@
+"""Unpacks a backup and checks that this build can load every section."""
+
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+
+import msgspec
+
+from agent.backup.archive import FRAME_BYTES_MAX, BackupError, Kind, Manifest, read_frames
+from agent.coordinator.store.interfaces import Entry
+from agent.core.hierarchy.part import GlobalPart, global_part
+from agent.core.machine.machine import BUILT_IN, Machine
+from agent.core.machine.registry import Registry, SnapshotError
+from agent.documents.storage import sqlite
+
+
+@dataclass
+class Contents:
+    manifest: Manifest
+    state: Machine | None = None
+    coordinator: list[Entry] | None = None
+    documents: Path | None = None
+
+    @property
+    def global_state(self) -> GlobalPart | None:
+        part = self.state.parts.get("global") if self.state is not None else None
+        return part if isinstance(part, GlobalPart) and part.applied else None
+
+
+@contextmanager
+def unpack(path: Path, progress: Callable[[Kind, int], None]) -> Iterator[Contents]:
+    """Verify a file and yield its contents, using a temporary directory. Raises BackupError or OSError."""
+    with tempfile.TemporaryDirectory(prefix="pilotfish-backup-") as scratch, path.open("rb") as file:
+        sections: dict[Kind, Path] = {}
+        for kind, frames in groupby(read_frames(file.read), lambda frame: frame[0]):
+            with sections.setdefault(kind, Path(scratch, kind.name)).open("ab") as section:
+                for _, payload in frames:
+                    progress(kind, section.write(payload))
+        try:
+            contents = _load(sections)
+        except (msgspec.MsgspecError, ValueError, SnapshotError) as error:
+            raise BackupError(f"cannot load the backup: {error}") from None
+        yield contents
+
+
+def _load(sections: dict[Kind, Path]) -> Contents:
+    if Kind.MANIFEST not in sections:
+        raise BackupError("the backup has no manifest")
+    contents = Contents(msgspec.json.decode(sections[Kind.MANIFEST].read_bytes(), type=Manifest))
+    if path := sections.get(Kind.STATE):
+        contents.state = Machine(Registry((*BUILT_IN, global_part()) if contents.manifest.regional else BUILT_IN))
+        with path.open("rb") as file:
+            contents.state.restore(iter(lambda: file.read(FRAME_BYTES_MAX), b""))
+    if path := sections.get(Kind.COORDINATOR):
+        contents.coordinator = msgspec.json.Decoder(Entry).decode_lines(path.read_bytes())
+    if path := sections.get(Kind.DOCUMENTS):
+        sqlite.restore(path, path.parent)  # checks the database's integrity and format
+        path.unlink()
+        contents.documents = path.parent / sqlite.FILE_NAME
+    return contents

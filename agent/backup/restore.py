@@ -1,0 +1,138 @@
+"""Installs a verified backup for a stopped agent. Every target is checked and staged before any is replaced."""
+
+import asyncio
+import os
+import socket
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from agent.backup import fencing
+from agent.backup.archive import BackupError
+from agent.backup.contents import Contents
+from agent.cluster.consensus import member_state
+from agent.cluster.consensus.recovery import sole_member, write_group
+from agent.cluster.hierarchy.bootstrap import id_of
+from agent.coordinator.config import CoordinatorStore
+from agent.coordinator.shards.part import MAPS
+from agent.coordinator.store.factory import is_external, make_store
+from agent.coordinator.store.interfaces import COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, StoreError
+from agent.core.hierarchy.commands import Regroup
+from agent.core.hierarchy.part import GlobalPart
+from agent.core.replica.log import Members, Peer
+from agent.documents.storage import sqlite
+from agent.framework.config import Settings
+from agent.runtime.atomic_file import sync_directory
+from agent.runtime.wal.folder import WalInUse, lock, make_folder
+
+
+def restore(contents: Contents, settings: Settings, *, force: bool, restore_global: bool) -> list[Path]:
+    """Return the directories that hold the data which `force` replaced. Raises BackupError or OSError."""
+    if restore_global and contents.global_state is None:
+        raise BackupError("--global: there is no global state to restore")
+    with ExitStack() as cleanup:
+        staged: list[_Staging] = []
+        if contents.state is not None:
+            folder = _state_folder(contents, settings)
+            if (folder / member_state.WAL).is_dir():
+                try:
+                    cleanup.callback(os.close, lock(folder / member_state.WAL))
+                except WalInUse:
+                    raise BackupError(f"{folder} is in use by a running agent") from None
+            staged.append(_Staging(folder, (member_state.WAL, member_state.FILE), cleanup, force=force))
+            _write_state(contents, settings, staged[-1].path, restore_global=restore_global)
+        if contents.documents is not None:
+            if settings.documents is None or not settings.documents.data:
+                raise BackupError("the backup has documents: set documents.data, or leave them out with --only")
+            folder = Path(settings.documents.data)
+            cleanup.enter_context(sqlite.lock(folder))
+            staged.append(_Staging(folder, tuple(sqlite.FILE_NAME + suffix for suffix in ("", "-wal", "-shm")), cleanup, force=force))
+            sqlite.restore(contents.documents, staged[-1].path)
+        if contents.coordinator is not None:
+            if settings.coordinator is None or not is_external(settings.coordinator.store):
+                raise BackupError("the backup has an external store: set coordinator.store.endpoints, or leave it out with --only")
+            values = {
+                entry.key: fencing.advance_shard_map(entry.value, contents.manifest.created) if entry.key.startswith(MAPS) else entry.value
+                for entry in contents.coordinator
+            }
+            asyncio.run(_write_coordinator(values, settings.coordinator.store))
+        return [replaced for staging in staged if (replaced := staging.install())]
+
+
+class _Staging:
+    """New versions of some entries of a data directory, built in `path` on the same file system."""
+
+    def __init__(self, folder: Path, names: tuple[str, ...], cleanup: ExitStack, *, force: bool) -> None:
+        self._folder = folder
+        self._names = names
+        self._existing = [name for name in names if (folder / name).exists()]
+        if self._existing and not force:
+            raise BackupError(f"{folder} already has data: --force moves it aside")
+        make_folder(folder)
+        self.path = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=folder, prefix=".restore-")))
+
+    def install(self) -> Path | None:
+        replaced = None
+        if self._existing:
+            replaced = Path(tempfile.mkdtemp(dir=self._folder, prefix=time.strftime("replaced-%Y%m%d-")))
+            for name in reversed(self._existing):
+                (self._folder / name).rename(replaced / name)
+        for name in self._names:
+            if (self.path / name).exists():
+                (self.path / name).rename(self._folder / name)
+        sync_directory(self._folder)
+        sync_directory(self._folder.parent)
+        return replaced
+
+
+def _state_folder(contents: Contents, settings: Settings) -> Path:
+    config, manifest = settings.consensus, contents.manifest
+    if config is None or not config.data or config.role != "voter":
+        raise BackupError("the backup has replicated state: use a voter with consensus.data, or leave it out with --only")
+    regional = config.hierarchy is not None
+    group = f"{config.group}-{settings.agent.region}" if regional else config.group
+    if (group, regional) != (manifest.group, manifest.regional):
+        raise BackupError(f"the backup is of the group {manifest.group!r}, but the configuration is for {group!r}")
+    return Path(config.data, group)
+
+
+def _write_state(contents: Contents, settings: Settings, folder: Path, *, restore_global: bool) -> None:
+    machine, manifest = contents.state, contents.manifest
+    assert machine is not None and settings.cluster is not None and settings.consensus is not None
+    member = sole_member(settings.cluster.name, manifest.group, settings.agent.id or socket.gethostname())
+    fencing.advance(machine, manifest.created)
+    term = 1
+    if isinstance(part := machine.parts.get("global"), GlobalPart):
+        term += part.life  # the global log ignores writes from earlier regional terms
+        if restore_global:
+            del part.entries[part.applied - part.meta.index :]
+            fencing.advance(part.machine, manifest.created)
+            home = part.home = member.group_id
+            members = Members(voters=(home,), peers=(Peer(home, settings.agent.region, "", settings.agent.region),))
+            part.on_regroup(Regroup(home, members, id_of(settings.cluster.name, settings.consensus.group, members), home))
+    write_group(folder, member, machine, max(machine.index, 1), term)
+
+
+async def _write_coordinator(values: dict[str, bytes], config: CoordinatorStore) -> None:
+    """Fill an empty store, or one that an interrupted restore of the same backup left."""
+    store = make_store(config, "")
+    try:
+        for entry in (await store.list(""))[0]:
+            if entry.key not in values or (entry.value != values[entry.key] and not entry.key.startswith(MAPS)):
+                raise BackupError(f"the coordinator's store has other data under {config.prefix!r}: set an unused coordinator.store.prefix")
+        batch: dict[str, bytes] = {}
+        batch_size = 0
+        for key, value in values.items():
+            size = len(key.encode()) + len(value)
+            if len(batch) == COMMIT_KEYS_MAX or batch_size + size > COMMIT_BYTES_MAX:
+                await store.commit(batch)
+                batch, batch_size = {}, 0
+            batch[key] = value
+            batch_size += size
+        if batch:
+            await store.commit(batch)
+    except StoreError as error:
+        raise BackupError(f"the coordinator's store failed: {error}; run the restore again") from None
+    finally:
+        await store.close()

@@ -1,0 +1,151 @@
+"""`pilotfish backup`: save a running agent's data, verify a file, or restore it for a stopped agent."""
+
+import argparse
+import json
+import os
+import re
+import sys
+import time
+from collections import Counter
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from agent.backup.archive import BackupError, Kind, read_frames
+from agent.cli import coordinator_client
+from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.runtime import atomic_file
+
+if TYPE_CHECKING:
+    from agent.backup.contents import Contents
+
+SECTIONS: Final = ("state", "coordinator", "documents")
+DATED_NAME: Final = re.compile(r"pilotfish-\d{8}T\d{6}\.\d{6}Z\.backup")
+PROGRESS_S: Final = 1.0
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    actions = parser.add_subparsers(dest="action", required=True)
+    save = actions.add_parser("save", help="download a backup from a running agent or coordinator", conflict_handler="resolve")
+    save.add_argument("file", type=Path, help="the file to write, or a directory for a file named after the time")
+    coordinator_client.add_arguments(save)
+    add_admin(save)
+    save.add_argument("--coordinator", help="use the coordinator's API at these comma-separated URLs instead of --admin")
+    save.add_argument("--keep", type=int, metavar="N", help="with a directory: afterwards, delete all but the newest N backups")
+    save.add_argument("--stale", action="store_true", help="save the local replica without asking a quorum")
+    verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it cannot be restored")
+    verify.add_argument("file", type=Path)
+    restore = actions.add_parser("restore", help="install a backup for a stopped agent")
+    restore.add_argument("file", type=Path)
+    restore.add_argument("--config", type=Path, required=True, help="the agent's configuration")
+    restore.add_argument("--force", action="store_true", help="move existing data aside")
+    restore.add_argument("--global", dest="restore_global", action="store_true", help="also recreate the global group; in one region only")
+    restore.add_argument("--only", action="append", choices=SECTIONS, help="restore only this section; repeatable")
+
+
+def run(args: argparse.Namespace) -> int:
+    try:
+        return {"save": _save, "verify": _verify, "restore": _restore}[args.action](args)
+    except (BackupError, AdminError, coordinator_client.CoordinatorError, OSError) as error:
+        print(f"pilotfish backup {args.action}: {error}", file=sys.stderr)
+        return 1
+
+
+class Progress:
+    """Reports on standard error when a section starts, and then every second."""
+
+    def __init__(self, verb: str) -> None:
+        self.sizes: Counter[str] = Counter()
+        self._verb = verb
+        self._due = 0.0
+
+    def __call__(self, kind: Kind, size: int) -> None:
+        if kind == Kind.MANIFEST:
+            return
+        name = kind.name.lower()
+        starts = name not in self.sizes
+        self.sizes[name] += size
+        if starts or time.monotonic() >= self._due:
+            self._due = time.monotonic() + PROGRESS_S
+            print(f"{self._verb} {name}" + ("" if starts else f": {self.sizes[name] / 2**20:.1f} MiB"), file=sys.stderr)
+
+
+def _save(args: argparse.Namespace) -> int:
+    path: Path = args.file
+    if args.keep is not None and (args.keep < 1 or not path.is_dir()):
+        print("pilotfish backup save: --keep needs an existing directory and a count of at least 1", file=sys.stderr)
+        return 2
+    if path.is_dir():
+        path /= f"pilotfish-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}Z.backup"
+    elif not path.parent.is_dir() or (path.exists() and not path.is_file()):
+        raise BackupError(f"{path}: expected a regular file in an existing directory")
+    route = "/backup?stale=true" if args.stale else "/backup"
+    download = coordinator_client.client(args).download(f"/v1{route}") if args.coordinator else Admin(args.admin).download(route)
+    progress = Progress("saving")
+    with atomic_file.replacing(path) as file, download as response:
+
+        def read(size: int) -> bytes:
+            data = response.read(size)
+            file.write(data)
+            return data
+
+        for kind, payload in read_frames(read):
+            progress(kind, len(payload))
+    if args.keep:
+        older = sorted((other for other in path.parent.iterdir() if DATED_NAME.fullmatch(other.name) and other != path), reverse=True)
+        for expired in older[args.keep - 1 :]:
+            expired.unlink()
+    sizes = ", ".join(f"{name} {size:,} bytes" for name, size in progress.sizes.items())
+    print(json.dumps({"file": str(path), "bytes": progress.sizes}) if args.json else f"saved {path}: {sizes}")
+    return 0
+
+
+def _verify(args: argparse.Namespace) -> int:
+    from agent.backup.contents import unpack
+
+    with unpack(args.file, Progress("verifying")) as contents:
+        _describe(contents)
+    print(f"{args.file}: valid")
+    return 0
+
+
+def _restore(args: argparse.Namespace) -> int:
+    from agent.app.settings import ConfigError, load_and_warn
+    from agent.backup.contents import unpack
+    from agent.backup.restore import restore
+
+    try:
+        settings = load_and_warn(args.config, os.environ)
+    except ConfigError as error:
+        print(error, file=sys.stderr)
+        return 2
+    with unpack(args.file, Progress("verifying")) as contents:
+        for section in SECTIONS if args.only else ():
+            if section not in args.only:
+                setattr(contents, section, None)
+            elif getattr(contents, section) is None:
+                raise BackupError(f"the backup has no {section} section")
+        _describe(contents)
+        print("restoring", file=sys.stderr)
+        for replaced in restore(contents, settings, force=args.force, restore_global=args.restore_global):
+            print(f"the previous data is in {replaced}")
+    print(f"restored {args.file}")
+    if contents.state is not None:
+        print("Start this agent, then the other members with empty consensus directories.")
+    if contents.global_state is not None and not args.restore_global:
+        print("The global state was not restored: add this region to the global group, or repeat with --global if that is lost.")
+    return 0
+
+
+def _describe(contents: "Contents") -> None:
+    manifest = contents.manifest
+    created = datetime.fromtimestamp(manifest.created, UTC).isoformat(timespec="seconds")
+    print(f"saved from {manifest.agent} at {created} by {manifest.build}" + (", without a quorum" if manifest.stale else ""))
+    if contents.state is not None:
+        print(f"state: group {manifest.group}, {len(contents.state.kv.records):,} keys, revision {contents.state.revision}")
+    if (part := contents.global_state) is not None:
+        print(f"global state: {len(part.machine.kv.records):,} keys, revision {part.machine.revision}")
+    if contents.coordinator is not None:
+        print(f"coordinator: {len(contents.coordinator):,} keys")
+    if contents.documents is not None:
+        print(f"documents: {contents.documents.stat().st_size:,} bytes")

@@ -1,0 +1,26 @@
+"""Selects the configured storage backend."""
+
+from time import time
+
+from agent.coordinator.config import CoordinatorStore
+from agent.coordinator.store.interfaces import Store
+
+
+def is_external(config: CoordinatorStore) -> bool:
+    """Whether the data lives outside the coordinator's own process and consensus group."""
+    return config.kind != "memory" and bool(config.endpoints)
+
+
+def make_store(config: CoordinatorStore, own_api: str) -> Store:
+    """`own_api` is the address of this process's state API. Raises OSError."""
+    if config.kind == "etcd":
+        from agent.coordinator.store.etcd import EtcdStore
+
+        return EtcdStore(config)
+    if config.kind == "group":
+        from agent.coordinator.store.group import GroupStore
+
+        return GroupStore(config.endpoints or (own_api,), config.prefix, config.timeout)
+    from agent.coordinator.store.memory import MemoryStore
+
+    return MemoryStore(terms_after=int(time()))

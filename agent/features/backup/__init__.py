@@ -1,0 +1,1 @@
+"""Serves online backups on the admin and coordinator APIs."""

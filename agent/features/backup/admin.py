@@ -1,0 +1,142 @@
+"""`GET /backup`: streams a backup while the agent keeps serving."""
+
+import asyncio
+import tempfile
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+import msgspec
+from aiohttp import web
+
+from agent.admin.api import AdminApi, RequestError
+from agent.backup.archive import Encoder, Kind, Manifest
+from agent.coordinator.store.factory import is_external
+from agent.coordinator.store.interfaces import Store, StoreError
+from agent.features.consensus.spec import CONSENSUS, HIERARCHY
+from agent.features.coordinator.spec import COORDINATOR
+from agent.runtime.build import describe
+
+if TYPE_CHECKING:
+    from agent.cluster.consensus.service import Consensus
+    from agent.cluster.hierarchy.service import Hierarchy
+    from agent.core.machine.machine import Machine
+
+CHUNK_BYTES: Final = 256 << 10
+WRITE_TIMEOUT_S: Final = 60.0
+"""A stalled client must not keep a snapshot's old values in memory."""
+HEARTBEAT_S: Final = 1.0
+Send = Callable[[Kind, bytes], Awaitable[None]]
+
+
+class BackupApi(AdminApi):
+    _running = False
+
+    async def download(self, request: web.Request) -> web.StreamResponse:
+        if self._running:
+            raise RequestError(409, "another backup is in progress")
+        self._running = True
+        try:
+            return await self._download(request)
+        finally:
+            self._running = False
+
+    async def _download(self, request: web.Request) -> web.StreamResponse:
+        agent = self.agent
+        stale = request.query.get("stale") == "true"
+        machine, group = await self._state(stale=stale)
+        coordinator = agent.get(COORDINATOR)
+        store = coordinator.context.store if coordinator is not None and is_external(coordinator.context.config.store) else None
+        documents = agent.settings.documents.data if agent.settings.documents is not None else ""
+        if machine is None and store is None and not documents:
+            raise RequestError(404, "nothing to back up: no consensus replica, durable coordinator store or embedded documents")
+        regional = agent.get(HIERARCHY) is not None
+        manifest = Manifest(created=time.time(), build=describe(), agent=agent.agent_id, group=group, regional=regional, stale=stale)
+        response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
+        if request.method == "HEAD":
+            return response
+        encoder = Encoder()
+
+        async def write(data: bytes) -> None:
+            async with asyncio.timeout(WRITE_TIMEOUT_S):
+                await response.write(data)
+
+        async def send(kind: Kind, payload: bytes) -> None:
+            await write(encoder.frame(kind, payload))
+
+        await response.prepare(request)
+        try:
+            await write(encoder.start())
+            await send(Kind.MANIFEST, msgspec.json.encode(manifest))
+            if machine is not None:
+                await _send_state(machine, send)
+            if store is not None:
+                await _send_coordinator(store, send)
+            if documents:
+                await _send_documents(Path(documents), send)
+            await write(encoder.finish())
+            agent.log.info("backup_sent", seconds=round(time.time() - manifest.created, 3))
+        except (OSError, StoreError) as error:
+            reason = str(error) or type(error).__name__
+            agent.log.warning("backup_failed", text=reason)
+            if not isinstance(error, TimeoutError):
+                with suppress(OSError):
+                    await send(Kind.ERROR, reason.encode())
+        return response
+
+    async def _state(self, *, stale: bool) -> "tuple[Machine | None, str]":
+        """The local replica and its group's name, once it has every acknowledged write."""
+        consensus = self.agent.get(CONSENSUS)
+        if consensus is None or consensus.client_only:
+            return None, ""
+        if not stale:
+            await _catch_up(consensus, "consensus")
+            if (hierarchy := self.agent.get(HIERARCHY)) is not None:
+                await _catch_up(hierarchy, "global")
+        if consensus.machine is None or not consensus.machine.index:
+            raise RequestError(503, "this agent has no copy of the replicated state: back up a voter")
+        return consensus.machine, consensus.config.group
+
+
+async def _catch_up(group: "Consensus | Hierarchy", name: str) -> None:
+    ready: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+    group.read("linearizable", lambda reason, index: None if ready.done() else ready.set_result(reason))
+    if reason := await ready:
+        raise RequestError(503, f"the {name} group cannot confirm that this replica is current ({reason}); --stale saves it anyway")
+
+
+async def _send_state(machine: "Machine", send: Send) -> None:
+    for chunk in machine.snapshot():
+        if chunk:
+            await send(Kind.STATE, chunk)
+        await asyncio.sleep(0)
+
+
+async def _send_coordinator(store: Store, send: Send) -> None:
+    for entry in (await store.list(""))[0]:
+        await send(Kind.COORDINATOR, msgspec.json.encode(entry) + b"\n")
+        await asyncio.sleep(0)
+
+
+async def _send_documents(directory: Path, send: Send) -> None:
+    copying = asyncio.create_task(asyncio.to_thread(_copy_documents, directory))
+    try:
+        while not copying.done():
+            await send(Kind.DOCUMENTS, b"")  # keeps the client from timing out
+            await asyncio.wait([copying], timeout=HEARTBEAT_S)
+        while chunk := await asyncio.to_thread(copying.result().read, CHUNK_BYTES):
+            await send(Kind.DOCUMENTS, chunk)
+    finally:
+        await asyncio.to_thread((await copying).close)
+
+
+def _copy_documents(directory: Path) -> BinaryIO:
+    """An open, unlinked copy. It is made on the data volume, since a container may have no other writable one."""
+    from agent.documents.storage import sqlite
+
+    with tempfile.TemporaryDirectory(dir=directory, prefix=".backup-") as scratch:
+        copy = Path(scratch, sqlite.FILE_NAME)
+        sqlite.backup(directory, copy)
+        return copy.open("rb")

@@ -1,0 +1,38 @@
+"""`GET /v1/backup`: the same download on the coordinator's API, which other pods can reach."""
+
+from collections.abc import Iterable
+
+from aiohttp import web
+
+from agent.admin.api import RequestError
+from agent.coordinator.access_control import caller
+from agent.coordinator.part import Part, Route
+from agent.features.backup.admin import BackupApi
+from agent.features.backup.openapi import download_operation
+from agent.features.coordinator.spec import COORDINATOR
+from agent.framework.feature import Feature
+from agent.runtime.api.errors import ApiError
+
+
+class BackupPart(Part):
+    name = "backup"
+    api: BackupApi | None = None
+
+    def routes(self) -> Iterable[Route]:
+        return [Route("GET", "/v1/backup", "admin", self._download, download_operation(), anywhere=True)]
+
+    async def _download(self, request: web.Request) -> web.StreamResponse:
+        if self.api is None:
+            raise ApiError(503, "backup_unavailable", "the coordinator is starting")
+        await self.context.audit.record(caller(request).name, "backup.save", self.context.identity)
+        try:
+            return await self.api.download(request)
+        except RequestError as error:
+            raise ApiError(error.status, "backup_unavailable", str(error)) from None
+
+
+class BackupFeature(Feature):
+    async def start(self) -> None:
+        for part in self.agent.require(COORDINATOR).parts:
+            if isinstance(part, BackupPart):
+                part.api = BackupApi(self.agent)

@@ -1,0 +1,14 @@
+"""Registers the `backup` feature."""
+
+from agent.framework.spec import FeatureSpec
+
+SPEC = FeatureSpec(
+    name="backup",
+    enabled=lambda settings: settings.coordinator is not None,  # the admin route works regardless
+    factory="agent.features.backup.coordinator:BackupFeature",
+    admin="agent.features.backup.admin:BackupApi",
+    routes={"GET /backup": "download"},
+    openapi="agent.features.backup.openapi",
+    coordinator_parts=("agent.features.backup.coordinator:BackupPart",),
+    commands={"backup": ("agent.cli.commands.backup", "back up state and documents: save, verify, restore")},
+)
