@@ -20,6 +20,7 @@ _ENDPOINT: Final = fields(
     ejections=COUNT,
     breaker=BREAKER_STATE,
     ewma_ms=NUMBER,
+    measured=FLAG,
     reported_load_=mapping(NUMBER),
     in_flight=COUNT,
     cost=NUMBER,

@@ -2,7 +2,7 @@
 
 import os
 from pathlib import Path
-from time import perf_counter
+from time import perf_counter, process_time
 
 import psutil
 
@@ -68,6 +68,27 @@ class Vitals:
             return (self._group / name).read_text(encoding="ascii")
         except (OSError, UnicodeDecodeError):
             return ""
+
+
+class ProcessUsage:
+    """CPU and memory use of this process alone."""
+
+    def __init__(self) -> None:
+        self._process = psutil.Process()
+        self._used_s, self._at = process_time(), perf_counter()
+
+    def cores(self) -> float:
+        """Mean CPU use since the previous call."""
+        used_s, at = self._used_s, self._at
+        self._used_s, self._at = process_time(), perf_counter()
+        return (self._used_s - used_s) / max(self._at - at, 0.001)
+
+    def resident_bytes(self) -> int | None:
+        """Rounded down to whole MiB, so that reports rarely change. None if unreadable, as when file descriptors run out."""
+        try:
+            return int(self._process.memory_info().rss) >> 20 << 20
+        except (OSError, psutil.Error):
+            return None
 
 
 def own_cgroup() -> str:

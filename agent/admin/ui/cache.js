@@ -11,7 +11,7 @@ export function cache(view) {
     `This agent: ${count(store.entries)} entries, ${bytes(store.used_bytes)} of ${bytes(store.size_bytes)} (${store.policy})`,
     bar(store.used_bytes / store.size_bytes, percent(store.used_bytes / store.size_bytes), store.used_bytes / store.size_bytes > 0.95 ? "warn" : "plain"));
   if (!rows.length) return [own];
-  return [own, h("article", { class: "card" }, table("Caches by member", ["member", "hit ratio", "#asked", "#answered", "#entries", "#bytes"], rows.map(line)))];
+  return [own, h("article", { class: "card" }, table("Caches by member", ["member", "hit ratio", "#lookups", "#hits", "#entries", "#bytes"], rows.map(line)))];
 }
 
 function line({ name, cache: { asked, hits, entries, bytes: size } }) {

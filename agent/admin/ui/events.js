@@ -40,8 +40,8 @@ export class Events {
 
   render(view) {
     if (!view.clustered) return [h("p", { class: "note" }, "Joins, leaves and failures of members appear here.")];
-    if (!this.list.length) return [h("p", { class: "note" }, "Nothing has happened since the agent started.")];
-    return [h("ol", { class: "card log", role: "log", tabindex: "0", "aria-label": "Events, the latest first" }, this.list.map((event) =>
+    if (!this.list.length) return [h("p", { class: "note" }, "No events since the agent started.")];
+    return [h("ol", { class: "card log", role: "log", tabindex: "0", "aria-label": "Events, newest first" }, this.list.map((event) =>
       h("li", { key: event.id },
         h("time", { datetime: new Date(event.at * 1000).toISOString() }, clock(event.at)),
         badge(event.kind, TONES[event.kind] ?? "plain"),

@@ -20,7 +20,7 @@ export function latency(view) {
   };
   const head = h("thead", {}, h("tr", {}, h("td", {}), names.map((name) => h("th", { scope: "col" }, h("span", {}, name)))));
   const body = h("tbody", {}, rows.map((row, from) => h("tr", {}, h("th", { scope: "row" }, names[from]), row.map((value, to) => cell(value, from, to)))));
-  const what = by === "zone" ? "Median round trip between zones" : "Round trip from the member of a row to that of a column";
+  const what = by === "zone" ? "Median round trip between zones" : "Round-trip time from row to column";
   return [
     h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": what },
       h("table", { class: "matrix" }, h("caption", {}, `${what}, ms`), head, body)),

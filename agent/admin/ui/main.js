@@ -56,7 +56,7 @@ async function look() {
     show();
     state(status.draining ? "draining" : "live", status.draining ? "warn" : "good");
   } catch (error) {
-    state(`no answer: ${error.message}`, "bad");
+    state(`request failed: ${error.message}`, "bad");
   } finally {
     asking = false;
     plan(view && view.members.length > LARGE ? 5 * EVERY_MS : EVERY_MS);

@@ -7,11 +7,11 @@ import { STATE_TONES, badge, bar } from "./parts.js";
 export function members(view) {
   if (!view.clustered) {
     return [
-      h("p", { class: "note" }, "No cluster is configured: this agent is alone. Set ", h("code", {}, "cluster.bind"), " and ", h("code", {}, "cluster.seeds"), " to let it find others."),
+      h("p", { class: "note" }, "No cluster is configured. Set ", h("code", {}, "cluster.bind"), " and ", h("code", {}, "cluster.seeds"), " to join one."),
       ...regions(view),
     ];
   }
-  return regions(view);
+  return [h("p", { class: "note" }, "Bars show host CPU, as used for load balancing. A container limit or the application's own load report takes precedence."), ...regions(view)];
 }
 
 function regions(view) {
@@ -63,10 +63,10 @@ function member(row, own) {
 function facts(row) {
   const found = [["address", row.address || "–"]];
   if (row.since_s !== null) found.push([row.state, `for ${ago(row.since_s)}, incarnation ${row.incarnation}`]);
-  if (row.health?.reason) found.push(["says", row.health.reason]);
+  if (row.health?.reason) found.push(["reason", row.health.reason]);
   if (row.load) {
     const { cpu, memory, loop_lag_s, in_flight, queue } = row.load;
-    found.push(["load", `CPU ${percent(Math.min(cpu, 1))}, memory ${percent(memory)}, loop lag ${ms(loop_lag_s * 1000)} ms, in flight ${count(in_flight)}, queue ${count(queue)}`]);
+    found.push(["load", `host CPU ${percent(Math.min(cpu, 1))}, host memory ${percent(memory)}, loop lag ${ms(loop_lag_s * 1000)} ms, in flight ${count(in_flight)}, queue ${count(queue)}`]);
     for (const [service, { p50_ms, p99_ms }] of Object.entries(row.load.latency)) found.push([service, `p50 ${ms(p50_ms)} ms, p99 ${ms(p99_ms)} ms`]);
   }
   if (row.admin) found.push(["admin API", row.admin]);

@@ -10,9 +10,9 @@ export function services(view) {
 }
 
 function card(service, clustered) {
-  const slowest = Math.max(...service.endpoints.map((row) => row.ewma_ms), 1);
-  const heads = ["endpoint", "condition", "breaker", "EWMA ms", "#in flight", "#tries", "#failed", "zone"];
-  if (clustered) heads.push("announced by", "peers say");
+  const slowest = Math.max(...service.endpoints.filter((row) => row.measured).map((row) => row.ewma_ms), 1);
+  const heads = ["endpoint", "status", "breaker", "latency ms (EWMA)", "#in flight", "#attempts", "#failed", "zone", "source"];
+  if (clustered) heads.push("peer reports");
   return h("article", { class: "card", key: `service ${service.name}` },
     h("h3", {}, service.name,
       h("span", { class: "dim" }, service.policy),
@@ -27,7 +27,7 @@ function card(service, clustered) {
 export function condition(row) {
   if (row.ejected_for_s > 0) return [`ejected ${row.ejected_for_s.toFixed(0)} s`, "bad"];
   if (!row.healthy) return ["unhealthy", "bad"];
-  return row.usable ? ["usable", "good"] : ["waiting", "warn"];
+  return row.usable ? ["usable", "good"] : ["unavailable", "warn"];
 }
 
 function endpoint(row, slowest, clustered) {
@@ -36,12 +36,12 @@ function endpoint(row, slowest, clustered) {
     h("th", { scope: "row" }, row.address),
     h("td", {}, badge(...condition(row))),
     h("td", {}, badge(row.breaker, BREAKER_TONES[row.breaker])),
-    h("td", {}, bar(row.ewma_ms / slowest, ms(row.ewma_ms))),
+    h("td", {}, row.measured ? bar(row.ewma_ms / slowest, ms(row.ewma_ms)) : h("span", { class: "dim" }, "not measured")),
     number(count(row.in_flight)),
     number(count(row.requests)),
     number(count(row.failures), share > 0.05 ? "bad-text" : ""),
     h("td", {}, [row.region, row.zone].filter(Boolean).join("/") || "–"),
-    clustered && h("td", { title: row.announced_by }, row.announced_by || h("span", { class: "dim" }, "configured")),
+    h("td", { title: row.origin }, row.origin === "static" ? h("span", { class: "dim" }, "configured") : row.origin),
     clustered && h("td", {}, peers(row.peers_say)));
 }
 

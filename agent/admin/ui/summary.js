@@ -9,16 +9,20 @@ export class Summary {
   constructor() {
     this.rates = [];
     this.last = null;
+    this.ingress = 0;
   }
 
-  /** Requests a second since the last look, from two totals. */
+  /** Egress and ingress request rates since the previous poll. */
   observe(status, now) {
-    const total = Object.values(status.services).reduce((sum, row) => sum + row.requests, 0);
+    const ingress = status.services.application?.requests ?? 0;
+    const total = Object.values(status.services).reduce((sum, row) => sum + row.requests, 0) - ingress;
     if (this.last && total >= this.last.total && now > this.last.now) {
-      this.rates.push((total - this.last.total) / ((now - this.last.now) / 1000));
+      const seconds = (now - this.last.now) / 1000;
+      this.rates.push((total - this.last.total) / seconds);
+      this.ingress = Math.max(ingress - this.last.ingress, 0) / seconds;
       if (this.rates.length > KEPT) this.rates.shift();
     }
-    this.last = { total, now };
+    this.last = { total, ingress, now };
   }
 
   render(view) {
@@ -34,12 +38,12 @@ export class Summary {
     const found = [];
     if (view.clustered) {
       found.push(tile("members alive", count(counts.alive), `${count(counts.suspect)} suspect, ${count(counts.dead)} dead, ${count(counts.left)} left`, counts.dead ? "bad" : failing ? "warn" : "good"));
-      found.push(tile("not well", count(failing + troubled), failing + troubled ? "see members" : "all members are well", failing ? "bad" : troubled ? "warn" : "good"));
-      found.push(tile("median round trip", `${ms(rtt)} ms`, self.health_score ? `hears others badly: ${self.health_score}` : "hears others well", self.health_score ? "warn" : "good"));
+      found.push(tile("unhealthy members", count(failing + troubled), failing + troubled ? "see members" : "all healthy", failing ? "bad" : troubled ? "warn" : "good"));
+      found.push(tile("median round trip", `${ms(rtt)} ms`, self.health_score ? `local health degraded: score ${self.health_score}` : "local health is good", self.health_score ? "warn" : "good"));
     }
-    found.push(tile("requests a second", this.rates.length ? count(this.rates.at(-1)) : "–", `${count(status.in_flight)} in flight here`, "plain", this.rates));
+    found.push(tile("egress requests/s", this.rates.length ? count(this.rates.at(-1)) : "–", `ingress: ${count(this.ingress)}/s, ${count(status.in_flight)} in flight`, "plain", this.rates));
     found.push(tile("hit ratio", percent(asked ? hits / asked : null), view.clustered ? "of all members' caches" : "of this agent's cache", "plain"));
-    found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, endpoints.length - usable ? "see services" : "all may be chosen", endpoints.length - usable ? "bad" : "good"));
+    found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, endpoints.length - usable ? "see services" : "all available", endpoints.length - usable ? "bad" : "good"));
     return found;
   }
 }

@@ -34,6 +34,9 @@ SCHEMAS: Final[dict[str, Schema]] = {
                 started_at=NUMBER,
                 cpu=or_null(NUMBER),
                 memory=or_null(NUMBER),
+                process_cpu=or_null(NUMBER),
+                process_memory_bytes=or_null(COUNT),
+                ingress_per_s=NUMBER,
                 loop_lag_ms=or_null(NUMBER),
                 requests_per_s=NUMBER,
                 config=TEXT,
@@ -70,8 +73,8 @@ class ConsolePart(Part):
 
     def routes(self) -> Iterable[Route]:
         page = operation("The console", {200: "text/html"})
-        file = operation("A file of the console", {200: "text/html,text/css,text/javascript,image/svg+xml"}, path={"name": "the file's"})
-        told = f"Services, and up to {AGENTS_MAX} agents, those that are not well first"
+        file = operation("A file of the console", {200: "text/html,text/css,text/javascript,image/svg+xml"}, path={"name": "file name"})
+        told = f"Services, and up to {AGENTS_MAX} agents, unhealthy first"
         return (
             Route("GET", "/", "anyone", PAGES.index, page, True),
             Route("GET", "/ui/{name}", "anyone", PAGES.file, file, True),

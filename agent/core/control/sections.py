@@ -21,7 +21,10 @@ class Vitals(Struct, frozen=True, kw_only=True):
     memory: float = 0.0
     loop_lag_ms: float = 0.0
     connections: int = 0
-    """Of clients."""
+    """Open client connections."""
+    process_cpu: float | None = None
+    """CPU use of the agent process, in cores. Older agents report neither this nor the next field."""
+    process_memory_bytes: int | None = None
 
 
 class ServiceReport(Struct, frozen=True, kw_only=True):

@@ -294,6 +294,7 @@ class Endpoint:
             "ejections": self.ejected_total,
             "breaker": STATE_NAMES[self.breaker.state],
             "ewma_ms": round(self.ewma_s * 1000, 3),
+            "measured": self.measured,
             "in_flight": self.in_flight,
             "cost": round(self.cost(now), 6),
             "requests": self.requests,

@@ -11,6 +11,7 @@ from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.load import waiting
 from agent.proxy.telemetry.counters import CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL, MISS, REVALIDATED, SHARED, STALE, ServiceCounters
+from agent.runtime.resource_usage import ProcessUsage
 
 SERVICES_MAX: Final = 128
 """What fits a section, whatever their names and figures are."""
@@ -49,6 +50,7 @@ class Reports:
     def __init__(self, agent: AgentContext, load: Callable[[], tuple[float, float]]) -> None:
         self._agent = agent
         self._load = load
+        self._process = ProcessUsage()
         self._before: dict[str, _Totals] = {}
         self._application: ServiceReport | None = None
         """At the last report, where its requests come through the ingress."""
@@ -60,7 +62,14 @@ class Reports:
         agent = self._agent
         cpu, memory = self._load()
         lag_ms = round(agent.loop_lag_s * 1000.0, 1)
-        return Vitals(cpu=round(cpu, 2), memory=round(memory, 2), loop_lag_ms=lag_ms, connections=len(agent.path.connections))
+        return Vitals(
+            cpu=round(cpu, 2),
+            memory=round(memory, 2),
+            loop_lag_ms=lag_ms,
+            connections=len(agent.path.connections),
+            process_cpu=round(self._process.cores(), 2),
+            process_memory_bytes=self._process.resident_bytes(),
+        )
 
     def services(self) -> dict[str, ServiceReport]:
         path = self._agent.path

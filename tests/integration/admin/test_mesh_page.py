@@ -10,6 +10,7 @@ import pytest
 
 from agent.admin.page import PAGES
 from agent.coordinator.console.part import PAGES as CONSOLE
+from agent.core.routing.endpoint import EndpointSpec
 from agent.runtime.pages import Pages
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.fake_node import AdminThread, FakeFabric, configuration, member
@@ -91,10 +92,22 @@ def test_an_endpoint_is_followed_from_use_to_failure_without_a_cluster(browser: 
             browser.open(f"http://{agent.admin[0]}:{agent.admin[1]}/")
             browser.shows("#services", "web", upstream.address, "usable", "closed")
             browser.shows("#summary", "75 %", "1 of 1")
+            assert "not measured" not in browser.text("#services")
             browser.shows("#members", "No cluster is configured", "test-1")
             browser.shows("#events", "appear here")
             well = False
             browser.shows("#services", "unhealthy")
+
+
+@needs_a_browser
+def test_endpoint_source_and_unmeasured_latency(tmp_path: Path, browser: Browser) -> None:
+    with AdminThread(configuration(tmp_path, services={"web": {"endpoints": ["127.0.0.1:1"]}}), FakeFabric()) as admin:
+        specs = [EndpointSpec("127.0.0.1", 1), EndpointSpec("127.0.0.1", 2, region="us", origin="region us")]
+        admin.do(lambda: admin.agent.path.clusters["web"].update(specs, 0.0))
+        browser.open(f"{admin.url}/")
+        shown = browser.shows("#services", "region us")
+        assert (shown.count("configured"), shown.count("not measured")) == (1, 2)
+        browser.open("about:blank")
 
 
 @needs_a_browser
@@ -151,7 +164,7 @@ def test_an_agent_that_is_gone_is_told(tmp_path: Path, browser: Browser) -> None
     with AdminThread(configuration(tmp_path)) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#live", "live")
-    browser.shows("#live", "no answer")
+    browser.shows("#live", "request failed")
     assert browser.evaluate("document.body.className") == "stale"
     browser.problems.clear()
 

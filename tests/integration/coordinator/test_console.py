@@ -46,10 +46,10 @@ def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_act
         browser.evaluate("document.querySelector('button[data-order$=\"/back\"]').click()")
         browser.shows("#rollouts", "back")
         two.kill()
-        browser.shows("#troubles", "b has been silent")
+        browser.shows("#troubles", "b has not reported")
         browser.shows("#events", "dead", "b")
         browser.evaluate("(box => { box.value = 'zzz'; box.dispatchEvent(new Event('input')); })(document.getElementById('wanted'))")
-        browser.shows("#agents", "No agent that is shown here is like that.")
+        browser.shows("#agents", "No agents match the filter.")
         for dark in (False, True):
             assert browser.screenshot(width=400, height=800, dark=dark)[:4] == b"\x89PNG"
             assert browser.evaluate("document.documentElement.scrollWidth") <= 400
@@ -65,7 +65,7 @@ def test_who_has_no_token_is_asked_for_one(browser: Browser) -> None:
         assert browser.evaluate("getComputedStyle(document.querySelector('main')).display") == "none"
         browser.evaluate(f"document.getElementById('token').value = '{token}'")
         browser.evaluate("document.querySelector('#login button').click()")
-        browser.shows("#agents", "No agent reports yet.")
+        browser.shows("#agents", "No agents are connected.")
         assert browser.evaluate("getComputedStyle(document.getElementById('login')).display") == "none"
         browser.open("about:blank")
         browser.problems[:] = [text for text in browser.problems if "401" not in text]  # Chromium tells of each refused request

@@ -1,7 +1,7 @@
 // Services and agents.
 
 import { h, sparkline } from "./dom.js";
-import { ago, count, ms, percent } from "./format.js";
+import { ago, bytes, count, ms, percent } from "./format.js";
 import { badge, bar, number, table } from "./parts.js";
 
 const KEPT = 60;
@@ -18,11 +18,11 @@ export function observe(view) {
 
 export function services(view) {
   if (!view.services.length) return [h("p", { class: "note" }, "No agent reports a service yet.")];
-  const heads = ["service", "#requests/s", "last minutes", "#errors", "#p50 ms", "#p99 ms", "hit ratio", "#in flight", "#queue", "#agents"];
+  const heads = ["service", "#requests/s", "trend", "#errors", "#p50 ms", "#p99 ms", "hit ratio", "#in flight", "#queue", "#agents"];
   return [h("article", { class: "card" }, table("Services", heads, view.services.map((row) => {
     const share = row.requests_per_s ? row.errors_per_s / row.requests_per_s : 0;
     return h("tr", { key: row.name },
-      h("th", { scope: "row" }, row.name),
+      h("th", { scope: "row" }, row.name, row.name === "application" && h("span", { class: "dim" }, " (ingress)")),
       number(row.requests_per_s.toFixed(row.requests_per_s < 10 ? 1 : 0)),
       h("td", {}, sparkline(past.get(row.name) ?? [0])),
       number(percent(share), share > 0.01 ? "bad-text" : ""),
@@ -41,15 +41,16 @@ export function agents(view) {
   const total = Object.entries(view.counts).reduce((sum, [name, number_of]) => (name === "not_ready" ? sum : sum + number_of), 0);
   const regions = Object.entries(view.regions).map(([region, zones]) => `${region}: ${Object.entries(zones).map(([zone, number_of]) => `${zone || "–"} ${count(number_of)}`).join(", ")}`);
   const note = `${count(Math.min(found.length, ROWS))} of ${count(total)} agents${regions.length ? `. ${regions.join("; ")}` : ""}`;
-  if (!found.length) return [h("p", { class: "note" }, total ? "No agent that is shown here is like that." : "No agent reports yet.")];
-  const heads = ["agent", "condition", "region", "zone", "CPU", "memory", "#lag ms", "#requests/s", "#up for", "version", "configuration"];
-  return [h("p", { class: "note" }, note), h("article", { class: "card" }, table("Agents", heads, found.slice(0, ROWS).map((row) =>
+  if (!found.length) return [h("p", { class: "note" }, total ? "No agents match the filter." : "No agents are connected.")];
+  const heads = ["agent", "status", "region", "zone", "agent CPU", "#agent memory", "#host CPU / memory", "#loop lag ms", "#egress/s", "#ingress/s", "#uptime", "version", "configuration"];
+  return [h("p", { class: "note" }, `${note}. Agent CPU is relative to one core. Host usage is the container's if it has limits.`), h("article", { class: "card" }, table("Agents", heads, found.slice(0, ROWS).map((row) =>
     h("tr", { key: row.id },
       h("th", { scope: "row" }, row.id),
       h("td", {}, row.state === "alive" && !row.ready ? badge("not ready", "warn") : badge(row.state, TONES[row.state])),
       h("td", {}, row.region), h("td", {}, row.zone),
-      h("td", {}, bar(row.cpu, percent(row.cpu), row.cpu > 0.9 ? "warn" : "plain")),
-      h("td", {}, bar(row.memory, percent(row.memory), row.memory > 0.9 ? "warn" : "plain")),
-      number(ms(row.loop_lag_ms)), number(count(row.requests_per_s)),
+      h("td", {}, bar(row.process_cpu, percent(row.process_cpu), row.process_cpu > 0.9 ? "warn" : "plain")),
+      number(row.process_memory_bytes ? bytes(row.process_memory_bytes) : "–"),
+      number(`${percent(row.cpu)} / ${percent(row.memory)}`, Math.max(row.cpu, row.memory) > 0.9 ? "bad-text" : ""),
+      number(ms(row.loop_lag_ms)), number(count(row.requests_per_s - row.ingress_per_s)), number(count(row.ingress_per_s)),
       number(ago(Math.max(view.at - row.started_at, 0))), h("td", {}, row.version), h("td", {}, h("code", {}, row.config || "–"))))))];
 }

@@ -41,8 +41,8 @@ export class Events {
 
   render() {
     const shown = this.list.filter((event) => event.kind !== "audit"); // those stand in the audit log
-    if (!shown.length) return [h("p", { class: "note" }, "Nothing has happened since this coordinator began to lead.")];
-    return [h("ol", { class: "card log", role: "log", tabindex: "0", "aria-label": "Events, the latest first" }, shown.map((event) =>
+    if (!shown.length) return [h("p", { class: "note" }, "No events since this coordinator became leader.")];
+    return [h("ol", { class: "card log", role: "log", tabindex: "0", "aria-label": "Events, newest first" }, shown.map((event) =>
       h("li", { key: event.id },
         h("time", { datetime: new Date(event.at * 1000).toISOString() }, clock(event.at)),
         badge(event.kind, WORDS[event.text] ?? TONES[event.kind] ?? "plain"),
@@ -52,12 +52,12 @@ export class Events {
 
 export function audit(view) {
   const rows = view.audit.records.toReversed();
-  if (!rows.length) return [h("p", { class: "note" }, "Nothing has been changed yet.")];
+  if (!rows.length) return [h("p", { class: "note" }, "No audit records.")];
   return [
-    h("ol", { class: "card log", tabindex: "0", "aria-label": "Audit records, the latest first" }, rows.map((row) =>
+    h("ol", { class: "card log", tabindex: "0", "aria-label": "Audit records, newest first" }, rows.map((row) =>
       h("li", { key: `${row.number}` },
         h("time", { datetime: new Date(row.at * 1000).toISOString() }, clock(row.at)),
         badge(row.action, "plain"), h("span", { class: "name" }, row.subject), h("span", { class: "dim" }, `${row.actor}${row.reason ? `: ${row.reason}` : ""}`)))),
-    h("p", { class: "note" }, `${view.audit.head.number} records, each sealed by the next. Whether none was changed: `, h("code", {}, "pilotfish audit verify")),
+    h("p", { class: "note" }, `${view.audit.head.number} hash-chained records. Check their integrity with `, h("code", {}, "pilotfish audit verify")),
   ];
 }

@@ -39,7 +39,7 @@ async function look() {
     state("live", "good");
   } catch (error) {
     if (error instanceof Refused) ask_for_token(error.message);
-    state(error instanceof Refused ? "a token is needed" : `no answer: ${error.message}`, error instanceof Refused ? "warn" : "bad");
+    state(error instanceof Refused ? "a token is needed" : `request failed: ${error.message}`, error instanceof Refused ? "warn" : "bad");
   } finally {
     asking = false;
     plan(EVERY_MS);
@@ -70,7 +70,7 @@ function state(word, tone) {
 
 function show() {
   if (!view) return;
-  replace(document.getElementById("who"), view.status.leader ? `led by ${view.status.leader}` : "without a leader");
+  replace(document.getElementById("who"), view.status.leader ? `leader: ${view.status.leader}` : "no leader");
   replace(document.getElementById("summary"), ...summary(view));
   const found = troubles(view);
   document.getElementById("troubles").hidden = !found.length;
