@@ -11,87 +11,87 @@ Port = Annotated[int, Meta(ge=1, le=65535)]
 
 
 class ClusterDiscovery(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where members may be, beside `seeds`. Every source is asked again and again."""
+    """Sources of member addresses in addition to ``seeds``. Each source is polled periodically."""
 
     dns: tuple[str, ...] = ()
-    """Names whose every A and AAAA is a member, such as a headless service's."""
+    """DNS names whose A and AAAA records are members, such as a headless Service."""
     srv: tuple[str, ...] = ()
     """Names of SRV records, such as `_pilotfish._tcp.example`."""
     file: str = ""
-    """A file with a place a line, read again when it changes."""
+    """A file with one address per line, reloaded when it changes."""
     mdns: bool = False
-    """Members of the same cluster name on the link (IPv4)."""
+    """Discover members with the same cluster name on the local link (IPv4 mDNS)."""
     port: Port = 7946
-    """Of members that a source names without one."""
+    """Port for discovered addresses that have none."""
 
 
 class ClusterWan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Makes this agent a gateway: it also talks to the gateways of other regions, for its region, under the same keys and certificates."""
+    """Makes this agent a gateway, which connects its region to other regions' gateways using the cluster's keys and certificates."""
 
     bind: Address = "0.0.0.0:7947"
-    """UDP and TCP."""
+    """Listen address for UDP and TCP."""
     advertise: str = ""
-    """The address that other regions' gateways are told, as `cluster.advertise`."""
+    """Address advertised to other regions' gateways, in the format of ``cluster.advertise``."""
     seeds: tuple[str, ...] = ()
-    """`host:port` of some gateways, of any region."""
+    """``host:port`` of gateways to join, in any region."""
     preset: Literal["lan", "wan", "local"] = "wan"
-    """Timing."""
+    """Timing preset."""
 
 
 class ClusterWarm(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Before it says that it is ready, an agent fetches what its peers are asked for most."""
+    """Cache warming: the agent fetches its peers' most requested entries before it reports ready."""
 
     enabled: bool = True
     timeout: Duration = 3.0
-    """It is ready after so long, whatever it has by then."""
+    """Maximum warming time. The agent then reports ready regardless."""
     peers_timeout: Duration = 1.0
-    """It is ready after so long where no peer is there to be asked."""
+    """How long to wait for a peer before skipping warming."""
     size: Size = 16 * 1024 * 1024
-    """It fetches no more than this."""
+    """Maximum bytes to fetch."""
 
 
 class ClusterPeers(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Lets the agents of a region ask each other for what they have cached, before anything farther away, and load what many of them want
-    once. Protected by the cluster's keys or certificates. Changing it needs a restart."""
+    """Peer cache: agents in a region check each other's caches before remote tiers, and collapse concurrent fills. Secured by the cluster's
+    keys or certificates. Changes require a restart."""
 
     bind: Address = "0.0.0.0:7949"
-    """TCP, for other agents."""
+    """TCP listen address for other agents."""
     advertise: str = ""
-    """The address that others are told, as `cluster.advertise`; where empty, the one that `cluster` tells, with this port."""
+    """Address advertised to peers, in the format of ``cluster.advertise``. Defaults to the cluster's advertised host with this port."""
     timeout: Duration = 0.1
-    """A peer that has said nothing after so long is not waited for."""
+    """Timeout for a peer's response."""
     lease: Duration = 10.0
-    """An agent that is to load something for all has so long; then the next one may."""
+    """Fill lease duration. When it expires, another agent may load the entry."""
     warm: ClusterWarm = ClusterWarm()
 
 
 class ClusterConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Membership and gossip with other agents. Changing anything but `keys`, `tags` and `keep_endpoints` needs a restart."""
+    """Membership and gossip. Changes require a restart, except to ``keys``, ``tags`` and ``keep_endpoints``."""
 
     bind: Address = "0.0.0.0:7946"
-    """UDP and TCP."""
+    """Listen address for UDP and TCP."""
     advertise: str = ""
-    """The address, `host` or `host:port`, that others are told; where empty, `bind`'s, or the one that this host reaches its seeds from."""
+    """Address advertised to peers: ``host`` or ``host:port``. Defaults to ``bind``, or the local address used to reach the seeds."""
     name: str = ""
-    """Name of the cluster. Who has another is not heard."""
+    """Cluster name. Messages from other clusters are ignored."""
     preset: Literal["lan", "wan", "local"] = "lan"
-    """Timing: one region, several, or one machine."""
+    """Timing preset for one region, several regions or one machine."""
     seeds: tuple[str, ...] = ()
-    """`host:port` of some members, in any order, this agent's own among them or not; they are asked to let us in until they do."""
+    """``host:port`` of members to join, in any order. May include this agent. Joining is retried until it succeeds."""
     discovery: ClusterDiscovery = ClusterDiscovery()
     keys: tuple[str, ...] = ()
-    """Base64 of 16, 24 or 32 octets each. The first seals, all open."""
+    """Base64 encryption keys of 16, 24 or 32 bytes. The first encrypts; all decrypt."""
     keyring_file: str = ""
-    """In place of `keys`: a file with a JSON list of them, as Serf has it, read again when it changes."""
+    """Alternative to ``keys``: a JSON list of keys in Serf's format, reloaded when the file changes."""
     plaintext: bool = False
-    """Without keys: whoever reaches the port can read and say anything."""
+    """Run without keys. Anyone who can reach the port can read and forge messages."""
     tags: dict[str, str] = {}
-    """What others see of this member besides its region, zone and versions."""
+    """Metadata published to other members, in addition to region, zone and versions."""
     tls: PeerTls | None = None
-    """mTLS for streams between members; packets have the keys."""
+    """mTLS for streams between members. UDP packets still use the keys."""
     wan: ClusterWan | None = None
     """Makes this agent a gateway between its region and others."""
     peers: ClusterPeers | None = None
-    """Absent: agents do not ask each other for what they have cached."""
+    """Peer cache. Disabled if unset."""
     keep_endpoints: Duration = 300.0
-    """Endpoints of members that failed are kept so long while no peer at all is alive."""
+    """How long to keep failed members' endpoints while no peer is alive."""

@@ -11,19 +11,18 @@ COORDINATORS_MAX: Final = 16
 
 
 class ControlConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Makes this agent report to a coordinator, and take from it what it decides. Changing anything but `interval` needs a restart."""
+    """Connects this agent to a coordinator, to send reports and receive decisions. Changes require a restart, except to ``interval``."""
 
     coordinators: tuple[str, ...] = ()
-    """`host:port` of coordinators' `coordinator.agents.bind`, in any order: some are enough, they know who leads. Empty: those that the
-    `cluster` tells of."""
+    """``host:port`` of the coordinators' ``coordinator.agents.bind``, in any order. A subset is enough, because replicas redirect to the
+    leader. If empty, they are discovered through ``cluster``."""
     service: str = ""
-    """The service that the application beside this agent is a replica of, as scaling policies name it; where empty, the first that it
-    announces (`announce`)."""
+    """The local application's service name in scaling policies. Defaults to the first entry in ``announce``."""
     interval: Duration = 5.0
-    """What changed is reported so often; less often where the coordinator of a large fleet asks for it."""
+    """Reporting interval. The coordinator may lengthen it in a large fleet."""
     directory: str = ""
-    """A folder in which the latest documents are kept (shard maps, for one), so that an agent that starts while no coordinator is there has
-    them. Empty: in memory alone."""
+    """Directory that caches coordinator documents such as shard maps, so the agent can start during a coordinator outage. If empty, they
+    are kept only in memory."""
     security: StreamSecurity = StreamSecurity()
 
 

@@ -10,29 +10,29 @@ KEY_BYTES: Final = (16, 24, 32)
 
 
 class PeerTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """mTLS for streams between our own processes. The files are read again when they change."""
+    """mTLS for streams between Pilotfish processes. The files are reloaded when they change."""
 
     certificate: str
-    """PEM file: our certificate, with one SPIFFE ID, and the chain behind it."""
+    """PEM file with the certificate, which must have one SPIFFE ID, and its chain."""
     key: str
-    """PEM file."""
+    """PEM file with the private key."""
     authorities: str
-    """PEM file: whose certificates we believe."""
+    """PEM file with trusted CA certificates."""
     trust_domain: str
-    """Of the peers' SPIFFE IDs."""
+    """Trust domain of the peers' SPIFFE IDs."""
     paths: tuple[str, ...] = ()
-    """Whom we talk to in the trust domain, as paths or what they begin with; none is everybody."""
+    """Allowed SPIFFE ID paths or path prefixes. Empty allows the whole trust domain."""
 
 
 class StreamSecurity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How the stream between agents and coordinators is secured. Where it names nothing, it is as `cluster:` is."""
+    """Security of the connection between agents and coordinators. Defaults to the ``cluster`` settings."""
 
     keys: tuple[str, ...] = ()
-    """Base64 of 16, 24 or 32 octets each, the same on both sides. The first is the one to use, all are believed."""
+    """Shared base64 keys of 16, 24 or 32 bytes. The first is used; all are accepted."""
     tls: PeerTls | None = None
-    """mTLS in place of keys."""
+    """Use mTLS instead of keys."""
     plaintext: bool = False
-    """Neither: whoever reaches the port can say that it is any agent, or a coordinator."""
+    """Use neither keys nor mTLS. Anyone who can reach the port can impersonate an agent or coordinator."""
 
 
 def key_octets(text: str) -> bytes:

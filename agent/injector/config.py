@@ -19,50 +19,49 @@ MEMORY_BESIDE_CACHE: Final = 160 * 1024 * 1024
 
 
 class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An agent in a pod. Each field is also an annotation of the pod: `cache_size` is ``pilotfish.io/cache-size``. Lists have commas
-    there."""
+    """Sidecar settings. Each field is also a pod annotation: ``cache_size`` is ``pilotfish.io/cache-size``. Lists in annotations are
+    comma-separated."""
 
     mode: Literal["proxy", "transparent", "none"] = "proxy"
-    """How the application's requests get to the agent: ``proxy`` tells it by `HTTP_PROXY`, which needs no privileges; ``transparent``
-    redirects its connections, which needs an init container with NET_ADMIN; with ``none`` it addresses the agent by itself."""
+    """How traffic reaches the agent. ``proxy`` sets ``HTTP_PROXY`` and needs no privileges. ``transparent`` redirects connections and needs
+    an init container with NET_ADMIN. With ``none``, the application addresses the agent directly."""
     config: Name = ""
-    """A ConfigMap of the pod's namespace whose key `pilotfish.yaml` is the agent's configuration. A change of it is taken while the agent
-    runs. Where empty, the injector's own."""
+    """ConfigMap in the pod's namespace whose ``pilotfish.yaml`` key configures the agent. Changes are reloaded live. Defaults to the
+    injector's agent configuration."""
     secret: Name = ""
-    """A Secret of the pod's namespace whose files the agent finds in ``/etc/pilotfish-secret``: keys and certificates that its
-    configuration names."""
+    """Secret in the pod's namespace, mounted at ``/etc/pilotfish-secret``, for the agent's keys and certificates."""
     outbound_ports: tuple[Ports, ...] = ("80",)
     """Transparent: connections to these ports are redirected. Protocols other than HTTP are relayed."""
     exclude_outbound_ports: tuple[Ports, ...] = ()
-    """Transparent: of them, those that are left alone."""
+    """Transparent mode: outbound ports that are not redirected."""
     exclude_outbound_networks: tuple[str, ...] = ("169.254.0.0/16",)
-    """Transparent: connections to these addresses are left alone; the default is where clouds have their metadata."""
+    """Transparent mode: networks that are not redirected. The default covers cloud metadata services."""
     inbound_port: Annotated[int, Meta(ge=0, le=65535)] = 0
-    """The application's port whose requests the agent takes first, on port 15006. Transparent: connections to the port get there by
-    themselves, and probes still ask the application; else a Service has to name 15006 as its target. 0: none."""
+    """Application port whose inbound requests pass through the agent on port 15006. Transparent mode redirects them automatically, except
+    probes. In other modes, the Service must target 15006. 0 disables this."""
     passthrough_policy: tuple[str, ...] = ()
     """Overrides fields of `egress.passthrough`, such as ``timeouts.request=30s``."""
     ingress_policy: tuple[str, ...] = ()
     """Overrides the same fields of `application`. Applies only with `inbound_port`."""
     cache_size: Size = 64 * 1024 * 1024
-    """Wins over `cache.size` of the agent's configuration, so that the container's memory fits it."""
+    """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match."""
     cpu_request: Quantity = "50m"
     cpu_limit: Quantity = "1"
     """An agent uses one core at most."""
     memory_request: Quantity = ""
-    """Where empty, the cache and 64 MiB."""
+    """Defaults to the cache size plus 64 MiB."""
     memory_limit: Quantity = ""
-    """Where empty, one and a half times the cache and 160 MiB."""
+    """Defaults to 1.5 times the cache size plus 160 MiB."""
     admin: Literal["pod", "agent"] = "pod"
-    """Who can use the agent's admin API, which can also change what the whole fleet has (keys, members, purges): the ``pod``, at
-    127.0.0.1:15020, or the ``agent``'s container alone, so that a taken application cannot (`kubectl exec` can). It then has
-    no `POST /load`, `/cache/purge` and `/drain` either."""
+    """Access to the admin API, which can change fleet-wide state (keys, members, purges). ``pod`` serves it at 127.0.0.1:15020. ``agent``
+    restricts it to the agent's container and ``kubectl exec``, which keeps out a compromised application, but also denies it ``POST
+    /load``, ``/cache/purge`` and ``/drain``."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     stop_delay: Duration = 5.0
-    """Between a pod being told to end and its application hearing of it: meanwhile others learn that it goes, and send nothing more. For
-    containers without a preStop hook, in pods that are no Jobs; whole seconds."""
+    """Delay in whole seconds before a terminating pod's application is signalled, so that callers can stop sending to it. Applies to
+    containers without a preStop hook, except in Jobs."""
     sidecar: Literal["auto", "native", "classic"] = "auto"
-    """``native`` is an init container that goes on, from Kubernetes 1.29 on; ``classic`` is a container beside the others."""
+    """``native`` uses a restartable init container (Kubernetes 1.29 or later). ``classic`` uses an ordinary container."""
     service: Annotated[str, Meta(pattern=r"^[0-9A-Za-z_.-]{0,64}$")] = ""
     """Sets `control.service`: the name under which the coordinator counts and scales the pod."""
     mtls: Literal["disabled", "permissive", "strict"] = "disabled"
@@ -115,37 +114,37 @@ class InjectorDiscovery(Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The webhook that puts agents into pods (`pilotfish injector`). Changing it needs a restart; a new certificate does not."""
+    """The sidecar injection webhook (``pilotfish injector``). Changes require a restart; certificate renewal does not."""
 
     listen: Address = "0.0.0.0:15443"
-    """HTTPS, for the API server."""
+    """HTTPS listen address, called by the API server."""
     certificate: str = "/etc/pilotfish/tls/tls.crt"
-    """PEM file."""
+    """PEM file with the server certificate and its chain."""
     key: str = "/etc/pilotfish/tls/tls.key"
-    """PEM file."""
+    """PEM file with the private key."""
     image: str = "pilotfish"
-    """Of the agents."""
+    """Agent container image."""
     image_pull_policy: Literal["", "Always", "IfNotPresent", "Never"] = ""
     kubernetes: Annotated[str, Meta(pattern=r"^v?1\.[0-9]{1,3}([^0-9].*)?$")] = "1.33"
-    """The cluster's version: it decides what pods may have."""
+    """Kubernetes version, which determines the pod features used."""
     ip_families: tuple[Literal["ipv4", "ipv6"], ...] = ("ipv4",)
-    """What pods of this cluster have addresses of."""
+    """IP families of the cluster's pods."""
     region: str = ""
-    """`agent.region` of the agents; where empty, as their configuration says."""
+    """Overrides ``agent.region`` in injected agents, if set."""
     agent_config: str = ""
-    """A file with the configuration of agents whose pods name no ConfigMap; a relative path starts at this file's directory. It goes into
-    an annotation, so it must not hold secrets. Where empty, requests go on to where they were going."""
+    """Agent configuration file for pods that name no ConfigMap, relative to this file's directory. It is copied into an annotation, so it
+    must not contain secrets. If empty, requests pass through to their original destination."""
     on_problem: Literal["refuse", "admit"] = "refuse"
-    """What becomes of a pod whose annotations are wrong: it is refused, with the reason, or made without an agent, with a warning."""
+    """Whether a pod with invalid annotations is rejected with the reason, or admitted with a warning and no agent."""
     user: Count = 15001
-    """The agents' user and group. Its connections are not redirected, so no application may have it."""
+    """UID and GID of the agents. Their connections are not redirected, so applications must use a different ID."""
     defaults: SidecarConfig = SidecarConfig()
-    """Where a pod's annotations say nothing."""
+    """Defaults for settings that a pod's annotations omit."""
     secret_namespaces: tuple[Name, ...] = ()
-    """Those that have the Secret of `defaults`. In any other a pod would wait for it in vain, so its agent gets none, and `alone_config`.
-    Where empty, all have it."""
+    """Namespaces that contain the Secret named in ``defaults``. Agents elsewhere start without it and use ``alone_config``. Empty means all
+    namespaces."""
     alone_config: str = ""
-    """As `agent_config`, for agents that do without that Secret."""
+    """Replaces ``agent_config`` for agents outside ``secret_namespaces``."""
     api: InjectorApi | None = None
     """Absent: the injector reads nothing from the cluster, and so cannot fit sidecars to LimitRanges."""
     discovery: InjectorDiscovery | None = None

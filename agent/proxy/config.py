@@ -20,15 +20,15 @@ class ListenerTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class Listen(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where the agent listens. Changing any of these needs a restart."""
+    """Listen addresses. Changes require a restart."""
 
     egress: Address | tuple[Address, ...] | None = "127.0.0.1:15001"
-    """The application's way out to services."""
+    """Listener for the application's outbound requests."""
     ingress: Address | tuple[Address, ...] | None = None
-    """Peers' way in to the local application (`application`). There are no tunnels (CONNECT) here."""
+    """Listener for inbound requests to ``application``. CONNECT is not allowed here."""
     transparent: Address | tuple[Address, ...] | None = None
-    """Connections redirected here by iptables or nftables; where no service claims the Host, the original destination
-    decides (SO_ORIGINAL_DST)."""
+    """Listener for connections redirected by iptables or nftables. If no service matches the Host, the original destination
+    (SO_ORIGINAL_DST) is used."""
     tcp: dict[str, Address] = {}
     """Local addresses by service name. Connections are relayed to the service's endpoints without being parsed."""
     tls: ListenerTls | None = None
@@ -36,18 +36,18 @@ class Listen(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     admin: Address = "127.0.0.1:15020"
     """Health, metrics, status and purging, for operators."""
     health: Address | tuple[Address, ...] | None = None
-    """Health and metrics alone, for those that come from elsewhere and must not change anything: the kubelet, Prometheus."""
+    """Read-only listener with only health and metrics, for the kubelet and Prometheus."""
     reuse_port: bool = True
-    """SO_REUSEPORT, so that a new process can take over beside the old one."""
+    """Set SO_REUSEPORT, so that a new process can start listening before the old one exits."""
     backlog: Positive = 4096
 
 
 class Egress(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What happens to requests that no service claims."""
+    """Handling of requests that match no service."""
 
     unmatched: Literal["reject", "pass"] = "reject"
-    """``reject`` answers 404; ``pass`` dials the authority that the request names (or the original destination).
-    What comes by `listen.ingress` is never passed on to others than the application."""
+    """``reject`` returns 404. ``pass`` connects to the request's authority or original destination. Requests on ``listen.ingress`` only
+    ever go to the application."""
     passthrough: TrafficPolicy = TrafficPolicy()
     """Policy for the requests that are passed on."""
     pin_connections: bool = True
@@ -55,30 +55,30 @@ class Egress(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class AccessLog(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One JSON line a request, written off the data path."""
+    """One JSON line per request, written off the request path."""
 
     path: str = ""
     """A file, or ``-`` for standard output. Empty: no access log."""
     sample: Share = 1.0
-    """Share of requests that are logged; errors (5xx or made by the agent) are always logged."""
+    """Fraction of requests logged. Errors (5xx or agent-generated) are always logged."""
     query: bool = False
     """Log query values. By default they are masked, because they often hold tokens."""
     queue_max: Positive = 10_000
-    """Lines that may wait to be written; more are dropped and counted."""
+    """Maximum queued lines. Further lines are dropped and counted."""
 
 
 class Announcement(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A service that the local application offers: the other members' agents send requests to it while it is healthy."""
+    """A local service announced to the cluster. Other agents send it requests while it is healthy."""
 
     service: str
-    """Name of the service as the other members' configurations have it, under `services`, with `discovered: true`."""
+    """The name that other members configure under ``services`` with ``discovered: true``."""
     address: Address
-    """Where they reach it: an IP address and a port of this pod, or of this agent's ingress."""
+    """IP address and port of this pod, or of this agent's ingress listener."""
     weight: Positive = 1
-    """Its share of the requests, in proportion; at most 1,000."""
+    """Relative load-balancing weight, at most 1,000."""
     zone: str = ""
-    """`agent.zone` where empty."""
+    """Defaults to ``agent.zone``."""
     tags: dict[str, str] = {}
-    """Shown to people and to plugins; at most 16."""
+    """Up to 16 tags, visible to operators and plugins."""
     health: HealthCheck = HealthCheck()
-    """How it is checked; where neither `path` nor `tcp` is set, by a connection. The first success is enough to announce it."""
+    """Health check; a TCP check if neither ``path`` nor ``tcp`` is set. The service is announced after the first success."""

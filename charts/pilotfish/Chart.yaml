@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pilotfish
-description: Agents beside the applications of a cluster, put there by a webhook, and a coordinator for them.
+description: The Pilotfish sidecar injector and optional coordinator.
 type: application
 version: 0.2.0
 appVersion: 0.2.0

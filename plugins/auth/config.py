@@ -13,57 +13,57 @@ class ApiKeys(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Shared secrets, one or more for each caller."""
 
     header: str = "X-Api-Key"
-    """Field with the key; empty: none."""
+    """Header that carries the key. Empty disables it."""
     query: str = ""
     """Query parameter with the key. It stays in the URL that the upstream gets, and may end up in its logs."""
     cookie: str = ""
     keys: dict[str, str] = {}
-    """Caller's name to key, or to ``sha256:`` and the hex digest of the key."""
+    """Maps caller names to keys, or to ``sha256:`` followed by the key's hex digest."""
     file: str = ""
-    """More of them, one ``name:key`` a line; ``#`` begins a comment. Read again when it changes."""
+    """File of additional keys, one ``name:key`` per line; ``#`` starts a comment. Reloaded when it changes."""
     identity_header: str = ""
-    """Field for the upstream with the caller's name."""
+    """Header that passes the caller's name to the upstream."""
 
 
 class Jwt(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """JSON Web Tokens (RFC 7519), checked with PyJWT."""
 
     header: str = "Authorization"
-    """Field with the token; behind ``Bearer`` in Authorization, alone in any other. Empty: none."""
+    """Header that carries the token: after ``Bearer`` in Authorization, bare in any other header. Empty disables it."""
     query: str = ""
     """Query parameter with the token. It stays in the URL that the upstream gets, and may end up in its logs."""
     cookie: str = ""
     algorithms: tuple[Algorithm, ...]
-    """The only ones that are accepted, whatever a token says of itself."""
+    """Accepted signature algorithms, regardless of the token's ``alg``."""
     secret: str = ""
-    """For HS*: at least 32 octets."""
+    """Secret for HS* algorithms, at least 32 bytes."""
     secret_file: str = ""
     public_key_file: str = ""
     """A PEM public key, for RS*, PS*, ES* and EdDSA."""
     jwks_file: str = ""
-    """A JSON Web Key Set (RFC 7517), a key chosen by the token's ``kid``. Like the other files read again when it changes."""
+    """JSON Web Key Set (RFC 7517); the token's ``kid`` selects the key. Key files are reloaded when they change."""
     audience: tuple[str, ...] = ()
-    """One of them must be in ``aud``; empty: not checked."""
+    """Accepted ``aud`` values. Not checked if empty."""
     issuer: tuple[str, ...] = ()
-    """One of them must be ``iss``; empty: not checked."""
+    """Accepted ``iss`` values. Not checked if empty."""
     leeway: Duration = 30.0
-    """For ``exp``, ``nbf`` and ``iat``, as clocks differ."""
+    """Allowed clock skew for ``exp``, ``nbf`` and ``iat``."""
     require: tuple[str, ...] = ("exp",)
-    """Claims that must be there."""
+    """Required claims."""
     identity_claim: str = "sub"
     claims_to_headers: dict[str, str] = {}
-    """Claim (``a.b`` reaches into objects) to the field that the upstream gets it in. Lists are joined with commas, objects are
-    JSON; what is not printable ASCII is percent-encoded."""
+    """Maps claims (``a.b`` for nested ones) to upstream headers. Lists are comma-joined, objects become JSON, and characters outside
+    printable ASCII are percent-encoded."""
     token_bytes_max: Positive = 8192
 
 
 class Access(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who may do what: a caller who is known but fails this gets 403."""
+    """An authorization rule. Authenticated callers that fail it get 403."""
 
     match: Scope = Scope()
     """Paths are compared decoded and without dot segments."""
     identities: tuple[str, ...] = ()
-    """Callers that are let in; empty: any that meets `claims`."""
+    """Allowed callers. Empty allows any caller that satisfies ``claims``."""
     claims: dict[str, tuple[str, ...]] = {}
     """Each claim must equal or contain one of its values. ``scope`` and ``scp`` are split at spaces. API keys have no claims."""
 
@@ -72,17 +72,17 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Configuration of ``auth``."""
 
     services: tuple[str, ...] = ()
-    """Services that are protected; empty: all, and what no service claims."""
+    """Services to protect. Empty protects all requests, including those that match no service."""
     exempt: tuple[Scope, ...] = ()
     """Requests that need no credentials (a path with dot segments or encoded slashes is never exempt)."""
     api_keys: ApiKeys | None = None
     jwt: Jwt | None = None
     rules: tuple[Access, ...] = ()
-    """All that match a request must be met."""
+    """Authorization rules. A request must satisfy every rule that matches it."""
     optional: bool = False
-    """Let requests without credentials through, without an identity; wrong ones are still refused."""
+    """Allow requests without credentials as anonymous. Invalid credentials are still rejected."""
     strip_credentials: bool = False
-    """The upstream does not get the header or cookies that carried the credentials."""
+    """Remove the credential header or cookies before forwarding."""
     cache: Literal["per-identity", "shared"] = "per-identity"
     """Whether callers share stored responses. RFC 9111 section 3.5 holds either way."""
     realm: str = "pilotfish"

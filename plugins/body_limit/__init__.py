@@ -13,14 +13,14 @@ class Limit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     match: Scope = Scope()
     bytes: Size
-    """Largest body; at least 1."""
+    """Maximum body size, at least 1."""
 
 
 class BodyLimitConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Configuration of ``body_limit``."""
 
     limits: tuple[Limit, ...]
-    """The first that matches holds."""
+    """The first matching limit applies."""
 
 
 class BodyLimit(Plugin):

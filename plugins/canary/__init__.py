@@ -14,32 +14,32 @@ _BUCKETS = 1_000_000
 
 
 class Canary(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One service and who is sent to it. A header or cookie that decides comes before the share."""
+    """A canary service and the traffic sent to it. A header or cookie match takes precedence over ``share``."""
 
     match: Scope = Scope()
-    """Requests that it is about, by the service that claims them."""
+    """Requests to consider, matched by their original service."""
     to: str
-    """The service to send them to."""
+    """The canary service."""
     header: str = ""
-    """Field that decides: its value is one of `values` (to the canary) or of `never`."""
+    """Header that selects the canary if its value is in ``values``, or bypasses it if the value is in ``never``."""
     cookie: str = ""
-    """Cookie that decides in the same way."""
+    """Cookie that works like ``header``."""
     values: tuple[str, ...] = ("always", "1", "true")
     never: tuple[str, ...] = ("never", "0", "false")
     share: Share = 0.0
-    """Share of the rest, as ``5%`` or ``0.05``. Who is in at 5% stays in at 10%."""
+    """Fraction of remaining callers sent to the canary, as ``5%`` or ``0.05``. Callers selected at 5% stay selected at 10%."""
     sticky: str = "client"
-    """What a caller is known by: ``client`` (address), ``header:NAME`` or ``cookie:NAME``; a caller without that header or cookie
-    is known by its address. Callers on the agent's own machine are one, and another for each agent."""
+    """Caller key: ``client`` (address), ``header:NAME`` or ``cookie:NAME``. Falls back to the address if the header or cookie is absent.
+    Local callers share one key per agent."""
     salt: str = ""
-    """Makes another choice of callers; the name of the service where empty."""
+    """Hash salt; change it to select different callers. Defaults to the service name."""
 
 
 class CanaryConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Configuration of ``canary``."""
 
     canaries: tuple[Canary, ...]
-    """The first that takes a request decides."""
+    """The first canary that selects a request applies."""
 
 
 class CanaryRelease(Plugin):

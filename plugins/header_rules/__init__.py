@@ -15,12 +15,12 @@ _PLAIN = ("client", "method", "authority", "path", "service", "route", "listener
 
 
 class Edit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Changes to one head."""
+    """Header changes for a request or response."""
 
     set: dict[str, str] = {}
-    """Fields to put in the place of any of the same name. In a value ``{client}``, ``{method}``, ``{authority}``, ``{path}``,
-    ``{service}``, ``{route}``, ``{listener}``, ``{header:NAME}`` and ``{cookie:NAME}`` stand for what the request has; where a
-    named header or cookie is absent the field is not set."""
+    """Headers to set, replacing existing values. Values may use ``{client}``, ``{method}``, ``{authority}``, ``{path}``, ``{service}``,
+    ``{route}``, ``{listener}``, ``{header:NAME}`` and ``{cookie:NAME}`` from the request. If a referenced header or cookie is absent, the
+    header is not set."""
     remove: tuple[str, ...] = ()
 
 
@@ -29,11 +29,11 @@ class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     match: Scope = Scope()
     when: dict[str, str] = {}
-    """Request fields that must be there with this value; ``*`` is any value, ``!`` means that the field must be absent."""
+    """Required request header values. ``*`` matches any value; ``!`` requires the header to be absent."""
     request: Edit = Edit()
-    """What the upstream (and the cache's Vary) sees."""
+    """Request edits, visible to the upstream and to the cache's Vary matching."""
     response: Edit = Edit()
-    """What the client sees; what is stored stays as it came."""
+    """Response edits, visible to the client. The cached response is unchanged."""
     statuses: tuple[int, ...] = ()
     """Responses to edit, by status; empty: all."""
 
@@ -42,7 +42,7 @@ class HeaderRulesConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """Configuration of ``header_rules``."""
 
     rules: tuple[Rule, ...]
-    """All that match are applied, in order; a later one wins."""
+    """All matching rules apply in order. Later rules override earlier ones."""
 
 
 class HeaderRules(Plugin):

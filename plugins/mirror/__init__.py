@@ -23,16 +23,16 @@ class Mirror(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     body_bytes_max: Size = 65_536
     """Requests with a larger body are not copied."""
     remove_headers: tuple[str, ...] = ()
-    """Fields that the copy does not have, such as Authorization or Cookie."""
+    """Headers removed from the copy, such as Authorization or Cookie."""
 
 
 class MirrorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Configuration of ``mirror``."""
 
     mirrors: tuple[Mirror, ...]
-    """The first that takes a request copies it."""
+    """The first mirror that selects a request copies it."""
     mark: str = "X-Pilotfish-Mirror"
-    """Field of the copies, with the id of this agent. A request that has it already is not copied again."""
+    """Header that marks copies with this agent's ID. Requests that already have it are not mirrored again."""
 
 
 class Mirroring(Plugin):

@@ -181,7 +181,7 @@ def _default_text(field: msgspec.structs.FieldInfo) -> str:
     if field.default is None:
         return "none"
     if isinstance(field.default, msgspec.Struct):
-        return "see there"
+        return "see type"
     if isinstance(field.default, tuple):
         return ", ".join(f"`{item}`" for item in field.default) or "empty"
     return f"`{field.default}`" if field.default != "" else "empty"

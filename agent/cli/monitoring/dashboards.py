@@ -52,13 +52,13 @@ def rate(metric: str, by: str, labels: str = "") -> str:
 _SERVICE: Final = 'service=~"$service"'
 FLEET: Final = Dashboard(
     "fleet",
-    "Pilotfish: the fleet",
+    "Pilotfish: fleet",
     (
         (
-            "Now",
+            "Overview",
             (
-                stat("Agents that answer", 'sum(up{job=~".*pilotfish.*"})'),
-                stat("Requests a second", f"sum(rate({REQUESTS}_count[$__rate_interval]))", "reqps"),
+                stat("Agents up", 'sum(up{job=~".*pilotfish.*"})'),
+                stat("Request rate", f"sum(rate({REQUESTS}_count[$__rate_interval]))", "reqps"),
                 stat(
                     "Errors",
                     f'(sum(rate({REQUESTS}_count{{code="5xx"}}[$__rate_interval])) or vector(0)) '
@@ -66,33 +66,33 @@ FLEET: Final = Dashboard(
                     "percentunit",
                 ),
                 stat(
-                    "Answered by caches",
+                    "Served from cache",
                     f'sum(rate({REQUESTS}_count{{outcome=~"hit|stale|revalidated|shared"}}[$__rate_interval])) '
                     f"/ sum(rate({REQUESTS}_count[$__rate_interval]))",
                     "percentunit",
                 ),
                 stat(
-                    "Budget left of 30 days",
+                    "Error budget left (30 days)",
                     "min(1 - (1 - pilotfish:availability:ratio_30d) / on() group_left() (1 - pilotfish:objective))",
                     "percentunit",
                 ),
-                stat("Coordinator leads", "max(pilotfish_coordinator_has_leader)"),
+                stat("Coordinator has a leader", "max(pilotfish_coordinator_has_leader)"),
             ),
         ),
         (
             "Traffic",
             (
                 line("Requests by service", rate(f"{REQUESTS}_count", "service", _SERVICE), "{{service}}", "reqps"),
-                line("Share of errors", 'pilotfish:errors:ratio_5m{service=~"$service"}', "{{service}}", "percentunit"),
+                line("Error ratio", 'pilotfish:errors:ratio_5m{service=~"$service"}', "{{service}}", "percentunit"),
                 line("p99", 'pilotfish:latency:p99_5m{service=~"$service"}', "{{service}}", "s"),
             ),
         ),
         (
             "Agents",
             (
-                line("Lag of the event loop", "pilotfish_loop_lag_seconds", "{{instance}}", "s", "How late an agent is with everything"),
+                line("Event loop lag", "pilotfish_loop_lag_seconds", "{{instance}}", "s", "Scheduling delay, which affects every request"),
                 line("Members", "avg by (state) (pilotfish_cluster_members)", "{{state}}"),
-                line("Clients' connections", "sum by (instance) (pilotfish_connections)", "{{instance}}"),
+                line("Client connections", "sum by (instance) (pilotfish_connections)", "{{instance}}"),
             ),
         ),
     ),
@@ -120,16 +120,16 @@ SERVICES: Final = Dashboard(
             "Error budget",
             (
                 Panel(
-                    "Share of errors",
+                    "Error ratio",
                     tuple(
                         (f"pilotfish:errors:ratio_{window}{{{_SERVICE}}}", f"{{{{service}}}} {window}")
                         for window in ("5m", "1h", "6h", "3d")
                     ),
                     "percentunit",
                 ),
-                line("Availability of 30 days", f"pilotfish:availability:ratio_30d{{{_SERVICE}}}", "{{service}}", "percentunit"),
+                line("Availability (30 days)", f"pilotfish:availability:ratio_30d{{{_SERVICE}}}", "{{service}}", "percentunit"),
                 line(
-                    "Answered by agents themselves",
+                    "Agent-generated responses",
                     rate("pilotfish_local_responses_total", "flag", _SERVICE),
                     "{{flag}}",
                     "reqps",
@@ -140,13 +140,13 @@ SERVICES: Final = Dashboard(
         (
             "Endpoints",
             (
-                line("Usable, as agents see them", f"sum by (endpoint) (pilotfish_endpoint_usable{{{_SERVICE}}})", "{{endpoint}}"),
+                line("Agents that can use each endpoint", f"sum by (endpoint) (pilotfish_endpoint_usable{{{_SERVICE}}})", "{{endpoint}}"),
                 line("Latency (EWMA)", f"avg by (endpoint) (pilotfish_endpoint_ewma_seconds{{{_SERVICE}}})", "{{endpoint}}", "s"),
-                line("Failed tries", rate("pilotfish_endpoint_failures_total", "endpoint", _SERVICE), "{{endpoint}}", "reqps"),
+                line("Failed attempts", rate("pilotfish_endpoint_failures_total", "endpoint", _SERVICE), "{{endpoint}}", "reqps"),
             ),
         ),
         (
-            "Protection",
+            "Resilience",
             (
                 line("Breakers not closed", f"count by (endpoint) (pilotfish_breaker_state{{{_SERVICE}}} > 0)", "{{endpoint}}"),
                 line("Ejections", rate("pilotfish_endpoint_ejections_total", "endpoint", _SERVICE), "{{endpoint}}", "ops"),
@@ -172,7 +172,7 @@ CACHE: Final = Dashboard(
                 line("Hit ratio", f"pilotfish:cache:hit_ratio_5m{{{_SERVICE}}}", "{{service}}", "percentunit"),
                 line("Stored bytes", "sum(pilotfish_cache_bytes)", "all agents", "bytes"),
                 line("Evictions", rate("pilotfish_cache_evictions_total", "service", _SERVICE), "{{service}}", "ops"),
-                line("Where misses found it", rate("pilotfish_cache_beyond_seconds_count", "where"), "{{where}}", "ops"),
+                line("Local misses by source", rate("pilotfish_cache_beyond_seconds_count", "where"), "{{where}}", "ops"),
             ),
         ),
         (
@@ -187,7 +187,7 @@ CACHE: Final = Dashboard(
                 ),
                 line("Bytes by namespace", "sum by (namespace) (pilotfish_object_bytes)", "{{namespace}}", "bytes"),
                 line(
-                    "Lag of invalidations, p99",
+                    "Invalidation lag p99",
                     f"histogram_quantile(0.99, {rate('pilotfish_object_invalidation_lag_seconds_bucket', 'way, le')})",
                     "{{way}}",
                     "s",
@@ -195,11 +195,11 @@ CACHE: Final = Dashboard(
             ),
         ),
         (
-            "Hot keys and fetching ahead",
+            "Hot keys and prefetching",
             (
-                line("Hot objects that every agent holds", "max(pilotfish_object_hot)", "objects"),
-                line("Fetched ahead", rate("pilotfish_prefetch_fetches_total", "outcome"), "{{outcome}}", "ops"),
-                line("Loads that others waited for", rate("pilotfish_object_waits_total", "instance"), "{{instance}}", "ops"),
+                line("Hot objects", "max(pilotfish_object_hot)", "objects"),
+                line("Prefetches", rate("pilotfish_prefetch_fetches_total", "outcome"), "{{outcome}}", "ops"),
+                line("Collapsed loads", rate("pilotfish_object_waits_total", "instance"), "{{instance}}", "ops"),
             ),
         ),
         (
@@ -208,7 +208,7 @@ CACHE: Final = Dashboard(
                 line("Calls", rate("pilotfish_tier_operations_total", "tier, outcome"), "{{tier}} {{outcome}}", "ops"),
                 line("p99", f"histogram_quantile(0.99, {rate('pilotfish_tier_duration_seconds_bucket', 'tier, le')})", "{{tier}}", "s"),
                 line("Errors", rate("pilotfish_tier_errors_total", "tier, reason"), "{{tier}} {{reason}}", "ops"),
-                line("Writes that wait", "sum by (tier) (pilotfish_object_queued)", "{{tier}}"),
+                line("Queued writes", "sum by (tier) (pilotfish_object_queued)", "{{tier}}"),
             ),
         ),
     ),
@@ -216,7 +216,7 @@ CACHE: Final = Dashboard(
 _GROUP: Final = 'group=~"$group"'
 CONSENSUS: Final = Dashboard(
     "consensus",
-    "Pilotfish: agreement and membership",
+    "Pilotfish: consensus and membership",
     (
         (
             "Groups",
@@ -241,7 +241,11 @@ CONSENSUS: Final = Dashboard(
             "Health",
             (
                 line("Elections", rate("pilotfish_consensus_elections_total", "instance", _GROUP), "{{instance}}", "ops"),
-                line("Behind the log", f"pilotfish_consensus_commit_index{{{_GROUP}}} - pilotfish_consensus_applied_index", "{{instance}}"),
+                line(
+                    "Unapplied log entries",
+                    f"pilotfish_consensus_commit_index{{{_GROUP}}} - pilotfish_consensus_applied_index",
+                    "{{instance}}",
+                ),
                 line("Log on disk", f"pilotfish_consensus_log_bytes{{{_GROUP}}}", "{{instance}}", "bytes"),
                 line("Keys", "max(pilotfish_state_keys)", "keys"),
             ),
@@ -265,8 +269,8 @@ COORDINATOR: Final = Dashboard(
             "Fleet",
             (
                 line("Agents", "max by (state) (pilotfish_coordinator_agents)", "{{state}}"),
-                line("Leads", "pilotfish_coordinator_leads", "{{instance}}"),
-                line("Octets with agents", rate("pilotfish_coordinator_stream_bytes_total", "direction"), "{{direction}}", "Bps"),
+                line("Leader", "pilotfish_coordinator_leads", "{{instance}}"),
+                line("Agent stream traffic", rate("pilotfish_coordinator_stream_bytes_total", "direction"), "{{direction}}", "Bps"),
             ),
         ),
         (
@@ -281,16 +285,16 @@ COORDINATOR: Final = Dashboard(
             "Decisions",
             (
                 line("Replicas", 'max by (service, which) (pilotfish_scaling_replicas{service=~"$service"})', "{{service}} {{which}}"),
-                line("Scaling that failed", rate("pilotfish_scaling_failures_total", "service"), "{{service}}", "ops"),
+                line("Scaling failures", rate("pilotfish_scaling_failures_total", "service"), "{{service}}", "ops"),
                 line("Audit records", rate("pilotfish_coordinator_audit_records_total", "instance"), "{{instance}}", "ops"),
             ),
         ),
         (
             "API",
             (
-                line("Answers", rate("pilotfish_coordinator_requests_total", "code"), "{{code}}", "reqps"),
+                line("Responses", rate("pilotfish_coordinator_requests_total", "code"), "{{code}}", "reqps"),
                 line("Refused callers", rate("pilotfish_coordinator_refused_total", "reason"), "{{reason}}", "ops"),
-                line("Parts that failed", rate("pilotfish_coordinator_faults_total", "part"), "{{part}}", "ops"),
+                line("Component failures", rate("pilotfish_coordinator_faults_total", "part"), "{{part}}", "ops"),
             ),
         ),
     ),

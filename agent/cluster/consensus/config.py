@@ -9,23 +9,23 @@ from agent.core.units import Address, Count, Duration, Positive, Size
 
 
 class ConsensusTiming(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Alike on all members: leases rest on it."""
+    """Consensus timing. Must be identical on all members, because leases depend on it."""
 
     heartbeat: Duration = 0.1
-    """A leader tells the others that it lives so often."""
+    """Interval between leader heartbeats."""
     election: Duration = 0.8
-    """Who hears no leader for one to two times this stands for election. At least 5 heartbeats, and far above the round trip."""
+    """Election timeout, randomized between one and two times this value. Must be at least 5 heartbeats and well above the round-trip
+    time."""
     replace_after: Duration = 60.0
-    """A voter that membership says has failed for so long is replaced, where there is another agent to take its place."""
+    """How long a voter must be failed before it is replaced, if a replacement is available."""
     settle: Duration = 3.0
-    """Who there is must have been the same for so long before a group is founded or its voters are changed, and from one change of them
-    to the next."""
+    """How long membership must be stable before bootstrapping or changing voters. Also the minimum time between voter changes."""
     request: Duration = 5.0
-    """A command or a read that has no answer after so long is given up, unless its caller says otherwise."""
+    """Default timeout for commands and reads."""
 
 
 class ConsensusSnapshots(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A snapshot of the state is taken after so much since the last one, whichever comes first; then the log before it can go."""
+    """Snapshot thresholds. Reaching any one triggers a snapshot, after which the log can be compacted."""
 
     entries: Positive = 100_000
     size: Size = 16 * 1024 * 1024
@@ -33,39 +33,38 @@ class ConsensusSnapshots(Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """This agent's part in a group of agents that agree. Needs `cluster`, through which they find each other, and whose keys or
-    certificates protect what they say. Changing it needs a restart."""
+    """Membership in a consensus group. Requires ``cluster`` for discovery and for its keys or certificates. Changes require a restart."""
 
     bind: Address = "0.0.0.0:7948"
-    """TCP, for other agents."""
+    """TCP listen address for other agents."""
     advertise: str = ""
-    """The address that others are told, as `cluster.advertise`; where empty, the one that `cluster` tells, with this port."""
+    """Address advertised to peers, in the format of ``cluster.advertise``. Defaults to the cluster's advertised host with this port."""
     group: Annotated[str, Meta(min_length=1, max_length=32, pattern="^[a-z0-9-]+$")] = "main"
-    """The group's name. Agents of one cluster with the same name here are of one group."""
+    """Group name. Agents in one cluster with the same name form one group."""
     role: Literal["voter", "learner", "client"] = "voter"
-    """The most that this agent may be: one whose word counts, if it is chosen; one that holds the state; or one that asks others."""
+    """The highest role this agent may take: a voter, a learner (non-voting replica), or a client that forwards requests."""
     voters: Literal[1, 3, 4, 5, 7] = 3
-    """How many the group should have. The leader's setting counts. 4 and 7 are for Byzantine groups, which stand one and two liars."""
+    """Target number of voters. The leader's setting applies. Byzantine groups need 4 or 7 to tolerate one or two faulty members."""
     learners: Count = 2
-    """How many agents hold the state beside the voters, ready to take the place of one. The leader's setting counts."""
+    """Number of non-voting replicas kept ready to replace a voter. The leader's setting applies."""
     priority: Annotated[int, Meta(ge=0, le=9)] = 1
-    """Voters with more are preferred as leaders; with 0 never."""
+    """Voters with higher priority are preferred as leader; 0 means never."""
     data: str = ""
-    """A folder of this agent's own, on a disk that keeps what was synchronised: the log and the snapshots."""
+    """Directory for the log and snapshots. It must be exclusive to this agent, on a disk that honours fsync."""
     memory: bool = False
-    """In place of `data`: nothing is kept, and after a restart the agent comes back as a new learner. What is committed survives while
-    a majority of the voters does not restart together."""
+    """Keep state in memory instead of ``data``. After a restart the agent rejoins as a new learner. Committed data survives unless a
+    majority of voters restart together."""
     bootstrap: tuple[str, ...] = ()
-    """Found the group with exactly these agents (their `agent.id`), once all are there. The same list on each of them."""
+    """Bootstrap the group with exactly these agents (by ``agent.id``) once all are present. Use the same list on each."""
     bootstrap_expect: Annotated[int, Meta(ge=0, le=7)] = 0
-    """Found the group once so many agents with this setting are there, with those whose names come first. An agent that has ever been
-    of a group founds none. 0, and no `bootstrap`: never."""
+    """Bootstrap once this many agents with this setting are present, choosing them in name order. An agent that has ever joined a group
+    never bootstraps. With 0 and no ``bootstrap``, the agent only joins."""
     mode: Literal["ordered", "fast", "byzantine", "auto"] = "ordered"
-    """How the group decides. ordered: by Raft. fast: by Raft, and writes without conditions (and additions that are not read) that come
-    to a voter which does not lead are answered after one round trip to all voters, before they are committed, where nothing that is
-    under way touches the same keys; without their revision; it pays where voters are far apart. byzantine: by PBFT, which stands members
-    that lie, one of four. auto: as rules over measured figures choose among them. The leader's setting counts (in a Byzantine epoch, that
-    of a quorum); what an operator has pinned (`pilotfish consensus mode`) goes before it."""
+    """Consensus protocol. ``ordered``: Raft. ``fast``: Raft with a fast path for distant voters; a follower acknowledges unconditional
+    writes (and increments whose result is not read) after one round trip to all voters, before commit and without a revision, if no
+    in-flight command touches the same keys. ``byzantine``: PBFT, which tolerates one malicious member in four. ``auto``: chosen by rules
+    from measurements. The leader's setting applies (a quorum's, in a Byzantine epoch). A mode pinned with ``pilotfish consensus mode``
+    takes precedence."""
     model: str = ""
     """A trained model file (docs/concepts/consensus-modes.md), which chooses the election timeout and, where `mode` is ``auto``, between
     ordered and fast. What it chooses goes through the log. Empty: none does. The leader's counts."""
@@ -75,4 +74,4 @@ class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     timing: ConsensusTiming = ConsensusTiming()
     snapshots: ConsensusSnapshots = ConsensusSnapshots()
     hierarchy: HierarchyConfig | None = None
-    """Absent: one group, whatever regions its agents are in. Set: a group for each region, and one of the regions."""
+    """Run one group per region plus a global group of regions. If unset, one group spans all regions."""

@@ -6,16 +6,16 @@ from agent.core.units import Address, Duration
 
 
 class HierarchyTiming(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Alike in all regions."""
+    """Timing of the global group. Must be identical in all regions."""
 
     heartbeat: Duration = 0.25
-    """The leading region tells the others that it is there so often."""
+    """Interval between the leader region's heartbeats."""
     election: Duration = 2.0
-    """A region that hears no leading one for one to two times this stands for election. At least 5 heartbeats, and far above the round
-    trip between regions and two writes to a region's disks."""
+    """Election timeout, randomized between one and two times this value. Must be at least 5 heartbeats, and well above the inter-region
+    round trip plus two regional disk writes."""
     sync: Duration = 0.5
-    """Each region makes sure so often, by a command that changes nothing, how fresh its copy of the global state is, while there are reads
-    that say how old it may be; ten times less often otherwise."""
+    """Interval between no-op commands that confirm the freshness of a region's copy of the global state. Ten times longer while there are
+    no bounded-staleness reads."""
 
 
 class HierarchyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -24,11 +24,11 @@ class HierarchyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     whoever leads the region acts."""
 
     regions: tuple[str, ...] = ()
-    """Regions that found the global group, once each has a group of its own and all are seen: the same list in each of them. Empty, or
-    without the own one: this region joins the group that the others have, once an operator has let it in
-    (`pilotfish consensus regions add`)."""
+    """Regions that bootstrap the global group once all are visible and each has its own group. Use the same list in each. A region not in
+    the list joins after an operator runs ``pilotfish consensus regions add``."""
     bind: Address = "0.0.0.0:7949"
-    """TCP, for the agents of other regions."""
+    """TCP listen address for agents in other regions."""
     advertise: str = ""
-    """The address that other regions are told, as `consensus.advertise`; where empty, the one that `cluster` tells, with this port."""
+    """Address advertised to other regions, in the format of ``consensus.advertise``. Defaults to the cluster's advertised host with this
+    port."""
     timing: HierarchyTiming = HierarchyTiming()

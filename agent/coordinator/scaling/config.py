@@ -8,22 +8,22 @@ from agent.core.units import Address
 
 
 class ScalingTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Files in PEM; they are read again when they change."""
+    """TLS files in PEM format, reloaded when they change."""
 
     certificate: str
     key: str
     authorities: str = ""
-    """Whose clients are believed; others are turned away. Absent: anybody."""
+    """CAs trusted for client certificates. If unset, any client is accepted."""
     names: tuple[str, ...] = ()
-    """Common names of those clients that are served; absent: any that the authorities know."""
+    """Allowed client common names. If unset, any certificate from a trusted CA is accepted."""
 
 
 class ExternalMetrics(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """`external.metrics.k8s.io` for Kubernetes' API server, from which HPAs take it."""
+    """Serves ``external.metrics.k8s.io`` to the Kubernetes API server, for HPAs."""
 
     listen: Address = "0.0.0.0:15443"
     tls: ScalingTls
-    """`authorities`: the API server's `requestheader-client-ca-file`, and `names` its `requestheader-allowed-names`."""
+    """Set ``authorities`` to the API server's ``requestheader-client-ca-file``, and ``names`` to its ``requestheader-allowed-names``."""
 
 
 class KedaScaler(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -34,23 +34,23 @@ class KedaScaler(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class KubernetesApi(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where replicas are read and set. Within a pod the defaults are right."""
+    """The Kubernetes API used to read and set replica counts. The defaults work inside a pod."""
 
     server: str = ""
-    """URL; that of the pod's cluster where empty."""
+    """API server URL. Defaults to the in-cluster address."""
     token_file: str = "/var/run/secrets/kubernetes.io/serviceaccount/token"
     authorities: str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"
 
 
 class CoordinatorScaling(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How scaling decisions leave the coordinator."""
+    """How scaling decisions are published and applied."""
 
     interval: Annotated[float, Meta(ge=1, le=60, extra={"unit": "duration"})] = 5.0
-    """Between two decisions."""
+    """Interval between scaling decisions."""
     kubernetes: KubernetesApi = KubernetesApi()
     external_metrics: ExternalMetrics | None = None
-    """Absent: not served."""
+    """Disabled if unset."""
     keda: KedaScaler | None = None
-    """Absent: not served."""
+    """Disabled if unset."""
     webhook_secret_file: str = ""
-    """The secret that webhooks are signed with; without it none is called."""
+    """File with the secret that signs webhooks. Without it, no webhooks are sent."""

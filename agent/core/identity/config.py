@@ -49,7 +49,7 @@ class IdentityConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     certificate: str = ""
     """PEM file with an X509-SVID and its chain, for example from cert-manager or SPIRE. Reloaded when it changes."""
     key: str = ""
-    """PEM file."""
+    """PEM file with the private key."""
     authorities: str = ""
     """PEM file with the trust bundle."""
     issuer: IssuerClientConfig | None = None

@@ -16,7 +16,7 @@ class EndpointConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     weight: Positive = 1
     zone: str = ""
     region: str = ""
-    """The agent's own where empty."""
+    """Defaults to the agent's region."""
     identity: str = ""
     """Overrides the service's `identity`."""
 
@@ -37,58 +37,56 @@ class UpstreamTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class Balance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Which endpoint a request goes to."""
+    """Load balancing."""
 
     policy: Literal["p2c_ewma", "round_robin", "least_request", "random", "ring_hash", "maglev", "ml_optimized"] = "p2c_ewma"
     hash_on: str = ""
-    """For ring_hash and maglev: ``header:NAME``, ``cookie:NAME``, ``path`` or ``client`` (its address; callers on the agent's own machine
-    count as one, which is another for each agent). A request without it is random. Optional for ml_optimized, which then keeps a key on
-    one endpoint unless that endpoint is overloaded."""
+    """Hash key for ring_hash and maglev: ``header:NAME``, ``cookie:NAME``, ``path`` or ``client`` (its address; local callers share one key
+    per agent). Requests without the key are balanced randomly. Optional for ml_optimized, which then keeps a key on one endpoint unless
+    that endpoint is overloaded."""
     ewma_decay: Duration = 10.0
     """Time constant of the peak-EWMA latency (linkerd's default)."""
     ewma_initial: Duration = 0.030
-    """Latency that an endpoint counts with while its first request is under way. An idle one that has not answered yet costs
-    nothing, so that it is tried."""
+    """Latency assumed while an endpoint's first request is in flight. An idle, unmeasured endpoint has zero cost, so it gets tried."""
     zone_preference: bool = True
-    """Keep to the agent's own zone while its endpoints can carry the load, spill over in proportion when they cannot:
-    when fewer than 1/1.4 of them are usable, or when one costs more than `ewma_initial` and three times what a remote one does.
-    Where there are endpoints in other regions, the agent's own region comes after its zone, and then the others, the nearest first."""
+    """Prefer the agent's zone. Traffic spills over proportionally when fewer than 1/1.4 of local endpoints are usable, or when one costs
+    more than both ``ewma_initial`` and three times a remote one. It goes first to the agent's region, then to other regions, nearest
+    first."""
     slow_start: Duration = 0.0
-    """How long a new or recovered endpoint takes to reach its full weight, from a tenth of it on. 0 gives it all at once. Has no
-    effect on the hashing policies."""
+    """Time for a new or recovered endpoint to ramp from 10 % to full weight. 0 disables slow start. Hashing policies ignore it."""
     panic_threshold: Share = 0.5
-    """Below this share of healthy endpoints, health is ignored and all get traffic. 0 switches panic off."""
+    """Below this fraction of healthy endpoints, health is ignored and all receive traffic. 0 disables panic mode."""
 
 
 class HealthCheck(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Active checks. Off unless `path`, `tcp` or `grpc` is set."""
 
     path: str = ""
-    """Target of a GET; 2xx is healthy."""
+    """Path to GET. A 2xx response is healthy."""
     tcp: bool = False
-    """Only open a connection."""
+    """Check only that a TCP connection succeeds."""
     grpc: bool = False
     """Call ``grpc.health.v1.Health/Check``; SERVING is healthy."""
     grpc_service: str = ""
     """The service name in that call. Empty checks the server as a whole."""
     host: str = ""
-    """Host field of the check; the endpoint's address where empty."""
+    """Host header of the check. Defaults to the endpoint's address."""
     interval: Duration = 5.0
     timeout: Duration = 1.0
     healthy: Positive = 2
-    """Consecutive successes that bring an endpoint back."""
+    """Consecutive successes that mark an endpoint healthy."""
     unhealthy: Positive = 3
-    """Consecutive failures that take it out."""
+    """Consecutive failures that mark an endpoint unhealthy."""
 
 
 class Outlier(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Passive ejection of endpoints that fail or lag real requests (Envoy's terms)."""
+    """Outlier detection, as in Envoy: ejects endpoints that fail or are slow on real requests."""
 
     enabled: bool = True
     consecutive_5xx: Count = 5
-    """0 switches the rule off; the same for the next."""
+    """Consecutive 5xx responses that eject an endpoint. 0 disables the rule."""
     consecutive_gateway: Count = 5
-    """Consecutive 502, 503, 504, connection failures and time-outs."""
+    """Consecutive 502, 503 or 504 responses, connection failures or timeouts that eject an endpoint. 0 disables the rule."""
     interval: Duration = 10.0
     """How often success rate and latency are compared."""
     success_rate_stdev: float = 1.9
@@ -101,7 +99,7 @@ class Outlier(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Ejection lasts this long times the number of ejections so far."""
     ejection_max: Duration = 300.0
     ejected_share_max: Share = 0.1
-    """Never more of the endpoints than this at once, but at least one."""
+    """Maximum fraction of endpoints ejected at once. One endpoint can always be ejected."""
 
 
 class Breaker(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -112,30 +110,30 @@ class Breaker(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """What counts as a failure: only a failed connection (``unreachable``), or also 5xx, resets, timeouts and malformed responses
     (``errors``). ``auto`` is ``errors`` if any other field of this block is set, and ``unreachable`` otherwise."""
     window: Duration = 10.0
-    """Time over which rates are taken."""
+    """Window over which rates are measured."""
     requests_min: Positive = 20
-    """Below so many requests in the window the breaker stays closed."""
+    """Minimum requests in the window before the breaker can open."""
     error_rate: Share = 0.5
-    """Share of failures that opens it."""
+    """Fraction of failed calls that opens the breaker."""
     slow_call: Duration = 0.0
-    """A call longer than this is slow. 0 switches the slow-call rule off."""
+    """Duration above which a call counts as slow. 0 disables the slow-call rule."""
     slow_rate: Share = 0.5
-    """Share of slow calls that opens it."""
+    """Fraction of slow calls that opens the breaker."""
     open_for: Duration = 5.0
-    """How long it stays open before it lets probes through."""
+    """How long the breaker stays open before allowing probes."""
     probes: Positive = 3
     """Requests let through while half-open; all must succeed to close it."""
 
 
 class ServiceLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Bounds on what the service may have under way at once. Overflow is answered 503 and never blamed on an endpoint."""
+    """Concurrency limits for a service. Excess requests get 503 and do not count as endpoint failures."""
 
     requests_max: Positive = 1_048_576
-    """Requests at upstreams."""
+    """Maximum upstream requests in flight."""
     pending_max: Count = 1_048_576
-    """Requests waiting for a connection."""
+    """Maximum requests waiting for a connection."""
     connections_max: Positive = 1_048_576
-    """Connections to one endpoint. Each request that is under way has one, and keeps it as long as its stream or WebSocket lasts."""
+    """Maximum connections per endpoint. Each HTTP/1 request holds one for as long as its stream or WebSocket lasts."""
     idle_max: Count = 4096
     """Idle connections kept to one endpoint: a burst of answers frees many at once that the next requests want
     again. `idle_timeout` closes the surplus."""
@@ -147,7 +145,7 @@ class ServiceLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Concurrency(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Adaptive limit on requests that wait for their response to begin: a gradient of the shortest latency over the present one."""
+    """Adaptive limit on requests awaiting response headers, based on the ratio of minimum to current latency."""
 
     enabled: bool = True
     enforce: Literal["auto", "overload", "always"] = "auto"
@@ -158,22 +156,23 @@ class Concurrency(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     limit_min: Positive = 100
     limit_max: Positive = 4096
     window: Duration = 0.5
-    """How often the limit is set anew."""
+    """How often the limit is recalculated."""
     rtt_window: Duration = 60.0
-    """How long the shortest latency is believed before it is measured again."""
+    """How often the minimum latency is remeasured."""
     tolerance: float = 2.0
-    """Latency over the shortest that is still taken as no queueing."""
+    """Multiple of the minimum latency that does not count as queueing."""
     slack: Duration = 0.05
-    """Added to `tolerance` times the shortest: waiting of this length is the scheduler's and the agent's own, not an overloaded service."""
+    """Allowance for scheduler and agent delay, added to ``tolerance`` times the minimum latency."""
     priority_header: str = "X-Priority"
-    """0 (first to be kept) to 9 (first to be shed); 5 where absent. The last tenths of the limit are kept for the low numbers."""
+    """Header with the request's priority, from 0 (shed last) to 9 (shed first); 5 if absent. The last tenths of the limit are reserved for
+    lower numbers."""
 
 
 class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """When a failed try may be repeated. Only idempotent methods, or any method when no byte had been sent."""
+    """Retry policy. Non-idempotent requests are retried only if no bytes were sent."""
 
     attempts: Count = 2
-    """Tries after the first."""
+    """Maximum retries after the first attempt."""
     on: tuple[Literal["connect-failure", "reset", "timeout", "gateway-error", "5xx", "retriable-4xx", "429", "grpc-unavailable"], ...] = (
         "connect-failure",
         "reset",
@@ -184,78 +183,78 @@ class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Full jitter between 0 and base × 2ⁿ."""
     backoff_max: Duration = 0.25
     budget: Share = 0.2
-    """Retries and hedges under way may be this share of the requests under way…"""
+    """Maximum in-flight retries and hedges, as a fraction of in-flight requests."""
     budget_min: Count = 3
-    """…but always this many."""
+    """In-flight retries and hedges that are always allowed, regardless of ``budget``."""
     body_bytes_max: Size = 65_536
-    """A request body larger than this is not kept, and so not sent again."""
+    """Requests with larger bodies are not buffered and cannot be resent."""
 
 
 class Hedge(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A second try beside a slow first one, for GET and HEAD, inside the retry budget."""
+    """Hedging: sends a second attempt when a GET or HEAD is slow, within the retry budget."""
 
     enabled: bool = False
     percentile: Share = 0.95
-    """Sent when the first has taken longer than this percentile of recent requests."""
+    """Percentile of recent latency after which the hedge is sent."""
     delay_min: Duration = 0.005
 
 
 class Timeouts(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Time limits towards the upstream. 0 is none. All end in 504."""
+    """Upstream timeouts, reported as 504. 0 disables a timeout."""
 
     connect: Duration = 5.0
     """For one connection attempt. Routes share connections, so the destination service's value applies."""
     first_byte: Duration = 0.0
-    """From the request being sent to the response's head."""
+    """Time from sending the request to receiving the response headers."""
     idle: Duration = 0.0
-    """Between two reads of a response body."""
+    """Maximum pause between reads of a response body."""
     attempt: Duration = 0.0
-    """One try, from the request being sent whole to the response's head (Envoy's per-try timeout): a client that takes its time over
-    a body does not use it up. Retried where `retries.on` has ``timeout``."""
+    """Per-attempt timeout (Envoy's per-try timeout), from the end of the request to the response headers, so slow uploads do not count.
+    Retried if ``retries.on`` includes ``timeout``."""
     request: Duration = 0.0
-    """From the request's head to the response's head, over all tries. A shorter deadline from the client wins
-    (``X-Request-Timeout-Ms``, ``grpc-timeout``)."""
+    """Time from the request headers to the response headers, across all attempts. A shorter client deadline (``X-Request-Timeout-Ms``,
+    ``grpc-timeout``) takes precedence."""
 
 
 class RateLimit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A token bucket; more is answered 429 with Retry-After."""
+    """Token-bucket rate limit. Excess requests get 429 with Retry-After."""
 
     requests: Positive
-    """Tokens that come each `per`."""
+    """Tokens added in each ``per`` interval."""
     per: Duration = 1.0
     burst: Count = 0
-    """Tokens that the bucket holds; 0 means `requests`."""
+    """Bucket capacity. 0 means ``requests``."""
     key: str = ""
-    """One bucket for all where empty; else one for each ``header:NAME``, ``client`` or ``path``."""
+    """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one."""
     keys_max: Positive = 10_000
-    """Buckets kept; the least recently used goes."""
+    """Maximum number of buckets. The least recently used is evicted."""
 
 
 class Fault(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Faults made on purpose, for tests of the application."""
+    """Fault injection, for testing applications."""
 
     delay: Duration = 0.0
     delay_share: Share = 0.0
     abort_status: Count = 0
     abort_share: Share = 0.0
     header: str = ""
-    """Only requests that carry this field are touched, where set."""
+    """If set, only requests with this header are affected."""
 
 
 class Match(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What a request must be for a route to be its own; all that is set must hold."""
+    """Request match conditions. All that are set must match."""
 
     hosts: tuple[str, ...] = ()
-    """As the service's `hosts`, further narrowed."""
+    """Narrows the service's ``hosts``, using the same syntax."""
     path: str = ""
-    """The whole path."""
+    """Exact path."""
     prefix: str = ""
-    """The path's beginning, at a segment border: ``/api`` matches ``/api`` and ``/api/x`` and not ``/apis``."""
+    """Path prefix, on a segment boundary: ``/api`` matches ``/api`` and ``/api/x`` but not ``/apis``."""
     regex: str = ""
-    """The whole path against a regular expression (Python's)."""
+    """Python regular expression that must match the whole path."""
     methods: tuple[str, ...] = ()
     headers: dict[str, str] = {}
-    """Field name to value; ``*`` is any value, ``~…`` a regular expression."""
+    """Required header values. ``*`` matches any value, and ``~…`` is a regular expression."""
 
 
 class Split(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -266,18 +265,18 @@ class Split(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class Rewrite(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How the target is changed before it goes to the upstream."""
+    """Rewrites the request target before forwarding."""
 
     prefix: str = ""
-    """In place of the matched `prefix`."""
+    """Replacement for the matched ``prefix``."""
     regex: str = ""
     substitution: str = ""
-    """In place of what `regex` matched in the path."""
+    """Replacement for the part of the path that ``regex`` matches."""
     host: str = ""
 
 
 class HeaderRules(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Fields set, added or removed."""
+    """Headers to set, add or remove."""
 
     set: dict[str, str] = {}
     add: dict[str, str] = {}
@@ -285,17 +284,17 @@ class HeaderRules(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class Redirect(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Answer with a Location instead of forwarding."""
+    """Returns a redirect instead of forwarding."""
 
     status: Literal[301, 302, 303, 307, 308] = 302
     host: str = ""
     path: str = ""
-    """In place of the path; the query is kept."""
+    """Replacement path. The query is preserved."""
     scheme: str = ""
 
 
 class DirectResponse(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Answer from the configuration."""
+    """Returns a fixed response."""
 
     status: Positive = 200
     body: str = ""
@@ -308,10 +307,10 @@ class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     name: str = ""
     match: Match = Match()
     split: tuple[Split, ...] = ()
-    """Where the request goes; the route's own service where empty."""
+    """Weighted destinations. Defaults to the route's own service."""
     split_on: str = ""
-    """Who is always sent to the same part of `split`, as long as the weights stay: ``header:NAME``, ``cookie:NAME``, ``path`` or
-    ``client``, as with `hash_on`. A request without it, and every one where this is empty, is drawn by weight."""
+    """Key that makes ``split`` sticky while the weights are unchanged: ``header:NAME``, ``cookie:NAME``, ``path`` or ``client``, as in
+    ``hash_on``. Requests without a key are assigned randomly by weight."""
     rewrite: Rewrite | None = None
     request_headers: HeaderRules | None = None
     response_headers: HeaderRules | None = None
@@ -327,24 +326,24 @@ class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class ShardRouting(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Requests with one key go to one instance: to the owner of the key's shard, which the coordinator names."""
+    """Routes each key to the instance that owns its shard, as assigned by the coordinator."""
 
     set: str
-    """Name of the shard set: the same where requests are sent (`services`) and where they are answered (`application`)."""
+    """Shard set name. Must match between callers (``services``) and owners (``application``)."""
     key: tuple[str, ...]
-    """What of a request is its key: ``header:NAME``, ``cookie:NAME``, ``query:NAME``, ``path:/carts/{key}`` (one part of the path, ``*`` is
-    any other) or ``client``. The first that a request has counts. One without a key may go to any owner."""
+    """Shard key sources: ``header:NAME``, ``cookie:NAME``, ``query:NAME``, ``path:/carts/{key}`` (one path segment; ``*`` matches any
+    other) or ``client``. The first one present is used. Requests without a key may go to any owner."""
     advertise: str = ""
-    """For `application`: where other agents reach this agent's `listen.ingress`, ``host`` or ``host:port``; where empty, as it is bound."""
+    """For ``application``: the ``host`` or ``host:port`` at which other agents reach ``listen.ingress``. Defaults to the bound address."""
     weight: Positive = 1
-    """For `application`: how much the instance can carry beside the others."""
+    """For ``application``: this instance's relative capacity."""
 
 
 class Dns(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How endpoints given by name are resolved."""
 
     refresh: Duration = 5.0
-    """How often a name is resolved again. The last good answer is kept while resolving fails."""
+    """DNS refresh interval. The last successful result is kept while resolution fails."""
 
 
 class TrafficPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -358,14 +357,14 @@ class TrafficPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 
 class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """An upstream service as the application knows it."""
+    """An upstream service."""
 
     hosts: tuple[str, ...] = ()
-    """Host or authority of the requests that are for it: ``*``, exact, or ``*.suffix``. The most exact wins. Empty: only
-    reachable by another service's `split`."""
+    """Hosts routed to this service: ``*``, an exact name or ``*.suffix``. The most specific match wins. If empty, the service is reachable
+    only through another service's ``split``."""
     endpoints: tuple[str | EndpointConfig, ...] = ()
-    """Where its requests go: ``host:port``, ``[v6]:port`` or ``unix:/path``. May be left out where every route answers by itself
-    or splits to other services; a request that no route matches is then answered 404."""
+    """Upstream addresses: ``host:port``, ``[v6]:port`` or ``unix:/path``. Optional if every route responds directly or splits to other
+    services; unmatched requests then get 404."""
     protocol: Literal["auto", "http1", "http2", "tcp"] = "auto"
     """What the endpoints speak. ``auto`` uses the client's HTTP version; if an endpoint rejects HTTP/2, requests other than gRPC fall
     back to HTTP/1.1. ``tcp`` relays connections without parsing them."""
@@ -374,10 +373,10 @@ class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     identity: str = ""
     """The endpoints are sidecars: connect with mTLS and expect this SPIFFE ID or path (``/ns/shop/sa/web``, ``/ns/shop/*``)."""
     discovered: bool = False
-    """Whether what members of the cluster announce under this service's name joins `endpoints`, which may then be empty."""
+    """Add the endpoints that cluster members announce under this service's name. ``endpoints`` may then be empty."""
     shards: ShardRouting | None = None
-    """Which instance is asked is decided by key. The owners' addresses come with the shard map, so that `endpoints` may be empty; those
-    that are there are asked while there is no map. For `application`: this agent's instance can own shards of that set."""
+    """Route by shard key. The shard map supplies owner addresses, so ``endpoints`` is an optional fallback until a map arrives. For
+    ``application``, this lets the instance own shards in the set."""
     routes: tuple[Route, ...] = ()
     balance: Balance = Balance()
     cache: CachePolicy = CachePolicy()

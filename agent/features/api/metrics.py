@@ -8,9 +8,9 @@ if TYPE_CHECKING:
     from agent.runtime.api.server import ApiServer
 
 METRICS: Final[MetricDefinitions] = {
-    "pilotfish_api_requests": (COUNTER, ("operation",), "Requests of the applications' API by operation"),
-    "pilotfish_api_errors": (COUNTER, ("code",), "Answers of the applications' API that are errors, by code"),
-    "pilotfish_api_connections": (GAUGE, (), "Open connections of the applications' API"),
+    "pilotfish_api_requests": (COUNTER, ("operation",), "Application API requests by operation"),
+    "pilotfish_api_errors": (COUNTER, ("code",), "Application API errors by code"),
+    "pilotfish_api_connections": (GAUGE, (), "Open application API connections"),
 }
 
 

@@ -11,21 +11,21 @@ CONTROL_PREFIX: Final = "pilotfish_control_"
 _WAY: Final = ("direction",)
 _REASON: Final = ("reason",)
 METRICS: Final[MetricDefinitions] = {
-    CONTROL_PREFIX + "connected": ("gauge", (), "1 while a coordinator that leads hears this agent"),
-    CONTROL_PREFIX + "lease_seconds": ("gauge", (), "How long this agent may serve yet what is its alone; 0: not any more"),
-    CONTROL_PREFIX + "attempts": ("counter", (), "Connections to coordinators that were tried"),
-    CONTROL_PREFIX + "losses": ("counter", (), "Times that the coordinator was lost"),
+    CONTROL_PREFIX + "connected": ("gauge", (), "1 while connected to the coordinator leader"),
+    CONTROL_PREFIX + "lease_seconds": ("gauge", (), "Time left on this agent's ownership lease; 0 if expired"),
+    CONTROL_PREFIX + "attempts": ("counter", (), "Connection attempts to coordinators"),
+    CONTROL_PREFIX + "losses": ("counter", (), "Coordinator connections lost"),
     CONTROL_PREFIX + "reports": ("counter", (), "Reports that were sent"),
     CONTROL_PREFIX + "documents": (
         "counter",
         ("result",),
-        "Documents from coordinators: taken, failed (whoever follows the topic raised)",
+        "Documents from coordinators: taken (applied), failed (the subscriber raised an error)",
     ),
-    CONTROL_PREFIX + "bytes": ("counter", _WAY, "Octets from (in) and to (out) coordinators"),
+    CONTROL_PREFIX + "bytes": ("counter", _WAY, "Bytes from (in) and to (out) coordinators"),
     CONTROL_PREFIX + "refused": (
         "counter",
         _REASON,
-        "Connections closed for what a coordinator sent or is: malformed, flood, keys, …",
+        "Coordinator connections closed for protocol or authentication errors: malformed, flood, keys, …",
     ),
 }
 

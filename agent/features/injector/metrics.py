@@ -17,10 +17,10 @@ METRICS: Final[MetricDefinitions] = {
     PREFIX + "reviews": (
         "counter",
         ("outcome",),
-        "Pods that the injector was shown: injected, left (as they were), refused, admitted (though badly annotated), bad (no review)",
+        "Admission reviews: injected, left (unchanged), refused, admitted (despite invalid annotations), bad (malformed review)",
     ),
-    PREFIX + "certificate_expiry_seconds": ("gauge", (), "When the injector's certificate expires, in seconds since 1970"),
-    PREFIX + "certificate_failures": ("counter", (), "Times that a new certificate of the injector could not be read"),
+    PREFIX + "certificate_expiry_seconds": ("gauge", (), "Expiry of the injector's certificate as Unix time"),
+    PREFIX + "certificate_failures": ("counter", (), "Failed reloads of the injector's certificate"),
     PREFIX + "issuer_requests": ("counter", ("result",), "Workload certificate requests: issued, refused or unavailable"),
     PREFIX + "issuer_roots": ("gauge", (), "Root CAs in the trust bundle; more than one during a rotation"),
     PREFIX + "discovery_streams": ("gauge", (), "Agents connected to this replica's discovery service"),

@@ -15,32 +15,32 @@ _SERVICE: Final = ("service",)
 OBJECTS_LABEL: Final = "objects:"
 """In a service's place: the cache of objects."""
 METRICS: Final[MetricDefinitions] = {
-    PREFIX + "visits": ("counter", _SERVICE, "Requests that something may follow from"),
+    PREFIX + "visits": ("counter", _SERVICE, "Requests observed by the prefetch predictor"),
     PREFIX + "guesses": (
         "counter",
         ("service", "outcome"),
-        "What was expected to be asked for and not held: fetched, unknown (nothing was ever stored), unworthy, over_budget",
+        "Predictions of uncached entries: fetched, unknown (never cached), unworthy (too little benefit), over_budget",
     ),
     PREFIX + "fetches": (
         "counter",
         ("service", "outcome"),
-        "What was fetched ahead: used, late (asked for before it came or after it went), wasted (by nobody), failed (not stored)",
+        "Prefetches: used, late (requested before arrival or after removal), wasted (never requested), failed (not stored)",
     ),
-    PREFIX + "fetched_bytes": ("counter", _SERVICE, "Octets fetched ahead"),
-    PREFIX + "wasted_bytes": ("counter", _SERVICE, "Of them, those that nobody asked for in time"),
-    PREFIX + "saved_seconds": ("counter", _SERVICE, "What misses would have taken whoever used what was fetched ahead"),
-    PREFIX + "ranker": ("gauge", _SERVICE, "1 while a ranker's word stands, 0 while the chain's does"),
+    PREFIX + "fetched_bytes": ("counter", _SERVICE, "Bytes prefetched"),
+    PREFIX + "wasted_bytes": ("counter", _SERVICE, "Prefetched bytes that were not requested in time"),
+    PREFIX + "saved_seconds": ("counter", _SERVICE, "Estimated miss latency saved by prefetching"),
+    PREFIX + "ranker": ("gauge", _SERVICE, "1 while the ranker makes predictions, 0 while the Markov chain does"),
     PREFIX + "trainings": (
         "counter",
         ("service", "outcome"),
-        "Rankers trained from this service's samples: taken; kept (what there was is as good); dismissed (it did worse than the chain)",
+        "Ranker training results: taken (adopted), kept (the current model is as good), dismissed (worse than the Markov chain)",
     ),
     PREFIX + "loss": (
         "gauge",
         ("service", "by"),
-        "Mean logarithmic loss of late, of the same guesses: by chain, by ranker; 0 while there is no ranker to judge",
+        "Recent mean log loss of the chain and the ranker on the same predictions; 0 without a ranker",
     ),
-    PREFIX + "under_way": ("gauge", _SERVICE, "Fetches ahead that are under way"),
+    PREFIX + "under_way": ("gauge", _SERVICE, "Prefetches in flight"),
 }
 
 

@@ -10,13 +10,13 @@ if TYPE_CHECKING:
 PREFIX: Final = "pilotfish_shards_"
 _SET: Final = ("set",)
 METRICS: Final[MetricDefinitions] = {
-    PREFIX + "map_version": ("gauge", _SET, "The version of the set's map that this agent goes by; 0 while it has none"),
-    PREFIX + "owned_share": ("gauge", _SET, "Share of the set's slots that are this agent's instance's, from 0 to 1"),
-    PREFIX + "waiting": ("gauge", _SET, "Requests that wait for a slice between owners"),
-    PREFIX + "held": ("counter", _SET, "Requests that had to wait so"),
-    PREFIX + "redirected": ("counter", _SET, "Answers of other agents that the slice is not theirs"),
-    PREFIX + "refused": ("counter", _SET, "Requests that came here for slices that were not this agent's, or without a lease"),
-    PREFIX + "cut": ("counter", _SET, "Requests that were ended because the lease was over, or the slice had to go"),
+    PREFIX + "map_version": ("gauge", _SET, "Version of the shard map in use; 0 if there is none"),
+    PREFIX + "owned_share": ("gauge", _SET, "Fraction of the set's slots owned by this instance"),
+    PREFIX + "waiting": ("gauge", _SET, "Requests waiting for a slice handoff"),
+    PREFIX + "held": ("counter", _SET, "Requests that waited for a slice handoff"),
+    PREFIX + "redirected": ("counter", _SET, "Not-owner responses received from other agents"),
+    PREFIX + "refused": ("counter", _SET, "Requests rejected because this agent did not own the slice or had no lease"),
+    PREFIX + "cut": ("counter", _SET, "Requests aborted by lease expiry or a slice handoff"),
 }
 
 

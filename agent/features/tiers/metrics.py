@@ -13,26 +13,26 @@ _NODE: Final = ("tier", "node")
 _BREAKER: Final = ("tier", "node", "calls")
 
 METRICS: Final[MetricDefinitions] = {
-    PREFIX + "available": ("gauge", ("tier",), "1 where some node of the tier may be asked"),
-    PREFIX + "nodes": ("gauge", ("tier",), "Primaries that serve it, as far as is known"),
+    PREFIX + "available": ("gauge", ("tier",), "1 if at least one node of the tier is available"),
+    PREFIX + "nodes": ("gauge", ("tier",), "Known primaries of the tier"),
     PREFIX + "operations": (
         "counter",
         ("tier", "operation", "outcome"),
-        "Keys asked for and records put, by operation (get, lease, put, delete, tag) and outcome",
+        "Keys read and records written, by operation (get, lease, put, delete, tag) and outcome",
     ),
     PREFIX + "errors": (
         "counter",
         ("tier", "reason"),
-        "Of them, those that failed: open (refused by the breaker), busy (by in_flight_max), timeout, gone, full, read_only, ...",
+        "Failed operations: open (circuit breaker), busy (in_flight_max), timeout, gone, full, read_only, ...",
     ),
-    PREFIX + "duration_seconds": ("histogram", ("tier",), "How long answers took, where there was one"),
-    PREFIX + "in_flight": ("gauge", ("tier",), "Calls under way"),
+    PREFIX + "duration_seconds": ("histogram", ("tier",), "Duration of calls that received a response"),
+    PREFIX + "in_flight": ("gauge", ("tier",), "Calls in flight"),
     PREFIX + "connections": ("gauge", _NODE, "Open connections"),
-    PREFIX + "connections_made": ("counter", _NODE, "Connections made so far"),
-    PREFIX + "breaker_state": ("gauge", _BREAKER, "0 closed, 1 open, 2 half-open; calls: reads, writes"),
-    PREFIX + "breaker_opened": ("counter", _BREAKER, "Times that it opened"),
-    PREFIX + "redirections": ("counter", ("tier",), "MOVED and ASK of a cluster that were followed"),
-    PREFIX + "refreshes": ("counter", ("tier",), "Topologies learnt from the Sentinels or the cluster"),
+    PREFIX + "connections_made": ("counter", _NODE, "Connections opened"),
+    PREFIX + "breaker_state": ("gauge", _BREAKER, "Circuit breaker state for reads or writes: 0 closed, 1 open, 2 half-open"),
+    PREFIX + "breaker_opened": ("counter", _BREAKER, "Times the circuit breaker opened"),
+    PREFIX + "redirections": ("counter", ("tier",), "Redis Cluster MOVED and ASK redirections followed"),
+    PREFIX + "refreshes": ("counter", ("tier",), "Topology refreshes from Sentinel or Redis Cluster"),
 }
 _STATES: Final = ("closed", "open", "half-open")
 

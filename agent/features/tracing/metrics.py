@@ -12,13 +12,13 @@ METRICS: Final[MetricDefinitions] = {
     PREFIX + "requests": (
         "counter",
         ("result",),
-        "Requests with spans: sent, dropped for want of room in the queue, failed (the collector refused them, or took none for too long)",
+        "Traced requests: sent, dropped (queue full), failed (rejected by the collector, or retries exhausted)",
     ),
-    PREFIX + "waiting": ("gauge", (), "Requests whose spans wait to be sent"),
+    PREFIX + "waiting": ("gauge", (), "Traced requests queued for export"),
     PREFIX + "exports": (
         "counter",
         ("result",),
-        "Exports by the collector's answer: ok, again (none, or one that asks to come back), refused",
+        "Exports by result: ok, again (no response or a retryable one), refused",
     ),
 }
 

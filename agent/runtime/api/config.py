@@ -6,36 +6,35 @@ from agent.core.units import Address, Duration, Positive, Size
 
 
 class ApiConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The HTTP API for the applications beside this agent: the replicated state and the cache of their objects. It has no authentication
-    of its own: keep it on loopback or on a socket file."""
+    """The HTTP API for local applications, including replicated state and the object cache. It has no authentication: keep it on loopback
+    or a Unix socket."""
 
     listen: Address = "127.0.0.1:15030"
-    """Where it listens; ``unix:/path`` for a socket file."""
+    """Listen address. Use ``unix:/path`` for a Unix socket."""
     hosts: tuple[str, ...] = ()
-    """Names that a request's Host may have, beside localhost and addresses: any other name is refused (421), so that a page in a browser
-    cannot reach the API by a name that its owner lets point here."""
+    """Allowed Host names, in addition to localhost and IP addresses. Others get 421, which prevents DNS rebinding."""
     connections_max: Positive = 4_096
-    """One more is answered 503 and closed."""
+    """Maximum connections. Further connections get 503 and are closed."""
     pipeline_max: Positive = 128
-    """Requests of one connection that wait for their answers; more are not read until there are fewer."""
+    """Maximum pipelined requests per connection. Reading pauses at the limit."""
     head_bytes_max: Size = 16_384
-    """Octets of a request's head; a longer one is answered 431."""
+    """Maximum size of the request line and headers. Larger requests get 431."""
     body_bytes_max: Size = 2 * 1024 * 1024
-    """Octets of a request's body; a longer one is answered 413. Values are bounded by the state machine as well."""
+    """Maximum request body size. Larger bodies get 413. The state machine also limits value sizes."""
     head_timeout: Duration = 10.0
-    """From the first octet of a request to the end of its head and body (408)."""
+    """Time from a request's first byte to the end of its body (408)."""
     keep_alive: Duration = 120.0
-    """An idle connection between two requests is then closed."""
+    """Idle time between requests before the connection is closed."""
     timeout: Duration = 5.0
-    """A request that names no `timeout` of its own is given up after so long; 60 s is the most that it may name."""
+    """Default request timeout. A request may set its own ``timeout``, up to 60 s."""
     watches_max: Positive = 4_096
-    """Watches and observers of this agent."""
+    """Maximum watches and observers per agent."""
     watches_per_connection_max: Positive = 64
-    """Of one WebSocket."""
+    """Maximum watches per WebSocket."""
     watch_buffer: Size = 65_536
-    """Octets written to a watcher that it has not taken yet, and one change beyond. Then nothing is written to it; it goes on from where it
-    was, or is told that what it missed is gone (`compacted`). Thousands may stand still at a time, and each has its own."""
+    """Unread bytes buffered per watcher, plus one event. At the limit, delivery pauses; the watcher later resumes, or receives
+    ``compacted`` if the events are gone. Every stalled watcher can use this much memory."""
     watch_stall: Duration = 30.0
-    """A watcher that takes nothing for so long is cut off."""
+    """A watcher that reads nothing for this long is disconnected."""
     heartbeat: Duration = 15.0
-    """A silent watch says so often that it is there."""
+    """Heartbeat interval on idle watches."""

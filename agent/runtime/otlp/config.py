@@ -13,35 +13,35 @@ class TracingConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Spans of requests, sent to a collector over OTLP/HTTP (OpenTelemetry)."""
 
     endpoint: str = "http://127.0.0.1:4318"
-    """``http://host:4318`` or ``https://…``: the collector's, Jaeger's or Tempo's. ``/v1/traces`` is added where it has no path."""
+    """URL of the collector, Jaeger or Tempo: ``http://host:4318`` or ``https://…``. ``/v1/traces`` is appended if it has no path."""
     sample: Share = 0.01
-    """Share of the requests without a trace that are sampled. One that comes with a trace goes by what its sender decided."""
+    """Sampling rate for requests without trace context. Other requests follow the caller's sampling decision."""
     errors: bool = True
-    """Whether a request that was answered 5xx, or whose response broke off, has a span though it was not sampled."""
+    """Record spans for 5xx and aborted responses even if they were not sampled."""
     service: str = ""
-    """``service.name`` of all spans, best the application's; `agent.id` where empty."""
+    """``service.name`` of all spans, usually the application's name. Defaults to ``agent.id``."""
     attributes: dict[str, str] = {}
     """Further attributes of the resource, such as ``deployment.environment.name``."""
     query: bool = False
-    """Whether spans have the query of the URL, in which there may be what is nobody else's business."""
+    """Include the URL's query string, which may contain sensitive data."""
     headers: dict[str, str] = {}
-    """Sent with every export, as for authentication."""
+    """Headers sent with every export, for example for authentication."""
     headers_file: str = ""
-    """A file of more of them, ``name: value`` in each line. It is read at each export, so that a new token needs no restart."""
+    """File of additional headers, one ``name: value`` per line. It is read at each export, so tokens rotate without a restart."""
     authorities: str = ""
-    """PEM file: whose certificates are believed at an ``https`` endpoint; the system's where empty."""
+    """PEM file with the CAs trusted for an ``https`` endpoint. Defaults to the system trust store."""
     compression: bool = True
-    """gzip."""
+    """Compress exports with gzip."""
     interval: Annotated[float, Meta(gt=0, extra={"unit": "duration"})] = 5.0
-    """How long a request waits at most for others to be sent with."""
+    """Maximum wait before a batch is exported."""
     batch_max: Positive = 512
-    """So many requests are sent together, and sooner where there are so many."""
+    """Maximum requests per batch. A full batch is exported immediately."""
     queue_max: Positive = 4096
-    """Requests that may wait; more are dropped and counted."""
+    """Maximum requests queued for export. Further ones are dropped and counted."""
     timeout: Annotated[float, Meta(gt=0, extra={"unit": "duration"})] = 10.0
-    """For one export to be answered."""
+    """Timeout for one export."""
     retry: Duration = 60.0
-    """An export that the collector did not take is tried again for so long, with growing pauses; then it is dropped and counted."""
+    """How long a failed export is retried with backoff before it is dropped and counted."""
 
 
 _TOKEN: Final = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")

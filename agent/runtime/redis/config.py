@@ -11,77 +11,76 @@ class TierTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """TLS to Redis and the Sentinels. New connections use the latest files."""
 
     authorities: str = ""
-    """PEM file: whose certificates we believe; the system's where empty."""
+    """PEM file with trusted CA certificates. Defaults to the system trust store."""
     certificate: str = ""
-    """PEM file: our certificate, and the chain behind it, where Redis asks for one."""
+    """PEM file with the client certificate and its chain, if Redis requires one."""
     key: str = ""
-    """PEM file: of `certificate`."""
+    """PEM file with the private key."""
     server_name: str = ""
-    """The name in the servers' certificates; where empty, the host that was dialled."""
+    """Name expected in server certificates. Defaults to the host being connected to."""
 
 
 class TierBreaker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """When a node is no longer asked, and when it is tried again. Reads and writes have a breaker each, so that a full or read-only
-    node still answers reads."""
+    """Circuit breaker per Redis node. Reads and writes have separate breakers, so a full or read-only node still serves reads."""
 
     failures: Positive = 3
-    """So many failures in a row open it, of which each call began after the one before had failed; two do once they span 0.65 s. That a
-    node cannot be connected to does at once."""
+    """Consecutive failures of non-overlapping calls that open the breaker. Two are enough if they span 0.65 s. A connection failure opens
+    it immediately."""
     share: Share = 0.5
-    """Or this share of the calls of the last second…"""
+    """Fraction of failed calls in the last second that opens the breaker."""
     calls_min: Positive = 20
-    """…where there were so many."""
+    """Minimum calls in the last second for ``share`` to apply."""
     backoff: Annotated[float, Meta(gt=0, extra={"unit": "duration"})] = 0.25
-    """Pause before the first probe. Each probe that fails doubles it. Every pause is drawn between half of it and all of it, so that
-    agents do not come back all at once."""
+    """Delay before the first probe, doubled after each failed probe. Each delay is jittered to 50-100 % so that agents do not reconnect
+    together."""
     backoff_max: Duration = 5.0
-    """It grows no further."""
+    """Maximum delay between probes."""
     trials: Positive = 3
-    """After a probe was answered, so many calls at a time, and so many good ones, until all are let through again."""
+    """After a successful probe: the concurrent calls allowed, and the successes needed to close the breaker."""
 
 
 class TierConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Redis as a tier. Changing it needs a restart."""
+    """A Redis cache tier. Changes require a restart."""
 
     nodes: tuple[Address, ...]
     """The server, some Sentinels or some cluster nodes, as `host:port` or `redis[s]://user:password@host:port/database`."""
     mode: Literal["standalone", "sentinel", "cluster"] = "standalone"
     master: str = ""
-    """What the Sentinels call the primary."""
+    """The primary's name in Sentinel."""
     prefix: str = "pf"
-    """Of every key. Agents that share one share what is cached."""
+    """Key prefix. Agents with the same prefix share cached data."""
     username: str = ""
-    """Of an ACL; Redis's `default` where empty."""
+    """ACL user. Defaults to Redis's ``default`` user."""
     password: str = ""
     """Used if `password_file` is not set."""
     password_file: str = ""
-    """A file with the password; it is read at each connection, so that a new one needs no restart. No password where empty."""
+    """Password file, read at each connection so that rotation needs no restart. If empty, no password is sent."""
     sentinel_username: str = ""
     """ACL user on the Sentinels; `default` if empty."""
     sentinel_password_file: str = ""
     """A file with the Sentinels' password."""
     tls: TierTls | None = None
-    """Absent: plain TCP."""
+    """If unset, connections use plain TCP."""
     database: Count = 0
-    """A cluster has 0 alone."""
+    """Database number. Redis Cluster supports only 0."""
     timeout: Duration = 0.05
-    """From a call to its answer, redirections included; beyond it the call fails and the agent goes on without the tier. Over 400 ms,
-    the breaker may take longer than a second to open."""
+    """Call timeout, including redirections. On timeout the agent continues without the tier. Above 400 ms, the breaker may take more than a
+    second to open."""
     connect_timeout: Duration = 0.5
-    """To connect, with TLS and the password."""
+    """Connection timeout, including TLS and authentication."""
     connections_max: Positive = 2
-    """To a node. Calls share them: each carries any number of calls at a time."""
+    """Maximum connections per node. Calls are pipelined over them."""
     in_flight_max: Positive = 1024
-    """Calls to the tier at a time; one more fails at once (`busy`)."""
+    """Maximum concurrent calls to the tier. Further calls fail immediately with ``busy``."""
     refresh: Annotated[float, Meta(gt=0, extra={"unit": "duration"})] = 10.0
-    """How often the Sentinels or the cluster are asked who is primary, besides at once when something hints that it changed."""
+    """Topology refresh interval for Sentinel and Redis Cluster. Signs of a change trigger an immediate refresh."""
     breaker: TierBreaker = TierBreaker()
 
 
 class TiersConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Redis behind the agents' own memory. Changing it needs a restart."""
+    """Redis tiers behind the in-memory cache. Changes require a restart."""
 
     l2: TierConfig | None = None
-    """The region's. Absent: agents have their own memory and each other."""
+    """The regional tier. If unset, agents use their own memory and their peers."""
     l3: TierConfig | None = None
-    """The one behind it: global, or another region's."""
+    """The tier behind L2: global, or in another region."""

@@ -31,32 +31,32 @@ groups:
     labels:
       severity: page
     annotations:
-      summary: '{{ $labels.service }} uses up its error budget 14.4 times as fast as it may'
-      description: 'More requests fail than an objective of 99.9 % leaves room for, over 1h and still over 5m, and at least 10 did. At this pace the budget of 30 days is gone in 50 hours. `pilotfish status` on an agent with the service: which outcomes, which endpoints.'
+      summary: '{{ $labels.service }} is burning its error budget at 14.4 times the sustainable rate'
+      description: The error ratio is too high for the 99.9 % objective over both 1h and 5m, with at least 10 failures. At this rate the 30-day budget lasts 50 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
   - alert: PilotfishErrorBudgetBurnSteady
     expr: pilotfish:errors:ratio_6h > 0.006 and pilotfish:errors:ratio_30m > 0.006 and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[6h])) >= 10
     for: 15m
     labels:
       severity: page
     annotations:
-      summary: '{{ $labels.service }} uses up its error budget 6 times as fast as it may'
-      description: 'More requests fail than an objective of 99.9 % leaves room for, over 6h and still over 30m, and at least 10 did. At this pace the budget of 30 days is gone in 120 hours. `pilotfish status` on an agent with the service: which outcomes, which endpoints.'
+      summary: '{{ $labels.service }} is burning its error budget at 6 times the sustainable rate'
+      description: The error ratio is too high for the 99.9 % objective over both 6h and 30m, with at least 10 failures. At this rate the 30-day budget lasts 120 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
   - alert: PilotfishErrorBudgetBurnSlow
     expr: pilotfish:errors:ratio_3d > 0.001 and pilotfish:errors:ratio_6h > 0.001 and sum by (service) (increase(pilotfish_request_duration_seconds_count{code="5xx"}[3d])) >= 10
     for: 1h
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.service }} uses up its error budget 1 times as fast as it may'
-      description: 'More requests fail than an objective of 99.9 % leaves room for, over 3d and still over 6h, and at least 10 did. At this pace the budget of 30 days is gone in 720 hours. `pilotfish status` on an agent with the service: which outcomes, which endpoints.'
+      summary: '{{ $labels.service }} is burning its error budget at 1 times the sustainable rate'
+      description: The error ratio is too high for the 99.9 % objective over both 3d and 6h, with at least 10 failures. At this rate the 30-day budget lasts 720 hours. Run `pilotfish status` on an agent that calls the service to find the failing endpoints.
   - alert: PilotfishAvailabilityBelowObjective
     expr: pilotfish:availability:ratio_30d < on() group_left() pilotfish:objective
     for: 1h
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.service }} answered {{ $value | humanizePercentage }} of its requests in 30 days, less than agreed'
-      description: 'The availability of the last 30 days is below the objective: what was promised is broken, whatever the state is now. Find the days that did it in the dashboard of services.'
+      summary: 30-day availability of {{ $labels.service }} is {{ $value | humanizePercentage }}, below the objective
+      description: The 30-day error budget is exhausted, even if the service is healthy now. Find the outages on the services dashboard.
 - name: pilotfish-failures
   rules:
   - alert: PilotfishAgentDown
@@ -65,8 +65,8 @@ groups:
     labels:
       severity: page
     annotations:
-      summary: '{{ $labels.instance }} does not answer'
-      description: Prometheus cannot reach the agent (or a coordinator). Its application may be without a way out. Does the process run, and what are the last lines of its log?
+      summary: '{{ $labels.instance }} is down'
+      description: Prometheus cannot scrape the agent or coordinator. The application's outbound requests may be failing. Check that the process is running, and read the end of its log.
   - alert: PilotfishNoHealthyEndpoint
     expr: sum by (service) (pilotfish_endpoint_usable * pilotfish_endpoint_healthy) == 0 or (sum by (service) (rate(pilotfish_local_responses_total{flag="UH"}[5m])) > 0 unless on (service) pilotfish_endpoint_usable)
     for: 1m
@@ -74,87 +74,87 @@ groups:
       severity: page
     annotations:
       summary: No agent has a usable endpoint of {{ $labels.service }}
-      description: 'Every endpoint is unhealthy, ejected or behind an open breaker, as all agents see it, or there is none at all: requests fail unless the cache has them. Look at the service itself first: is it up, does its health check pass, does its name resolve?'
+      description: On all agents, the service has no endpoints, or each is unhealthy, ejected or behind an open breaker. Uncached requests fail. Check that the service is running, passes its health check and resolves in DNS.
   - alert: PilotfishConfigurationRefused
     expr: pilotfish_config_last_reload_successful == 0
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} goes on with its old configuration'
-      description: 'The file changed and could not be taken: it is invalid, or changes what needs a restart. `pilotfish check --config FILE` names every problem.'
+      summary: Configuration reload failed on {{ $labels.instance }}
+      description: The new file is invalid or requires a restart. The agent keeps its previous configuration. `pilotfish check --config FILE` names every problem.
   - alert: PilotfishTierDown
     expr: max by (tier) (pilotfish_tier_available) == 0
     for: 1m
     labels:
       severity: page
     annotations:
-      summary: No agent reaches {{ $labels.tier }}
-      description: Redis behind the agents answers nobody. Agents go on with their own memory and their peers, and the upstream gets more requests. `pilotfish redis status` and `check` against its nodes.
+      summary: Cache tier {{ $labels.tier }} is unreachable from all agents
+      description: Redis is unavailable. Agents fall back to local and peer caches, so upstream load rises. Run `pilotfish redis status` and `pilotfish redis check` against the tier.
   - alert: PilotfishAgentApart
     expr: pilotfish_cluster_trouble == 1
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} is no member as the others are'
-      description: 'Nobody lets it in, nobody is found, its keys cannot be read, or another has its name. It serves requests on its own: without the others'' cache, and without what they agree on. `pilotfish doctor` on that agent says which it is.'
+      summary: '{{ $labels.instance }} has a cluster membership problem'
+      description: The agent cannot join, finds no peers, cannot read its keys or has a duplicate name. It still serves requests, without the peer cache or consensus. Run `pilotfish doctor` on the agent to find the cause.
   - alert: PilotfishTierNodeDown
     expr: max by (tier, node) (pilotfish_tier_breaker_state) > 0 and on (tier) max by (tier) (pilotfish_tier_available) == 1
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.node }} of {{ $labels.tier }} does not answer'
-      description: A Redis server behind the agents is away for some of them, and nothing took its place. The keys that are on it alone are asked of the upstream, or not kept; the others are as they were. `pilotfish redis check` says which slots have no server.
+      summary: Redis node {{ $labels.node }} of {{ $labels.tier }} is unavailable
+      description: Some agents cannot reach a Redis node, and no failover has occurred. Its keys are fetched from the upstream or not stored. Other keys are unaffected. `pilotfish redis check` lists uncovered slots.
   - alert: PilotfishGroupWithoutLeader
     expr: max by (group) (pilotfish_consensus_has_leader) == 0
     for: 30s
     labels:
       severity: page
     annotations:
-      summary: The group {{ $labels.group }} decides nothing
-      description: 'No majority of its voters is there: writes, locks and leases wait or fail. Stale reads and the proxy go on. `pilotfish consensus members`: who is missing?'
+      summary: Consensus group {{ $labels.group }} has no leader
+      description: The group has lost quorum. Writes, locks and leases wait or fail. Stale reads and proxying continue. Run `pilotfish consensus members` to find the missing voters.
   - alert: PilotfishReplicaOff
     expr: pilotfish_consensus_off == 1 or pilotfish_consensus_writable == 0
     for: 1m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} takes no part in {{ $labels.group }}'
-      description: Its log is damaged, or its disk is full. The others go on; one less may fail. The agent's log names the file, or the disk.
+      summary: Replica {{ $labels.instance }} of {{ $labels.group }} is out of service
+      description: The replica's log is corrupt or its disk is full. The group continues with reduced fault tolerance. The agent's log names the file, or the disk.
   - alert: PilotfishCoordinatorWithoutLeader
     expr: max(pilotfish_coordinator_has_leader) == 0
     for: 1m
     labels:
       severity: page
     annotations:
-      summary: No coordinator leads
-      description: 'Nothing is placed, scaled or rolled out. Agents go on with what they know; shards of silent owners wait. `pilotfish fleet status`: do replicas run, does their storage answer?'
+      summary: The coordinator has no leader
+      description: Shard placement, scaling and rollouts are paused. Agents keep their last state. Shards of failed owners are not reassigned. Run `pilotfish fleet status` to check the replicas and their storage.
   - alert: PilotfishAgentsWithoutCoordinator
     expr: sum(pilotfish_control_connected == bool 0) > 0.2 * count(pilotfish_control_connected)
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: More than a fifth of the agents hear no coordinator
-      description: 'They keep their last shard map and routes, and are not scaled by what they report. `pilotfish_control_refused_total` on such an agent: keys, certificates, version?'
+      summary: More than 20% of agents are disconnected from the coordinator
+      description: These agents keep their last shard map and routes. Their load is missing from scaling decisions. Check `pilotfish_control_refused_total` on an affected agent for key, certificate or version errors.
   - alert: PilotfishPluginOff
     expr: pilotfish_plugin_enabled == 0
     for: 1m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.plugin }} is switched off on {{ $labels.instance }}'
-      description: It raised, was slow or answered nonsense too often. `GET /plugins` has its last fault.
+      summary: Plugin {{ $labels.plugin }} is disabled on {{ $labels.instance }}
+      description: The plugin raised exceptions, exceeded its time budget or returned invalid results too often. `GET /plugins` shows its last fault.
   - alert: PilotfishPodsRefused
     expr: sum(increase(pilotfish_injector_reviews_total{outcome=~"refused|admitted"}[30m])) > 0
     for: 10m
     labels:
       severity: ticket
     annotations:
-      summary: Pods ask for an agent in a way that cannot be followed
-      description: 'An annotation is wrong. Such pods are not made, or made without an agent, as the injector is configured. The events of their ReplicaSets name it: `kubectl get events --all-namespaces | grep pilotfish`.'
+      summary: Pods have invalid Pilotfish annotations
+      description: 'The injector rejects these pods or admits them without an agent, depending on `on_problem`. Find the annotation in the ReplicaSet''s events: `kubectl get events --all-namespaces | grep pilotfish`.'
 - name: pilotfish-capacity
   rules:
   - alert: PilotfishOverload
@@ -163,32 +163,32 @@ groups:
     labels:
       severity: page
     annotations:
-      summary: Agents turn requests of {{ $labels.service }} away
-      description: 'A bound is reached: requests under way, connections, or what the adaptive limit allows. The service is slower than it is asked. More replicas (`pilotfish scaling show`), or find what made it slow.'
+      summary: Agents are shedding requests to {{ $labels.service }}
+      description: The service cannot keep up, and has reached its request, connection or adaptive concurrency limit. Add replicas (see `pilotfish scaling show`), or find out why the service is slow.
   - alert: PilotfishEventLoopLate
     expr: min_over_time(pilotfish_loop_lag_seconds[5m]) > 0.05
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} is 50 ms late with everything'
-      description: 'The agent gets too little processor: a limit that is too low, or a busy machine. Compare its container''s limit with its use; `pilotfish_cluster_throttled_share` tells of throttling.'
+      summary: Event loop lag on {{ $labels.instance }} exceeds 50 ms
+      description: 'The agent is short of CPU: its limit is too low or the host is busy. Compare the container''s CPU usage with its limit. `pilotfish_cluster_throttled_share` shows throttling.'
   - alert: PilotfishMemoryOfObjectsFull
     expr: rate(pilotfish_object_evictions_total[30m]) > 10 and on (instance) pilotfish_object_used_bytes > 0.95 * pilotfish_object_size_bytes
     for: 30m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} throws objects of {{ $labels.namespace }} away for want of room'
-      description: 'The agent''s memory for objects is too small for what is asked for: more reads go to Redis. Raise `objects.size`, or give the namespace a quota.'
+      summary: The object cache on {{ $labels.instance }} is full and evicting from {{ $labels.namespace }}
+      description: The object cache is smaller than the working set, so more reads go to Redis. Raise `objects.size`, or give the namespace a quota.
   - alert: PilotfishWritesWait
     expr: pilotfish_object_queued_oldest_seconds > 30
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} holds writes that {{ $labels.tier }} does not take'
-      description: What was written behind waits for Redis; an agent that is killed now loses it. `pilotfish redis check` for the tier's nodes.
+      summary: Writes to {{ $labels.tier }} are backing up on {{ $labels.instance }}
+      description: Write-behind data is waiting for Redis, and is lost if the agent is killed. Run `pilotfish redis check` against the tier.
 - name: pilotfish-documents
   rules:
   - alert: PilotfishDocumentsStale
@@ -239,32 +239,32 @@ groups:
     labels:
       severity: ticket
     annotations:
-      summary: Somebody who cannot prove who they are speaks to {{ $labels.instance }}
-      description: 'Connections between agents, or to the coordinator, fail at keys or certificates: a rotation that is half done, or a stranger. The agent''s log names the source of each.'
+      summary: Peers are failing authentication on {{ $labels.instance }}
+      description: Connections to an agent or coordinator use a wrong key or certificate. A rotation is incomplete, or the peer is unauthorized. Find the source addresses in the agent's log.
   - alert: PilotfishWrongTokens
     expr: sum(rate(pilotfish_coordinator_refused_total{reason=~"token|rate"}[5m])) > 0.1
     for: 5m
     labels:
       severity: ticket
     annotations:
-      summary: The coordinator refuses tokens again and again
-      description: An old token is still in use, or somebody guesses. `pilotfish fleet events` and the coordinator's log name the address.
+      summary: The coordinator is repeatedly rejecting tokens
+      description: A client is using an old token or guessing tokens. `pilotfish fleet events` and the coordinator's log name the address.
   - alert: PilotfishMalformedRequests
     expr: sum by (instance) (rate(pilotfish_protocol_errors_total[5m])) > 5
     for: 10m
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.instance }} gets many requests that are no HTTP'
-      description: A client that is broken, a scanner, or an attempt at smuggling requests. The agent answers 400 and closes. The access log has the reason flag DPE and the client.
+      summary: '{{ $labels.instance }} is receiving many malformed requests'
+      description: The cause may be a broken client, a scanner or request smuggling. The agent returns 400 and closes the connection. Search the access log for the flag DPE to identify the client.
   - alert: PilotfishInjectorCertificateExpires
     expr: min(pilotfish_injector_certificate_expiry_seconds) - time() < 14 * 86400
     for: 1h
     labels:
       severity: ticket
     annotations:
-      summary: The injector's certificate ends in less than two weeks
-      description: "It should have been renewed a month before its end. After it, the API server does not believe the injector: pods get no agent, or are not made. Look at the last job of the CronJob `\u2026-certificate`, or at cert-manager's Certificate."
+      summary: The injector's certificate expires in less than two weeks
+      description: "Renewal was due a month before expiry. Once the certificate expires, new pods are rejected or start without an agent. Look at the last job of the CronJob `\u2026-certificate`, or at cert-manager's Certificate."
 - name: pilotfish-anomalies
   rules:
   - alert: PilotfishFailurePredicted
@@ -305,8 +305,8 @@ groups:
     labels:
       severity: ticket
     annotations:
-      summary: '{{ $labels.service }} gets {{ $value | humanize }} requests a second more or fewer than usual'
-      description: 'The traffic is far from that of the last hour: a client that went wild or is gone, or a release. The dashboard of services shows since when.'
+      summary: Traffic to {{ $labels.service }} differs from its baseline by {{ $value | humanize }} requests/s
+      description: Traffic differs sharply from the last hour. Look for a runaway client, a failed client or a release. The services dashboard shows when the change began.
   - alert: PilotfishLatencyUnusual
     expr: pilotfish:latency:p99_5m > 3 * avg_over_time(pilotfish:latency:p99_5m[1h] offset 30m) + 0.05
     for: 10m
@@ -314,12 +314,12 @@ groups:
       severity: ticket
     annotations:
       summary: '{{ $labels.service }} is far slower than in the last hour: p99 {{ $value | humanizeDuration }}'
-      description: 'The slowest requests take three times what they took. `pilotfish status`: one endpoint, or all?'
+      description: p99 latency is more than three times its baseline. Run `pilotfish status` to see which endpoints are slow.
   - alert: PilotfishHitRatioFell
     expr: pilotfish:cache:hit_ratio_5m < 0.5 * avg_over_time(pilotfish:cache:hit_ratio_5m[1h] offset 30m) and on (service) pilotfish:requests:rate5m > 10
     for: 10m
     labels:
       severity: ticket
     annotations:
-      summary: The caches answer half of what they usually do of {{ $labels.service }}
-      description: A purge, a new version with other headers, or keys that changed. The upstream gets the difference. `pilotfish why URL` says why a response is not stored.
+      summary: The cache hit ratio of {{ $labels.service }} is below half its baseline
+      description: Likely causes are a purge, changed response headers or changed cache keys. The extra misses go to the upstream. `pilotfish why URL` explains why a response is not cached.
