@@ -34,6 +34,7 @@ def _run(count: int, build: Path, options: argparse.Namespace) -> bool:
             rig.use_postgres()
         if options.soak:
             rig.enable_every_feature()
+            rig.advertise_memory_limit(soak.LIMIT_MIB)
         with rig:
             passed = uvloop.run(_drive(rig, count, options))
     return passed

@@ -16,10 +16,9 @@ from tests.harness.redis.servers import RedisServer
 class Rig(DocumentRegions):
     def __init__(self, directory: Path, build: Path) -> None:
         super().__init__(directory, "eu", "us", relayed=False)
-        self.build = build
+        self._wrapper: tuple[str, ...] = ("env", "-C", str(build))
         self.backend_port = free_port()
         self.backend = f"127.0.0.1:{self.backend_port}"
-        self.environ: dict[str, str] = {}
         self.eu_sections: dict[str, Any] = {
             "services": {
                 "lore": {"hosts": ["lore"], "endpoints": [self.backend], "cache": {"enabled": True}},
@@ -31,8 +30,13 @@ class Rig(DocumentRegions):
         return {**super().config(name), **(self.eu_sections if name == "eu" else {})}
 
     def start(self, name: str, **options: Any) -> AgentProcess:
-        agent: AgentProcess = super().start(name, wrapper=("env", "-C", str(self.build)), environ=self.environ, **options)
+        agent: AgentProcess = super().start(name, wrapper=self._wrapper, **options)
         return agent
+
+    def advertise_memory_limit(self, mib: int) -> None:
+        """Show the agents a container's limit, as a plain file in a private mount namespace. The kernel does not enforce it."""
+        script = f'mount -t tmpfs none /sys/fs/cgroup && echo {mib << 20} > /sys/fs/cgroup/memory.max && exec "$@"'
+        self._wrapper = ("unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh", *self._wrapper)
 
     def use_postgres(self) -> None:
         server = self.enter_context(PostgresServer(fsync="on", autovacuum="on"))

@@ -40,6 +40,7 @@ async def _fillers(users: Users) -> list[Activity]:
 async def soak(users: Users, seconds: float) -> bool:
     """Whether every operation succeeded and the kernel's record of peak resident memory stayed within the limit."""
     pid, activities = users.rig.agents["eu"].pid, users.activities() + await _fillers(users)
+    print(f"cache.size: {users.rig.agents['eu'].get('/config')['cache']['size'] >> 20} MiB")
     load = asyncio.gather(*(activity.run(seconds) for activity in activities))
     for sample in range(SAMPLES):
         print(f"{sample * seconds / SAMPLES:4.0f} s: {memory(pid).rss >> 10} MiB", flush=True)

@@ -1,0 +1,25 @@
+"""The role-play load test."""
+
+import pytest
+import uvloop
+
+from loadtest.roleplay.__main__ import main
+from loadtest.roleplay.workload import Activity
+from tests.harness.agent import build_directory
+
+
+def test_failed_operations_are_counted_apart():
+    async def operation(number):
+        return 1 / (number % 5)
+
+    activity = Activity("divisions", 1000, operation)
+    uvloop.run(activity.run(0.01))
+    assert (len(activity.latencies_s), activity.errors.total()) == (8, 2)
+
+
+@pytest.mark.slow
+def test_both_sizes_complete_and_replicate(capsys):
+    assert main(["--users", "5", "--seconds", "1", "--build", str(build_directory())]) == 0
+    output = capsys.readouterr().out
+    assert "cached reads: 50 at" in output and "cached reads: 500 at" in output
+    assert output.count("both regions agree") == 2
