@@ -190,7 +190,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
     if head.flags & f.DEADLINE:
         left_s = deadline_of(head)
         if left_s is not None and left_s <= 0.0:
-            exchange.fail(Failure(504, flags.DEADLINE, "the request came when its deadline had passed"))
+            exchange.fail(Failure(504, flags.DEADLINE, "the request arrived after its deadline"))
             return
         if left_s is not None:
             exchange.deadline = exchange.path.now + left_s
@@ -221,7 +221,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             return
         exchange.outcome = counters.BYPASS
         if exchange.story is not None:
-            note_look(exchange.story, exchange.started, "the cache answers GET and HEAD without a body", "RFC 9111 4")
+            note_look(exchange.story, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
         exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
     start_forward(exchange, policy, [], False)
 
@@ -286,7 +286,7 @@ def _plugins_answered(exchange: Exchange) -> bool:
     exchange.body_bytes_max = limit
     if limit and (exchange.head.content_length > limit or exchange.body_bytes > limit):
         size = exchange.head.content_length
-        exchange.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of {max(size, exchange.body_bytes)} octets; a plugin allows {limit}"))
+        exchange.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of {max(size, exchange.body_bytes)} bytes; a plugin allows {limit}"))
         return True
     if decision.wants:
         _copy_body(exchange, plugins.copy_of_body(decision))
@@ -313,7 +313,7 @@ def _no_route(exchange: Exchange) -> bool:
         authority = head.authority.decode("latin-1")
         claimed = exchange.gate.table.service_of(authority)
         who = f"no route of service {claimed.name}" if claimed is not None else "no service"
-        text = f"{who} claims host {authority or '(none)'} with path {head.path.decode('latin-1')}"
+        text = f"{who} matches host {authority or '(none)'} with path {head.path.decode('latin-1')}"
         exchange.fail(Failure(404, flags.NO_ROUTE, text))
     return True
 
@@ -339,7 +339,7 @@ def _pass_target(exchange: Exchange) -> Plan | None:
             exchange.fail(Failure(508, flags.LOOP, "the request names the agent's own listener as its destination"))
             return None
         if port in path.local_ports and not is_local(exchange.connection.client):
-            exchange.fail(Failure(403, flags.NO_ROUTE, f"port {port} is for operators and applications on their own host"))
+            exchange.fail(Failure(403, flags.NO_ROUTE, f"port {port} is reserved for local operators and applications"))
             return None
     else:
         return None
@@ -393,7 +393,7 @@ def _rate_limited(exchange: Exchange, target: RouteTarget) -> bool:
         if exchange.story is not None:
             exchange.story.note("rate limit", limiter.text, wait_s <= 0.0, limiter.level(key))
         if wait_s > 0.0:
-            exchange.fail(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is used up", wait_s))
+            exchange.fail(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s))
             return True
     return False
 

@@ -218,7 +218,7 @@ class Kv:
         """
         query = span(prefix, start, end)
         if not query:
-            raise ValueError("found no range, expected prefix, start or end: everything is prefix=''")
+            raise ValueError("found no range, expected prefix, start or end: use prefix='' for all keys")
         deleted = 0
         while True:
             fields = (await self._api.command("DELETE", "/v1/kv", query, None, timeout_s)).json()

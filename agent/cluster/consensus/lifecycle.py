@@ -94,7 +94,7 @@ class Lifecycle:
         self.config = config
         self.registry = registry if registry is not None else built_in()
         self.member: Membership | None = None
-        self.why = "has not begun"
+        self.why = "not started"
         """For people: what is waited for."""
         self._cluster = cluster
         self._name = name
@@ -137,7 +137,7 @@ class Lifecycle:
         state = self.standing.state
         has_log = self._folder is not None and (self._folder / kept.WAL).is_dir() and any((self._folder / kept.WAL).iterdir())
         if state == "member" and not has_log:
-            self._log.warning("consensus_log_gone", folder=str(self._folder), text="the agent joins its group anew, as a learner")
+            self._log.warning("consensus_log_gone", folder=str(self._folder), text="the agent rejoins its group as a learner")
             await self._keep(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
         elif state in ("member", "joining", "founding"):
             await self._open()
@@ -148,7 +148,7 @@ class Lifecycle:
         for what, ours, theirs in (("cluster", self._cluster, found.cluster), ("group", self.config.group, found.group)):
             if ours != theirs:
                 raise MemberStateError(
-                    f"{self._folder}: is of the {what} {theirs!r}, expected {ours!r}: give this agent a folder of its own"
+                    f"{self._folder}: belongs to the {what} {theirs!r}, expected {ours!r}: give this agent its own directory"
                 )
 
     async def look(self, seen: dict[str, ObservedMember]) -> None:
@@ -162,7 +162,7 @@ class Lifecycle:
             return
         config = self.config
         if not config.bootstrap and not config.bootstrap_expect:
-            self.why = "no group is there yet, and this agent founds none (bootstrap, bootstrap_expect)"
+            self.why = "no group exists yet, and this agent is not configured to create one (bootstrap, bootstrap_expect)"
             return
         if self._founding is None:
             self._founding = Bootstrap(
@@ -224,7 +224,8 @@ class Lifecycle:
         if store.me != standing.member:
             await store.close()
             raise MemberStateError(
-                f"{self._folder}: the log is of the member {store.me}, expected {standing.member}: these are not of one life"
+                f"{self._folder}: the log belongs to member {store.me}, expected {standing.member}: the log and the member state do not "
+                "match"
             )
         machine = Machine(self.registry)
         if recovered.snapshot.size:
@@ -245,7 +246,7 @@ class Lifecycle:
         if standing.state != "member":
             await self._keep(replace(standing, state="member", floor=0))
         self.member = Membership(host, core, store, machine, snapshots, consents, group, keys)
-        self.why = "is a member, or waits for the leader to let it in"
+        self.why = "is a member, or is waiting for the leader to add it"
 
     def _core(self, me: int, recovered: Recovered, group: bytes, keys: KeysOf, acceptable: Acceptable) -> Epochs:
         """Raises StandingError where log and epoch do not belong together."""

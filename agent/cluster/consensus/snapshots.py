@@ -186,7 +186,7 @@ class Snapshots:
             else:
                 machine.clear(meta.index)
         except Exception as error:
-            host.fail(f"a snapshot that cannot be taken over: {account(error)}")
+            host.fail(f"cannot install the snapshot: {account(error)}")
             return
         if host.broken:
             return

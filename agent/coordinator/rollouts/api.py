@@ -66,7 +66,13 @@ class RolloutRoutes:
         act = f"One of {', '.join(ACTIONS)}"
         return (
             Route("GET", "/v1/rollouts", "viewer", self.all, operation("List rollouts, including finished ones", {200: "Rollouts"})),
-            Route("GET", "/v1/rollouts/{service}", "viewer", self.show, operation("One", {200: "Rollout", 404: "ApiError"}, path=one)),
+            Route(
+                "GET",
+                "/v1/rollouts/{service}",
+                "viewer",
+                self.show,
+                operation("Get a rollout", {200: "Rollout", 404: "ApiError"}, path=one),
+            ),
             Route(
                 "PUT",
                 "/v1/rollouts/{service}",

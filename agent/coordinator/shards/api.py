@@ -59,7 +59,13 @@ class ShardRoutes:
         wrong = {400: "ApiError", 404: "ApiError"}
         return (
             one("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
-            one("GET", "/v1/shards/{set}", "viewer", self.show, operation("A set", {200: "ShardSet", 404: "ApiError"}, key, path=_SET)),
+            one(
+                "GET",
+                "/v1/shards/{set}",
+                "viewer",
+                self.show,
+                operation("Get a shard set", {200: "ShardSet", 404: "ApiError"}, key, path=_SET),
+            ),
             one(
                 "GET",
                 "/v1/shards/{set}/plan",

@@ -64,6 +64,7 @@ def _components(clusters: Schema) -> dict[str, Schema]:
     service = clusters["items"]
     endpoint = service["properties"]["endpoints"]["items"]
     known = fields(**endpoint["properties"], announced_by=TEXT, peers_say=array(_ONE_PEER))
+    known["required"] = [*endpoint["required"], "announced_by", "peers_say"]
     return {
         "Cluster": fields(
             self=_SELF,

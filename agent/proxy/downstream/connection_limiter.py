@@ -37,7 +37,7 @@ class ConnectionLimiter:
         while self.octets > most:
             largest = max(self.heads, key=self.heads.__getitem__)  # of several, the first
             self.whole(largest)
-            largest.give_way(f"all heads that wait have more than {most} octets together, and none has more than this one")
+            largest.give_way(f"incomplete request heads exceed {most} bytes in total, and this one is the largest")
 
     def hold_back(self, connection: BufferingConnection) -> None:
         """What it has sent ahead waits for its turn."""

@@ -67,7 +67,7 @@ class ShardSet:
         if before is not None and self.exclusive:
             for ticket in list(self.tickets):
                 if not table.of_slot[ticket.slot].mine and not before.of_slot[ticket.slot].leaving:
-                    ticket.cut("others have the shard, as this agent was not heard for too long")
+                    ticket.cut("the shard was reassigned because this agent was unreachable for too long")
         for number, request in enumerate(list(self.flying)):
             request.on_new_map(number)
 

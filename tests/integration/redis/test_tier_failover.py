@@ -66,7 +66,7 @@ def test_two_keys_of_a_slot_on_the_move_are_asked_for_until_it_has_arrived(clust
         target.cli("CLUSTER", "SETSLOT", slot, "IMPORTING", cluster.id_of(source))
         source.cli("CLUSTER", "SETSLOT", slot, "MIGRATING", cluster.id_of(target))
         brief = await started(settings(cluster, timeout=1.0))
-        with pytest.raises(TierError, match="moved: no answer but TRYAGAIN"):
+        with pytest.raises(TierError, match="moved: received only TRYAGAIN"):
             await brief.client.call(b"{both}", words, False)
         await brief.close()
         asked = asyncio.ensure_future(tier.client.call(b"{both}", words, False))

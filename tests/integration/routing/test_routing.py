@@ -246,7 +246,7 @@ def test_no_route_and_no_endpoint_are_told_apart(town: Town) -> None:
     problem = json.loads(missing.body)
     assert (missing.status, missing.header("content-type")) == (404, "application/problem+json")
     assert (problem["status"], problem["reason"], problem["agent"], problem["title"]) == (404, "NR", "test-1", "Not Found")
-    assert problem["detail"] == "no route of service own claims host own.local with path /nothing"
+    assert problem["detail"] == "no route of service own matches host own.local with path /nothing"
     assert missing.header("x-pilotfish-reason") == "NR"
 
 
@@ -260,7 +260,7 @@ def test_what_no_service_claims_and_whom_nobody_answers() -> None:
     with AgentProcess({"services": services}) as agent, RawClient(agent.egress) as client:
         missing = client.get("/", "nobody.local")
         assert (missing.status, json.loads(missing.body)["reason"]) == (404, "NR")
-        assert json.loads(missing.body)["detail"] == "no service claims host nobody.local with path /"
+        assert json.loads(missing.body)["detail"] == "no service matches host nobody.local with path /"
         dead = client.get("/", "web.local")
         assert (dead.status, json.loads(dead.body)["reason"]) == (503, "UF")
         wait_until(lambda: agent.event("name does not resolve"), "the first lookup to fail")
