@@ -122,6 +122,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
     ),
     "Status": fields(
         id=TEXT,
+        exposures_=array(TEXT),
         uptime_s=NUMBER,
         draining=FLAG,
         in_flight=COUNT,

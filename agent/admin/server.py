@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
+from ssl import SSLContext
 from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
@@ -14,6 +15,7 @@ from agent.admin.api import AdminApi, RequestError, error_response
 from agent.admin.applications import on_load, on_purge
 from agent.admin.metrics import render
 from agent.framework.context import AgentContext
+from agent.framework.exposure import exposures
 from agent.framework.feature import FeatureSet
 from agent.framework.spec import FeatureSpec, resolve
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
@@ -94,12 +96,16 @@ class AdminServer:
             if spec.admin:
                 self.api(spec)
         self.address = (await self._serve(self._application(), [address]))[0]
+        if self.agent.admin_tls is not None:
+            tls_address, context = self.agent.admin_tls
+            self.agent.addresses["admin_tls"] = await self._serve(self._application(), [tls_address], context)
+            self.agent.management_addresses += self.agent.addresses["admin_tls"]
         if health:
             watched = web.Application(client_max_size=1_024, middlewares=[_errors_as_json])
             self._add_health_routes(watched.router)
             self.health_addresses = await self._serve(watched, health)
 
-    async def _serve(self, app: web.Application, addresses: Iterable[str]) -> list[str]:
+    async def _serve(self, app: web.Application, addresses: Iterable[str], tls: SSLContext | None = None) -> list[str]:
         """Where it listens, with the ports that the kernel chose where 0 was asked for."""
         logging.getLogger("aiohttp.server").addFilter(_no_bad_requests)
         runner = make_runner(app, handle_signals=False)
@@ -111,7 +117,7 @@ class AdminServer:
                 site = web.UnixSite(runner, address[5:])
             else:
                 host, _, port = address.rpartition(":")
-                site = web.TCPSite(runner, host.strip("[]"), int(port), reuse_port=self.agent.settings.listen.reuse_port)
+                site = web.TCPSite(runner, host.strip("[]"), int(port), ssl_context=tls, reuse_port=self.agent.settings.listen.reuse_port)
             await site.start()
         return [_format_address(place) for place in runner.addresses]
 
@@ -188,6 +194,7 @@ class AdminServer:
 
     async def status(self, request: web.Request) -> web.Response:
         agent = self.agent
+        exposed = [f"{path}: {message}" for path, message in exposures(agent.settings, agent.specs)]
         return web.json_response(
             {
                 "id": agent.agent_id,
@@ -195,6 +202,7 @@ class AdminServer:
                 "draining": agent.path.draining,
                 "in_flight": agent.path.in_flight,
                 "reload": agent.reload,
+                **({"exposures": exposed} if exposed else {}),
                 "plugins": {
                     row["name"]: {key: row[key] for key in ("enabled", "faults", "last_fault")} for row in agent.plugins.snapshot()
                 },

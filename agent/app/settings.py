@@ -27,6 +27,7 @@ from agent.core.layered import mark_explicit
 from agent.core.routing.effective import with_effective_routes
 from agent.core.routing.overrides import parse_overrides
 from agent.framework.config import Settings
+from agent.framework.exposure import exposures
 from agent.framework.spec import resolve
 from agent.runtime.log import Logger
 
@@ -60,7 +61,7 @@ RELOADABLE = frozenset(path for spec in FEATURES for path in spec.reloadable)
 OTHER_VARIABLES = frozenset(
     {
         *("PILOTFISH_CONFIG", "PILOTFISH_TEST_BUILD", "PILOTFISH_TEST_REDIS"),
-        *("PILOTFISH_API", "PILOTFISH_ADMIN"),
+        *("PILOTFISH_API", "PILOTFISH_ADMIN", *(f"PILOTFISH_ACCESS_{name}" for name in ("TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY"))),
         *("PILOTFISH_COORDINATOR", "PILOTFISH_TOKEN"),
     }
 )
@@ -217,6 +218,7 @@ def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
                 problems.append(Problem(where, message + hint, _line(walker.lines, where)))
         if not problems:
             remember_templates(document, walker.templates)
+            walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in exposures(settings, FEATURES)]
             return Loaded(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
     raise ConfigError(source, _explained(walker, text))
 

@@ -3,8 +3,8 @@
 import argparse
 import json
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from http.client import HTTPResponse
 from typing import Any
 
@@ -32,6 +32,30 @@ def add_admin(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def agent_request(
+    address: str,
+    method: str,
+    target: str,
+    body: str | bytes | None = None,
+    headers: Mapping[str, str] = {},
+    *,
+    timeout_s: float = TIMEOUT_S,
+    stream: bool = False,
+) -> AbstractContextManager[HTTPResponse]:
+    """`http_client.request` with the credentials in ``$PILOTFISH_ACCESS_*``. Raises AdminError if they are unreadable."""
+    tls = None
+    if any(name.startswith("PILOTFISH_ACCESS_") for name in os.environ):
+        from pilotfish import Credentials, SidecarError  # slow to import, and health checks do not need it
+
+        credentials = Credentials.from_environment()
+        try:
+            headers = {**credentials.headers(), **headers}
+            tls = credentials.tls() if address.startswith("https://") else None
+        except SidecarError as error:
+            raise AdminError(error.detail) from None
+    return http_client.request(address, method, target, body, headers, timeout_s=timeout_s, tls=tls, stream=stream)
+
+
 class Admin:
     """An agent's admin API at ``host:port``, ``http://host:port`` or ``unix:/path``. No proxy of the environment is used."""
 
@@ -55,7 +79,7 @@ class Admin:
 
     def _exchange(self, method: str, path: str, body: str | None, timeout_s: float) -> tuple[int, bytes]:
         try:
-            with http_client.request(self.address, method, path, body, timeout_s=timeout_s) as response:
+            with agent_request(self.address, method, path, body, timeout_s=timeout_s) as response:
                 return response.status, response.read()
         except (OSError, ValueError) as error:
             raise AdminError(f"{self.address}{path}: {error}") from error
@@ -75,7 +99,7 @@ class Admin:
     def download(self, path: str) -> Iterator[HTTPResponse]:
         """A successful response whose body the caller streams. Raises AdminError."""
         try:
-            with http_client.request(self.address, "GET", path, stream=True, timeout_s=http_client.STREAM_IDLE_S) as response:
+            with agent_request(self.address, "GET", path, stream=True, timeout_s=http_client.STREAM_IDLE_S) as response:
                 if response.status != 200:
                     raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
                 yield response
@@ -85,7 +109,7 @@ class Admin:
     def events(self, path: str) -> Iterator[tuple[str, Any]]:
         """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""
         try:
-            with http_client.request(self.address, "GET", path, stream=True) as response:
+            with agent_request(self.address, "GET", path, stream=True) as response:
                 if response.status != 200:
                     raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
                 for name, data in http_client.server_sent_events(response):

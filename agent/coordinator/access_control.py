@@ -55,6 +55,10 @@ def caller(request: web.Request) -> Caller:
     return found
 
 
+def _digest(header: str) -> str:
+    return hashlib.sha256(header.partition(" ")[2].strip().encode("utf-8", "surrogateescape")).hexdigest()
+
+
 class AccessControl:
     """`now`: monotonic seconds; `wall`: Unix time."""
 
@@ -79,7 +83,7 @@ class AccessControl:
             return self._by_token(found, request.remote or "")
         peer = request.transport.get_extra_info("peercert") if request.transport is not None else None
         if peer:
-            return self._by_certificate(peer)
+            return self.by_certificate(peer)
         return Caller(ANYBODY.name, self._config.anonymous)
 
     def admit(self, who: Caller, needed: Role) -> None:
@@ -94,28 +98,32 @@ class AccessControl:
     # -- tokens
 
     def _by_token(self, header: str, address: str) -> Caller:
-        scheme, _, token = header.partition(" ")
-        digest = hashlib.sha256(token.strip().encode("utf-8", "surrogateescape")).hexdigest()
+        digest = _digest(header)
         wait_s = self._wait_s(address)
         # Behind one address there may be many: one that goes on with an old token must not keep the others out.
         if wait_s > 0 and (address, digest) not in self._welcome:
             self.refused["rate"] += 1
             raise ApiError(429, "too_many_failures", f"too many wrong tokens from {address}: try again in {wait_s:.0f} s")
-        if scheme.lower() == "bearer":
-            match: CoordinatorToken | None = None
-            for known in self._config.tokens:  # all of them, so that the time says nothing about which
-                if hmac.compare_digest(known.sha256, digest) and not self._expired(known):
-                    match = known
-            if match is not None:
-                self._welcome.pop((address, digest), None)
-                self._welcome[address, digest] = None
-                if len(self._welcome) > ADDRESSES_MAX:
-                    del self._welcome[next(iter(self._welcome))]
-                return Caller(match.name, match.role, "token")
+        if (match := self.find_token(header)) is not None:
+            self._welcome.pop((address, digest), None)
+            self._welcome[address, digest] = None
+            if len(self._welcome) > ADDRESSES_MAX:
+                del self._welcome[next(iter(self._welcome))]
+            return Caller(match.name, match.role, "token")
         self._welcome.pop((address, digest), None)
         self._failed(address)
         self.refused["token"] += 1
         raise ApiError(401, "unauthenticated", "the token is not known, or has expired")
+
+    def find_token(self, header: str) -> CoordinatorToken | None:
+        """The unexpired token that an Authorization header carries."""
+        match = None
+        if header[:7].lower() == "bearer ":
+            digest = _digest(header)
+            for known in self._config.tokens:  # no early exit, so timing does not reveal which one matched
+                if hmac.compare_digest(known.sha256, digest) and not self._expired(known):
+                    match = known
+        return match
 
     def _expired(self, token: CoordinatorToken) -> bool:
         return bool(token.expires) and date.fromtimestamp(self._wall()) >= date.fromisoformat(token.expires)
@@ -134,7 +142,7 @@ class AccessControl:
 
     # -- certificates
 
-    def _by_certificate(self, certificate: Any) -> Caller:
+    def by_certificate(self, certificate: Any) -> Caller:
         """By the longest path of `tls.roles` that its SPIFFE ID begins with."""
         tls = self._config.tls
         try:

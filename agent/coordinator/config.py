@@ -9,6 +9,9 @@ from agent.core.failure.config import CoordinatorInsights, RecoveryConfig
 from agent.core.security import StreamSecurity
 from agent.core.units import Address, Duration, Positive
 
+UNAUTHENTICATED_STORE_TOKEN = "pilotfish-coordinator"
+"""Not a secret: it tells an agent without `access` that the caller is a coordinator in another process."""
+
 
 class CoordinatorStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Where the coordinator keeps what must outlive it."""
@@ -31,6 +34,8 @@ class CoordinatorStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """PEM file: whose certificates we believe; the system's where empty."""
     user: str = ""
     """etcd: a user's name, where it asks for one."""
+    token_file: str = ""
+    """group: a file with the token for `endpoints` that have an `access` section."""
     password_file: str = ""
     """The file with that user's password."""
 

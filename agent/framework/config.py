@@ -18,6 +18,7 @@ from agent.core.routing.config import Service
 from agent.core.units import Duration, Positive
 from agent.database.config import DatabaseConfig
 from agent.documents.config import DocumentsConfig
+from agent.framework.access_config import AccessConfig
 from agent.injector.config import InjectorConfig
 from agent.network.config import NetworkConfig
 from agent.proxy.config import AccessLog, Announcement, Egress, Listen
@@ -88,6 +89,8 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     plugins: tuple[PluginConfig, ...] = ()
     cluster: ClusterConfig | None = None
     """Absent: this agent knows no others, and nothing listens for them."""
+    access: AccessConfig | None = None
+    """Absent: the admin and application APIs require no credentials."""
     api: ApiConfig = ApiConfig()
     """For the applications beside this agent; it listens where `consensus` or `objects` is configured."""
     consensus: ConsensusConfig | None = None

@@ -25,6 +25,8 @@ from agent.runtime.log import Logger
 from agent.runtime.wheel import TimerWheel
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
     from aiohttp.typedefs import Middleware
 
     from agent.core.gossip.interfaces import PurgeResult
@@ -95,6 +97,8 @@ class AgentContext(ABC):
         self.purge_broadcaster: PurgeBroadcaster | None = None
         self.load_listeners: list[Callable[[LoadReport], None]] = []
         self.admin_middlewares: list[Middleware] = []
+        self.admin_tls: tuple[str, SSLContext] | None = None
+        """An additional admin listener."""
 
     def provide(self, key: ServiceKey[T], service: T) -> T:
         """Publish a service to other features, and return it."""

@@ -1,28 +1,35 @@
 """Request handlers for the key-value store: single keys, ranges and compare-and-set."""
 
 import base64
+from functools import partial
+from hashlib import sha256
 from typing import Any, Final
 
 import msgspec
 
 from agent.core.machine import commands as c
+from agent.core.machine.envelope import encode_command
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
+from agent.core.machine.records import Record
 from agent.core.machine.sorted_keys import end_of_prefix
 from agent.runtime.api.bodies import octets
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import bad
+from agent.runtime.api.errors import UNKNOWN, ApiError, bad
 from agent.runtime.api.json_bytes import from_base64
 from agent.runtime.api.plan import Plan, duration, whole
 from agent.state.bodies import CasBody, Condition
 from agent.state.context import StateContext
+from agent.state.errors import of_outcome, of_reason
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.record_encoding import record_json
 from agent.state.service import ReadContext
+from agent.state.system_keys import visible_spans
 
 LIMIT: Final = 100
 LIMIT_MAX: Final = 1_000
 PAGE_BYTES: Final = 1_048_576
+RETRY_WINDOW_MS: Final = 600_000
 TTL_S_MAX: Final = 30 * 86_400.0
 _CAS: Final = msgspec.json.Decoder(CasBody)
 WRITE_PARAMETERS: Final = frozenset(
@@ -160,17 +167,21 @@ def _after(plan: Plan) -> bytes:
 
 def _paged(machine: Machine, call: Call) -> None:
     plan = call.plan
-    start, end = bounds(plan)
+    spans = visible_spans(*bounds(plan))
     kv = machine.kv
     revision = machine.revision
     if plan.flag("count"):
-        call.answer({"count": kv.order.count(start, end), "revision": revision}, revision)
+        call.answer({"count": sum(kv.order.count(*span) for span in spans), "revision": revision}, revision)
         return
     after = _after(plan)
-    if after:
-        start = max(start, after + b"\0")
     limit = max(plan.number("limit", LIMIT, LIMIT_MAX), 1)
-    found, more = kv.page(start, end, limit, PAGE_BYTES)
+    found: list[tuple[bytes, Record]] = []
+    for start, end in spans:
+        room = PAGE_BYTES - sum(len(key) + len(record.value) for key, record in found)
+        part, more = kv.page(max(start, after + b"\0") if after else start, end, limit - len(found), room)
+        found += part
+        if more:
+            break
     values = not plan.flag("keys_only")
     document: dict[str, Any] = {
         "items": [record_json(key, record, values) for key, record in found],
@@ -186,8 +197,37 @@ def delete_range(api: StateContext, call: Call) -> None:
     plan = call.plan
     if not plan.parameters.keys() & {"prefix", "start", "end"}:
         raise bad("prefix", "nothing", "prefix, or start and end (an empty prefix is everything)")
-    start, end = bounds(plan)
-    api.writes.submit(call, c.DeleteRange(start, end, plan.number("limit", LIMIT_MAX, LIMIT_MAX)), _range_deleted)
+    first, *rest = visible_spans(*bounds(plan))
+    limit = plan.number("limit", LIMIT_MAX, LIMIT_MAX)
+    done = partial(_delete_second_span, api, rest[0], limit or LIMIT_MAX) if rest else _range_deleted
+    api.writes.submit(call, c.DeleteRange(*first, limit), done)
+
+
+def _delete_second_span(api: StateContext, span: tuple[bytes, bytes], limit: int, call: Call, first: Outcome) -> None:
+    """Continue above the system's keys. Replicas of every version understand two plain commands, unlike one with a gap."""
+    deleted, more = value_of(first)
+    if more or deleted >= limit:
+        answer_outcome(call, {"deleted": deleted, "more": True, "revision": first.revision}, first)
+        return
+    sender = call.plan.sender
+    command = encode_command(c.DeleteRange(*span, limit - deleted))
+    if sender.idempotency or sender.session:  # a retry must not delete keys written since
+        request = repr(sender.idempotency or (sender.session, sender.request))
+        key = sha256(b"%d %b %b" % (first.revision, request.encode(), command)).hexdigest()
+        command = encode_command(c.Once(key, sender.idempotency_ttl_ms or RETRY_WINDOW_MS, msgspec.Raw(command)))
+
+    def done(reason: str, second: Outcome | None) -> None:
+        if not reason and second is not None and not second.error:
+            count, remaining = value_of(second)
+            answer_outcome(call, {"deleted": deleted + count, "more": remaining, "revision": second.revision}, second)
+            return
+        error = of_reason(reason, True) if reason or second is None else of_outcome(second)
+        call.fail(ApiError(error.status, error.code, error.detail, UNKNOWN))
+
+    try:
+        api.writes.say(command, done, call.plan.timeout_s)
+    except ApiError as error:
+        raise ApiError(error.status, error.code, error.detail, UNKNOWN) from None
 
 
 def _range_deleted(call: Call, outcome: Outcome) -> None:

@@ -1,5 +1,6 @@
 """Request handler for transactions: comparisons select one of two operation lists, applied in one revision."""
 
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from agent.state.context import StateContext
 from agent.state.kv import counted
 from agent.state.outcomes import answer_outcome, value_of
 from agent.state.record_encoding import item_json
+from agent.state.system_keys import visible_spans
 
 _TXN: Final = msgspec.json.Decoder(TxnBody)
 
@@ -28,10 +30,33 @@ def txn(api: StateContext, call: Call) -> None:
     def done(call: Call, outcome: Outcome) -> None:
         succeeded, results = value_of(outcome)
         operations = then if succeeded else otherwise
-        told = [_result(operation, result) for operation, result in zip(operations, results, strict=True)]
+        remaining = iter(results)
+        told = [_result(operation, _next_result(operation, remaining)) for operation in operations]
         answer_outcome(call, {"succeeded": succeeded, "revision": outcome.revision, "results": told}, outcome)
 
-    api.writes.submit(call, c.Txn(compares, then, otherwise), done)
+    api.writes.submit(call, c.Txn(compares, _split_ranges(then), _split_ranges(otherwise)), done)
+
+
+def _split_ranges(operations: tuple[c.Op, ...]) -> tuple[c.Op, ...]:
+    """Make ranges skip the system's keys."""
+    split: list[c.Op] = []
+    for operation in operations:
+        if isinstance(operation, c.OpRange):
+            split += [c.OpRange(*span, operation.limit) for span in visible_spans(operation.start, operation.end)]
+        else:
+            split.append(operation)
+    return tuple(split)
+
+
+def _next_result(operation: c.Op, results: Iterator[Any]) -> Any:
+    """Take one operation's result, joining the halves of a split range."""
+    if not isinstance(operation, c.OpRange) or len(visible_spans(operation.start, operation.end)) == 1:
+        return next(results)
+    (below, more_below), (above, more_above) = next(results), next(results)
+    if more_below:
+        return below, True
+    items = [*below, *above]
+    return items[: operation.limit or None], more_above or 0 < operation.limit < len(items)
 
 
 def _compare(where: str, body: CompareBody) -> c.Compare:

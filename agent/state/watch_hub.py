@@ -12,6 +12,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.wheel import TimerWheel
+from agent.state import system_keys
 from agent.state.service import Service
 from agent.state.stats import StateStats
 
@@ -50,7 +51,9 @@ class Watch:
         return self.end == self.start + b"\0"
 
     def covers(self, key: bytes) -> bool:
-        return key >= self.start and (not self.end or key < self.end)
+        if key < self.start or (self.end and key >= self.end):
+            return False
+        return not key.startswith(system_keys.START) or system_keys.is_system_range(self.start, self.end)
 
 
 def page(events: list[Event], limit: int, bytes_max: int, values: bool) -> int:

@@ -69,7 +69,10 @@ class WatchSocket(WebSocket):
             self._say({"id": body.cancel.id, "closed": {"error": "cancelled", "detail": "cancelled by the client"}})
         if body.watch is not None:
             try:
-                self._open(body.watch.id, self._query(body.watch))
+                query = self._query(body.watch)
+                if (guard := self.api.server.guard) is not None:
+                    guard.admit_watch(self.call, query[0], query[1])
+                self._open(body.watch.id, query)
             except ApiError as error:
                 self._refuse(body.watch.id, error)
 

@@ -5,7 +5,9 @@ The package is typed and depends only on aiohttp. See docs/guides/sdk.md for exa
 
 from pilotfish.aio import AsyncSidecar
 from pilotfish.codecs import JSON, MSGPACK, OCTETS, TEXT, Codec
+from pilotfish.credentials import Credentials
 from pilotfish.errors import (
+    AccessDenied,
     AgentUnreachable,
     Compacted,
     CompareFailed,
@@ -35,6 +37,7 @@ __all__ = [
     "MSGPACK",
     "OCTETS",
     "TEXT",
+    "AccessDenied",
     "AgentUnreachable",
     "AsyncSidecar",
     "Codec",
@@ -42,6 +45,7 @@ __all__ = [
     "CompareFailed",
     "Conflict",
     "Consistency",
+    "Credentials",
     "Event",
     "Full",
     "Holder",

@@ -52,8 +52,9 @@ def _parse(text: str, source: str) -> Address:
         if not path.startswith("/"):
             raise ValueError(f"{source}: found {text!r}, expected unix:/path")
         return Address("http://localhost", path, source)
-    rest = text.removeprefix("http://").rstrip("/")
+    scheme = "https://" if text.startswith("https://") else "http://"
+    rest = text.removeprefix(scheme).rstrip("/")
     host, _, port = rest.rpartition(":")
     if "/" in rest or not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise ValueError(f"{source}: found {text!r}, expected host:port, http://host:port or unix:/path")
-    return Address(f"http://{rest}", None, source)
+    return Address(scheme + rest, None, source)

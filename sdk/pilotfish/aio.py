@@ -13,6 +13,7 @@ from typing import Any, Final
 from pilotfish.address import find_admin, find_api
 from pilotfish.admin import Admin, Cache, Cluster
 from pilotfish.counters import Barrier, Counter
+from pilotfish.credentials import Credentials
 from pilotfish.documents import Documents, Level
 from pilotfish.errors import SidecarError
 from pilotfish.kv import Kv
@@ -39,6 +40,7 @@ class AsyncSidecar:
     session_ttl_s: the TTL of the session that deduplicates retried commands.
     owner: this client's name in locks and elections. Defaults to the host name and process ID.
     scope: ``local`` for the region's replicated state, ``global`` for that of all regions (requires `consensus.hierarchy`).
+    credentials: for an agent with access control. Defaults to the ``$PILOTFISH_ACCESS_*`` variables.
     """
 
     def __init__(
@@ -50,11 +52,12 @@ class AsyncSidecar:
         session_ttl_s: float = SESSION_TTL_S,
         owner: str = "",
         scope: Scope = "local",
+        credentials: Credentials | None = None,
     ) -> None:
         if scope not in ("local", "global"):
             raise ValueError(f"scope: found {scope!r}, expected local or global")
-        self._api = Api(find_api(api), timeout_s, session_ttl_s, scope)
-        self._admin = Admin(find_admin(admin), timeout_s)
+        self._api = Api(find_api(api), timeout_s, session_ttl_s, scope, credentials)
+        self._admin = Admin(find_admin(admin), timeout_s, credentials)
         self._named = owner
         self.kv = Kv(self._api)
         self.leases = Leases(self._api)

@@ -38,6 +38,10 @@ class InvalidRequest(SidecarError):
     """The agent rejected the request. Retrying it unchanged will fail again."""
 
 
+class AccessDenied(InvalidRequest):
+    """The credentials are missing or invalid (status 401), or lack the right (403)."""
+
+
 class NotFound(SidecarError):
     """The named resource does not exist."""
 
@@ -139,7 +143,8 @@ _BY_CODE: dict[str, type[SidecarError]] = {
 }
 _BY_STATUS: dict[int, type[SidecarError]] = {
     400: InvalidRequest,
-    403: InvalidRequest,
+    401: AccessDenied,
+    403: AccessDenied,
     404: NotFound,
     405: InvalidRequest,
     408: Unavailable,

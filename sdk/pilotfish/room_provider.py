@@ -10,7 +10,7 @@ from typing import Any, Final
 import aiohttp
 from pycrdt import Decoder, Doc, Subscription, TransactionEvent, write_message, write_var_uint
 
-from pilotfish.errors import InvalidRequest, NotConfigured, NotFound, SidecarError, TooLarge
+from pilotfish.errors import AccessDenied, InvalidRequest, NotConfigured, NotFound, SidecarError, TooLarge
 from pilotfish.transport import BACKOFF_S, BACKOFF_S_MAX, Api, segment
 
 SYNC_REQUEST: Final = b"\0\0"
@@ -87,6 +87,9 @@ class Provider:
         except aiohttp.WSServerHandshakeError as error:
             if error.status == 404:
                 raise NotConfigured("rooms need `documents:` in the agent's configuration", "not_found", 404) from None
+            if error.status in (401, 403):
+                code = "unauthenticated" if error.status == 401 else "forbidden"
+                raise AccessDenied(f"joining {self._path} needs write access to the room", code, error.status) from None
             if error.status < 500:
                 raise InvalidRequest(f"the agent refused {self._path} with status {error.status}", "bad_request", error.status) from None
             self.last_failure = f"status {error.status}"

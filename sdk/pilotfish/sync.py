@@ -11,6 +11,7 @@ from typing import Any
 
 from pilotfish import aio, ownership
 from pilotfish import leases as async_leases
+from pilotfish.credentials import Credentials
 from pilotfish.documents import Level
 from pilotfish.portal import Portal
 from pilotfish.sync_documents import Documents, Persona
@@ -297,8 +298,11 @@ class Sidecar:
         session_ttl_s: float = aio.SESSION_TTL_S,
         owner: str = "",
         scope: Scope = "local",
+        credentials: Credentials | None = None,
     ) -> None:
-        self._async = aio.AsyncSidecar(api, admin, timeout_s=timeout_s, session_ttl_s=session_ttl_s, owner=owner, scope=scope)
+        self._async = aio.AsyncSidecar(
+            api, admin, timeout_s=timeout_s, session_ttl_s=session_ttl_s, owner=owner, scope=scope, credentials=credentials
+        )
         self._portal = Portal()
         self.kv = Kv(self._portal, self._async.kv)
         self.leases = Leases(self._portal, self._async.leases)

@@ -14,6 +14,7 @@ import aiohttp
 from yarl import URL
 
 from pilotfish.address import Address
+from pilotfish.credentials import Credentials
 from pilotfish.errors import AgentUnreachable, InvalidRequest, NotFound, OutcomeUnknown, SidecarError, Unavailable, error_of
 from pilotfish.session import Sessions
 from pilotfish.types import Item, Octets, Scope, octets
@@ -68,8 +69,9 @@ class Call:
 class Transport:
     """Connections to one address. `timeout_s` is the default time limit of a call, including retries."""
 
-    def __init__(self, address: Address, timeout_s: float) -> None:
+    def __init__(self, address: Address, timeout_s: float, credentials: Credentials | None = None) -> None:
         self.address = address
+        self._credentials = credentials or Credentials.from_environment()
         self.timeout_s = timeout_s
         self._http: dict[bool, aiohttp.ClientSession] = {}
         self._closed = False
@@ -84,7 +86,9 @@ class Transport:
             if self.address.socket:
                 connector = aiohttp.UnixConnector(self.address.socket, limit=limit)
             else:
-                connector = aiohttp.TCPConnector(limit=limit)
+                connector = aiohttp.TCPConnector(
+                    limit=limit, ssl=self._credentials.tls() if self.address.base.startswith("https:") else True
+                )
             jar = aiohttp.DummyCookieJar()
             self._http[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=jar, auto_decompress=False, trust_env=False)
         return self._http[waits]
@@ -105,13 +109,19 @@ class Transport:
         timeout = aiohttp.ClientTimeout(total=attempt_s)
         url = self.url(call.path, query)
         async with self._session(waits).request(
-            call.method, url, headers=call.headers, data=call.body, timeout=timeout, allow_redirects=False
+            call.method,
+            url,
+            headers={**call.headers, **self._credentials.headers()},
+            data=call.body,
+            timeout=timeout,
+            allow_redirects=False,
         ) as response:
             return Answer(response.status, response.headers, await response.read())
 
     async def stream(self, path: str, query: Mapping[str, str], headers: Mapping[str, str], silence_s: float) -> aiohttp.ClientResponse:
         """Open a streaming response. Raises aiohttp's exceptions, or SidecarError for an error response."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self.timeout_s, sock_read=silence_s)
+        headers = {**headers, **self._credentials.headers()}
         response = await self._session(True).get(self.url(path, query), headers=headers, timeout=timeout, allow_redirects=False)
         if response.status != 200:
             body = await response.read()
@@ -123,7 +133,9 @@ class Transport:
         """Open a WebSocket. Raises aiohttp's exceptions or TimeoutError."""
         async with asyncio.timeout(self.timeout_s):
             timeout = aiohttp.ClientWSTimeout(ws_close=CLOSE_S)
-            return await self._session(True).ws_connect(self.url(path, {}), timeout=timeout, heartbeat=heartbeat_s, max_msg_size=0)
+            return await self._session(True).ws_connect(
+                self.url(path, {}), timeout=timeout, heartbeat=heartbeat_s, max_msg_size=0, headers=self._credentials.headers()
+            )
 
     async def ask(
         self, call: Call, timeout_s: float | None, *, again: bool = True, waits_s: float = 0.0, tells_server: bool = True
@@ -174,8 +186,10 @@ class Transport:
 class Api(Transport):
     """Transport for the application API, with exactly-once commands. `scope` selects regional or global state."""
 
-    def __init__(self, address: Address, timeout_s: float, session_ttl_s: float, scope: Scope = "local") -> None:
-        super().__init__(address, timeout_s)
+    def __init__(
+        self, address: Address, timeout_s: float, session_ttl_s: float, scope: Scope = "local", credentials: Credentials | None = None
+    ) -> None:
+        super().__init__(address, timeout_s, credentials)
         self._scope = {} if scope == "local" else {"scope": scope}
         self._session_ttl_s = session_ttl_s
         self.sessions = Sessions(self._make_session, self._keep_session, self._end_session)

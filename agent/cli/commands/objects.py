@@ -13,7 +13,7 @@ from rich.text import Text
 
 from agent.cli import cluster_text as text
 from agent.cli import http_client
-from agent.cli.admin_client import Admin, AdminError
+from agent.cli.admin_client import Admin, AdminError, agent_request
 from pilotfish.address import find_api
 
 
@@ -59,7 +59,7 @@ def run(args: argparse.Namespace) -> int:
 def _ask(api: Admin, method: str, path: str, body: bytes | None = None, fields: dict[str, str] | None = None) -> tuple[Any, bytes]:
     """The answer's head and body. Raises AdminError for one that is an error."""
     try:
-        with http_client.request(api.address, method, path, body, fields or {}) as answer:
+        with agent_request(api.address, method, path, body, fields or {}) as answer:
             payload = answer.read()
     except http_client.ConnectError as error:
         raise AdminError(f"{api.address}: {error} (set the address with --api or $PILOTFISH_API)") from error

@@ -44,6 +44,10 @@ def _there(found: Found) -> Iterator[Finding]:
                 "see the findings below; the agent may also be shutting down",
             )
         return
+    denial = found["errors"].get("/status", "")
+    if ": 401 " in denial or ": 403 " in denial:
+        yield Finding(True, f"the agent denied access: {denial}", "set $PILOTFISH_ACCESS_TOKEN to a token with the viewer role")
+        return
     error = next(iter(found["errors"].values()), "no answer")
     others = [f"pid {one['pid']} listens on {', '.join(map(str, one['ports'])) or 'nothing'}" for one in found["processes"]]
     hung = [one["pid"] for one in found["processes"] if found.get("port") in one["ports"]]
@@ -67,6 +71,11 @@ def _file(found: Found) -> Iterator[Finding]:
             f"the agent is still using its previous configuration: {text}",
             "fix the file, or restart the agent if the change requires it",
         )
+
+
+def _exposures(found: Found) -> Iterator[Finding]:
+    for warning in found.get("/status", {}).get("exposures", ()):
+        yield Finding(False, warning, "see the manual's access control guide")
 
 
 def identity_problems(found: Found) -> Iterator[Finding]:
@@ -252,6 +261,7 @@ def _group(group: dict[str, Any]) -> Iterator[Finding]:
 RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _there,
     _file,
+    _exposures,
     identity_problems,
     _machine,
     _endpoints,

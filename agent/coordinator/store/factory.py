@@ -11,7 +11,7 @@ def is_external(config: CoordinatorStore) -> bool:
     return config.kind != "memory" and bool(config.endpoints)
 
 
-def make_store(config: CoordinatorStore, own_api: str) -> Store:
+def make_store(config: CoordinatorStore, own_api: str, own_token: str = "") -> Store:
     """`own_api` is the address of this process's state API. Raises OSError."""
     if config.kind == "etcd":
         from agent.coordinator.store.etcd import EtcdStore
@@ -19,8 +19,12 @@ def make_store(config: CoordinatorStore, own_api: str) -> Store:
         return EtcdStore(config)
     if config.kind == "group":
         from agent.coordinator.store.group import GroupStore
+        from pilotfish import Credentials
 
-        return GroupStore(config.endpoints or (own_api,), config.prefix, config.timeout)
+        if not config.endpoints:
+            return GroupStore((own_api,), config.prefix, config.timeout, Credentials(token=own_token))
+        credentials = Credentials(token_file=config.token_file, ca=config.authorities) if config.token_file else None
+        return GroupStore(config.endpoints, config.prefix, config.timeout, credentials)
     from agent.coordinator.store.memory import MemoryStore
 
     return MemoryStore(terms_after=int(time()))

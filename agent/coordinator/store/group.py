@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
+from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
 from agent.coordinator.store.interfaces import TERM_TTL_S, Change, Compacted, Entry, OutcomeUnknown, StoreUnavailable, Term, TooLarge
 from agent.coordinator.store.remote import RemoteStore
-from pilotfish import AgentUnreachable, AsyncSidecar, SidecarError, Unavailable
+from pilotfish import AgentUnreachable, AsyncSidecar, Credentials, SidecarError, Unavailable
 from pilotfish import Compacted as HistoryGone
 from pilotfish import OutcomeUnknown as Unheard
 from pilotfish.leases import Lease
@@ -40,9 +41,10 @@ class GroupTerm(Term):
 class GroupStore(RemoteStore[Lease]):
     """addresses: of agents' state APIs; the next one is asked where one does not answer. prefix: before every key."""
 
-    def __init__(self, addresses: tuple[str, ...], prefix: str, timeout_s: float) -> None:
+    def __init__(self, addresses: tuple[str, ...], prefix: str, timeout_s: float, credentials: Credentials | None = None) -> None:
         super().__init__(prefix)
-        self._sidecars = [AsyncSidecar(address, timeout_s=timeout_s) for address in addresses]
+        credentials = credentials or Credentials(token=UNAUTHENTICATED_STORE_TOKEN)
+        self._sidecars = [AsyncSidecar(address, timeout_s=timeout_s, credentials=credentials) for address in addresses]
         self._at = 0
 
     async def _try(self, call: Callable[[AsyncSidecar], Awaitable[T]]) -> T:

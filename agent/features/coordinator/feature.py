@@ -18,8 +18,10 @@ from agent.coordinator.rollouts.part import RolloutsPart
 from agent.coordinator.scaling.part import ScalingPart
 from agent.coordinator.service import Coordinator
 from agent.coordinator.shards.part import ShardsPart
+from agent.coordinator.store.factory import make_store
 from agent.coordinator.stream import AgentStream
 from agent.core.control.lease import Timings
+from agent.features.access.spec import SYSTEM_TOKEN
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.coordinator.metrics import coordinator_metrics, stream_metrics
@@ -35,8 +37,7 @@ from agent.runtime.build import describe
 from agent.runtime.log import Logger
 
 if TYPE_CHECKING:
-    from agent.coordinator.config import CoordinatorAgents, CoordinatorStore
-    from agent.coordinator.store.interfaces import Store
+    from agent.coordinator.config import CoordinatorAgents
 
 
 class CoordinatorFeature(Feature):
@@ -67,7 +68,7 @@ def feature_parts(specs: Iterable[FeatureSpec]) -> list[Callable[[Context], Part
 async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> Coordinator:
     """A replica on its way. Raises OSError where it cannot listen, or read a file that it needs."""
     api = agent.get(API)
-    store = make_store(config.store, api.address if api is not None else "")
+    store = make_store(config.store, api.address if api is not None else "", agent.get(SYSTEM_TOKEN) or "")
     fleet = Fleet(config.agents_max, Timings(config.agents.heartbeat), name=agent.agent_id)
     context = Context(
         fleet=fleet,
@@ -121,21 +122,6 @@ def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
         lambda context: RolloutsPart(context, LATENCY_BOUNDS_S),
         lambda context: ConsolePart(context, LATENCY_BOUNDS_S),
     ]
-
-
-def make_store(config: "CoordinatorStore", own_api: str) -> "Store":
-    """own_api: where this process's own replicated state is asked. Raises OSError."""
-    if config.kind == "etcd":
-        from agent.coordinator.store.etcd import EtcdStore
-
-        return EtcdStore(config)
-    if config.kind == "group":
-        from agent.coordinator.store.group import GroupStore
-
-        return GroupStore(config.endpoints or (own_api,), config.prefix, config.timeout)
-    from agent.coordinator.store.memory import MemoryStore
-
-    return MemoryStore(terms_after=int(time()))
 
 
 def document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:

@@ -70,6 +70,8 @@ class Call:
         fields = b"Retry-After: 1\r\n" if error.status in (429, 503) else b""
         if "revision" in error.more:
             fields += b"Pilotfish-Revision: %d\r\n" % error.more["revision"]
+        if error.status == 401:
+            fields += b"WWW-Authenticate: Bearer\r\n"
         if error.status == 405:
             fields += b"Allow: " + str(error.more["allow"]).encode("ascii") + b"\r\n"
         self.reply(error.status, wire.JSON, wire.to_json(error.document()), fields)

@@ -236,6 +236,9 @@ class ApiConnection(ResponseWriter):
         handler = route.handler
         assert handler is not None
         try:
+            guard = self.api.guard
+            if guard is not None:
+                guard.admit(call)
             handler(route.owner, call)
         except ApiError as error:
             call.fail(error)

@@ -15,6 +15,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import HEADERS_MAX, ApiConnection
 from agent.runtime.api.errors import ApiError
+from agent.runtime.api.guard import Guard
 from agent.runtime.api.plan import Plan, Route, Sender, foreign, split_target
 from agent.runtime.api.router import ALL, Router
 from agent.runtime.api.stats import ServerStats
@@ -42,6 +43,7 @@ class ApiServer:
         self.loop = asyncio.get_running_loop()
         self.wheel = TimerWheel(self.loop)
         self.figures = ServerStats()
+        self.guard: Guard | None = None
         self.router = Router()
         self.router.add("GET", "openapi.json", ALL, _document, self)
         self.documents: list[Callable[[], dict[str, Any]]] = []

@@ -143,7 +143,7 @@ def test_ranges_come_in_pages(rig: StateRig) -> None:
     assert "value" not in rig.json("GET", "/v1/kv?prefix=p/&keys_only=true")["items"][0]
     assert rig.json("GET", "/v1/kv?prefix=p/&count=true") == {"count": 7, "revision": 8}
     assert rig.json("DELETE", "/v1/kv?prefix=p/&limit=5") == {"deleted": 5, "more": True, "revision": 9}
-    assert rig.json("DELETE", "/v1/kv?prefix=") == {"deleted": 3, "more": False, "revision": 10}
+    assert rig.json("DELETE", "/v1/kv?prefix=") == {"deleted": 3, "more": False, "revision": 11}  # one on each side of pilotfish/
     assert rig.json("DELETE", "/v1/kv", status=400)["error"] == "bad_request"
 
 

@@ -1,0 +1,1 @@
+"""Access control for the admin and application APIs."""

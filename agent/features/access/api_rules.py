@@ -1,0 +1,67 @@
+"""What each route of the application API needs. A route without a rule needs the admin role."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.json import Decoder
+
+from agent.features.access.policy import Need
+from agent.features.access.state_rules import STATE_RULES, operation_of, routes
+from agent.objects.bodies import BatchBody, key_of
+from agent.runtime.api.call import Call
+
+_BATCH: Final = Decoder(BatchBody)
+
+
+def _path(call: Call) -> bytes:
+    """``namespace/key``, or the prefix ``namespace/`` if the request is about all of it."""
+    name = call.plan.name
+    return name if b"/" in name else name + b"/"
+
+
+def _object(call: Call) -> Iterator[Need]:
+    fills = "lease" in call.plan.parameters or call.plan.flag("refresh")  # a fill lease makes other callers wait
+    yield Need("objects", "write" if fills else operation_of(call), _path(call))
+
+
+def _batch(call: Call) -> Iterator[Need]:
+    yield Need("objects")
+    body = call.read_body(_BATCH)
+    body.check()
+    for item in (*body.get, *body.put, *body.delete):
+        yield Need("objects", "read" if body.get else "write", _path(call) + key_of(item))
+
+
+def _read_documents(call: Call) -> Iterator[Need]:
+    only = b"" if b"/" in call.plan.name else call.plan.parameters.get("id", b"")
+    yield Need("documents", "read", _path(call) + only)
+
+
+def _persona(call: Call) -> Iterator[Need]:
+    recalls = call.plan.route.label.endswith("/recall")
+    yield Need("documents", "read" if recalls else operation_of(call), b"personas/%b/" % call.plan.name)
+
+
+def _room_token(call: Call) -> Iterator[Need]:
+    from agent.rooms.api import TokenRequest  # loads the Yjs library, which only agents with rooms need
+
+    request = call.read_body(Decoder(TokenRequest))
+    yield Need("rooms", request.access, request.room.encode())
+
+
+_PERSONA_PATHS: Final = " ".join(f"personas/{{name}}/{part}" for part in ("memories", "recall", "emotions", "relationships", "messages"))
+RULES: Final = {
+    **STATE_RULES,
+    **routes("GET", "openapi.json", lambda call: []),
+    **routes("GET", "objects", lambda call: [Need("objects", role="viewer")]),
+    **routes("GET", "hot", lambda call: [Need("objects", "read", b"")]),
+    **routes("GET PUT DELETE", "objects/{name}", _object),
+    **routes("POST", "objects/{name}", _batch),
+    **routes("GET", "documents", lambda call: [Need("documents", role="viewer")]),
+    **routes("GET", "documents/{name}", _read_documents),
+    **routes("POST DELETE", "documents/{name}", lambda call: [Need("documents", "write", _path(call))]),
+    **routes("GET DELETE", "subjects/{name} subjects/{name}/erasure", lambda call: [Need("documents", operation_of(call), b"")]),
+    **routes("GET POST DELETE", _PERSONA_PATHS, _persona),
+    **routes("GET", "rooms/{name}", lambda call: [Need("rooms", "write", call.plan.name)]),
+    **routes("POST", "room-tokens", _room_token),
+}

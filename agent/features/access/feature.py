@@ -1,0 +1,101 @@
+"""Installs the guards and TLS listeners, and applies changes to tokens and grants."""
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from datetime import date
+from functools import partial
+from typing import cast
+
+from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
+from agent.coordinator.tls import ApiTls
+from agent.features.access.admin_guard import admin_guard
+from agent.features.access.audit import AuditLog
+from agent.features.access.policy import Policy
+from agent.features.access.spec import SYSTEM_TOKEN
+from agent.features.api.spec import API
+from agent.framework.access_config import AccessTls
+from agent.framework.config import Settings
+from agent.framework.feature import Feature
+from agent.framework.metrics import Families
+from agent.runtime.api.connection import ApiConnection
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.guard import Guard
+
+
+class AccessFeature(Feature):
+    _policy: Policy
+
+    def setup(self, settings: Settings) -> None:
+        self._audit = AuditLog(self.agent.log)
+        self._token = self.agent.provide(SYSTEM_TOKEN, secrets.token_urlsafe(32))
+        self._listener: asyncio.Server | None = None
+        self._checked_on: date | None = None
+        if settings.access is not None:
+            self.agent.admin_middlewares.append(admin_guard(lambda: self._policy, self._audit))
+
+    def reconfigure(self, settings: Settings) -> None:
+        if settings.access is not None:
+            self._policy = Policy(settings.access)
+            self._close_revoked_streams()
+
+    async def start(self) -> None:
+        settings = self.agent.settings
+        if (server := self.agent.get(API)) is not None:
+            server.guard = self._guard(settings)
+        if settings.access is not None and settings.access.tls is not None:
+            try:
+                await self._start_tls(settings.access.tls)
+            except OSError as error:
+                raise OSError(f"access.tls: {error}") from None
+
+    def _guard(self, settings: Settings) -> Guard:
+        """Imports late, because the rules load the services' request parsers."""
+        if settings.access is not None:
+            from agent.features.access.api_guard import ApiGuard
+
+            return ApiGuard(self._audit, self._token, lambda: self._policy)
+        from agent.features.access.system_guard import SystemGuard
+
+        own = settings.coordinator
+        if own is not None and own.store.kind == "group" and not own.store.endpoints and own.anonymous != "admin":
+            return SystemGuard(self._audit, [self._token])
+        return SystemGuard(self._audit, [self._token, UNAUTHENTICATED_STORE_TOKEN])
+
+    async def _start_tls(self, config: AccessTls) -> None:
+        agent, tls = self.agent, ApiTls(config)
+        agent.tasks.append(agent.loop.create_task(tls.watch(agent.log)))
+        if config.admin:
+            agent.admin_tls = (config.admin, tls.listener)
+        if config.api and (server := agent.get(API)) is not None:
+            host, _, port = config.api.rpartition(":")
+            factory = cast("Callable[[], asyncio.Protocol]", partial(ApiConnection, server))
+            self._listener = await agent.loop.create_server(
+                factory, host.strip("[]"), int(port), ssl=tls.listener, ssl_handshake_timeout=server.config.head_timeout
+            )
+            agent.addresses["api_tls"] = [f"{host}:{self._listener.sockets[0].getsockname()[1]}"]
+            agent.management_addresses += agent.addresses["api_tls"]
+
+    def tick(self, now: float) -> None:
+        if self.agent.settings.access is not None and (today := date.today()) != self._checked_on:  # tokens expire at midnight
+            self._checked_on = today
+            self._close_revoked_streams()
+
+    def _close_revoked_streams(self) -> None:
+        server = self.agent.get(API)
+        if server is None or server.guard is None:
+            return
+        for connection in list(server.connections):
+            try:
+                for call in connection.calls:
+                    if call.plan.route.endless or call.on_gone is not None:
+                        server.guard.admit(call)
+            except ApiError:
+                connection.transport.abort()
+
+    def collect(self, families: Families) -> None:
+        families.add("pilotfish_access_denials", (), self._audit.denials)
+
+    async def stop(self) -> None:
+        if self._listener is not None:
+            self._listener.close()

@@ -1,0 +1,48 @@
+"""Keeps applications away from the system's keys. It is the only guard of an agent without an `access` section."""
+
+import hmac
+from collections.abc import Iterable
+from typing import cast
+
+from agent.coordinator.access_control import ANYBODY
+from agent.features.access.audit import AuditLog
+from agent.features.access.policy import Need, reserved
+from agent.features.access.state_rules import MULTI_KEY_RULES, SINGLE_KEY_RULES, range_need
+from agent.runtime.api.call import Call
+from agent.runtime.api.connection import ApiConnection
+from agent.state import system_keys
+
+
+def peer_of(call: Call) -> str:
+    address = cast(ApiConnection, call.connection).transport.get_extra_info("peername")
+    return str(address[0]) if isinstance(address, tuple) else ""
+
+
+class SystemGuard:
+    """`tokens` admit a coordinator."""
+
+    def __init__(self, audit: AuditLog, tokens: Iterable[str]) -> None:
+        self._audit = audit
+        self._headers = [f"Bearer {token}".encode() for token in tokens]
+
+    def admit(self, call: Call) -> None:
+        plan = call.plan
+        rule = MULTI_KEY_RULES.get(plan.route.label)
+        if rule is None and plan.name.startswith(system_keys.START):
+            rule = SINGLE_KEY_RULES.get(plan.route.label)
+        if rule is not None and not self._is_coordinator(call):
+            self._check(call, rule(call))
+
+    def admit_watch(self, call: Call, start: bytes, end: bytes) -> None:
+        if not self._is_coordinator(call):
+            self._check(call, [range_need("read", start, end)])
+
+    def _is_coordinator(self, call: Call) -> bool:
+        header = call.plan.sender.head.get(b"authorization")
+        return header is not None and any(hmac.compare_digest(header, known) for known in self._headers)
+
+    def _check(self, call: Call, needs: Iterable[Need]) -> None:
+        if any(need.resource == "system" for need in needs):
+            error = reserved()
+            self._audit.denied(ANYBODY, peer_of(call), call.plan.route.label, error)
+            raise error

@@ -1,0 +1,44 @@
+"""Settings under `access:`, which extend the coordinator's tokens and roles with grants."""
+
+from typing import Literal
+
+from msgspec import Struct
+
+from agent.coordinator.config import CoordinatorTls, CoordinatorToken
+from agent.core.units import Address
+
+Resource = Literal["state", "objects", "documents", "rooms", "admin", "system"]
+Operation = Literal["read", "write"]
+
+
+class AccessGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A right on the names that start with a prefix."""
+
+    resource: Resource
+    """`admin` covers the admin routes of viewers and operators. `system` is for a coordinator that stores its state in this agent."""
+    prefix: str = ""
+    """Of a key, ``namespace/key``, ``collection/id``, room name or admin path. Empty: all."""
+    allow: Operation = "read"
+    """`write` includes reading and deleting."""
+
+
+class AccessTls(CoordinatorTls, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Additional TLS listeners for remote callers. The files are reloaded when they change."""
+
+    admin: Address | None = None
+    """Serves the admin API."""
+    api: Address | None = None
+    """Serves the application API."""
+
+
+class AccessConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Authentication and authorization for the admin and application APIs."""
+
+    tokens: tuple[CoordinatorToken, ...] = ()
+    """Bearer tokens. Tokens with the same name share their grants."""
+    grants: dict[str, tuple[AccessGrant, ...]] = {}
+    """Rights in addition to the caller's role, by token name, full SPIFFE ID or ``anonymous``."""
+    anonymous: Literal["", "viewer", "operator", "admin"] = ""
+    """The role of callers without credentials."""
+    tls: AccessTls | None = None
+    """Absent: callers authenticate with tokens only."""

@@ -1,0 +1,32 @@
+"""Finds what a configuration leaves unprotected, for `check`, `doctor` and the log."""
+
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+
+from agent.framework.config import Settings
+from agent.framework.spec import FeatureSpec, enabled_specs
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def exposures(settings: Settings, specs: Iterable[FeatureSpec]) -> Iterator[tuple[str, str]]:
+    """Yield (config path, warning)."""
+    store = settings.coordinator.store if settings.coordinator is not None else None
+    if store is not None and store.kind == "group" and not store.prefix.startswith("pilotfish/"):
+        yield "coordinator.store.prefix", "only keys under pilotfish/ are reserved, so applications can change the coordinator's state"
+    access = settings.access
+    if access is not None and not access.anonymous and not access.grants.get("anonymous"):
+        return
+    tls = access.tls if access is not None else None
+    listeners = {"listen.admin": settings.listen.admin, "access.tls.admin": tls.admin if tls else None}
+    if any(spec.name == "api" for spec in enabled_specs(specs, settings)):
+        listeners |= {"api.listen": settings.api.listen, "access.tls.api": tls.api if tls else None}
+    fix = "configure `access`" if access is None else "remove the anonymous role and grants"
+    for path, address in listeners.items():
+        if address and not address.startswith("unix:") and not is_loopback(address.rpartition(":")[0].strip("[]")):
+            yield path, f"UNAUTHENTICATED: {address} serves other hosts without credentials; {fix}, or listen on loopback"

@@ -1,0 +1,50 @@
+"""Credentials for an agent with access control."""
+
+import os
+import ssl
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from pilotfish.errors import SidecarError
+
+
+@dataclass(frozen=True, kw_only=True)
+class Credentials:
+    """A bearer token, a client certificate, or neither.
+
+    token_file: read for each request, so the token can be rotated. `token` takes precedence.
+    ca, cert, key: PEM files for ``https://`` addresses, read when the client first connects.
+    """
+
+    token: str = field(default="", repr=False)
+    token_file: str = ""
+    ca: str = ""
+    cert: str = ""
+    key: str = ""
+
+    @classmethod
+    def from_environment(cls) -> "Credentials":
+        """Read each field from ``$PILOTFISH_ACCESS_<FIELD>``."""
+        return cls(**{name: os.environ.get(f"PILOTFISH_ACCESS_{name.upper()}", "") for name in cls.__dataclass_fields__})
+
+    def headers(self) -> dict[str, str]:
+        """Raises SidecarError if the token is unreadable or malformed."""
+        token = self.token.strip()
+        if not token and self.token_file:
+            try:
+                token = Path(self.token_file).read_text(encoding="utf-8-sig", errors="replace").strip()
+            except OSError as error:
+                raise SidecarError(f"cannot read the token file: {error}", "bad_credentials") from None
+        if not (token.isascii() and token.isprintable()):
+            raise SidecarError("the token must be one line of ASCII text", "bad_credentials")
+        return {"Authorization": f"Bearer {token}"} if token else {}
+
+    def tls(self) -> ssl.SSLContext:
+        """Raises SidecarError if a file is unreadable."""
+        try:
+            context = ssl.create_default_context(cafile=self.ca or None)
+            if self.cert:
+                context.load_cert_chain(self.cert, self.key or None)
+        except OSError as error:
+            raise SidecarError(f"cannot read the TLS files: {error}", "bad_credentials") from None
+        return context

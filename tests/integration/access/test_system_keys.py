@@ -1,0 +1,100 @@
+"""Agents without an `access` section."""
+
+import json
+
+import pytest
+
+from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
+from pilotfish import AccessDenied
+from tests.harness.access import STATE, sdk, send, token
+from tests.harness.agent import AgentProcess
+from tests.harness.command import pilotfish
+from tests.harness.wait import wait_until
+
+KEY = "pilotfish/data/policy"
+OWN = ["a", "pilotfish", "pilotfish0", "z"]
+
+
+@pytest.fixture(scope="module")
+def agent():
+    with AgentProcess(STATE) as process:
+        yield process
+
+
+@pytest.fixture
+def app(agent):
+    with sdk(agent) as client, sdk(agent, UNAUTHENTICATED_STORE_TOKEN) as coordinator:
+        coordinator.kv.put(KEY, "kept")
+        for key in OWN:
+            client.kv.put(key, "value")
+        yield client
+        assert coordinator.kv.get(KEY).value == b"kept"
+
+
+def test_system_keys_are_refused(agent, app):
+    for line in (f"GET /v1/kv/{KEY}", f"DELETE /v1/kv/{KEY}", "PUT /v1/kv/%70ilotfish%2Fx", "DELETE /v1/kv?prefix=pilotfish/"):
+        assert send(agent, "", line)[0] == 403
+    assert send(agent, "", f"GET /v1/watch?key={KEY}")[0] == 403
+    with pytest.raises(AccessDenied, match="reserved"):
+        app.kv.txn([], [{"delete": {"key": KEY}}])
+
+
+def test_a_lease_with_system_keys_cannot_be_revoked(agent, app):
+    lease = json.loads(send(agent, "", "POST /v1/leases", {"ttl": "1h"})[1])["lease"]
+    assert send(agent, UNAUTHENTICATED_STORE_TOKEN, f"PUT /v1/kv/pilotfish/term?lease={lease}", 1)[0] == 200
+    assert send(agent, "", f"DELETE /v1/leases/{lease}")[0] == 403
+
+
+@pytest.mark.parametrize("limit", range(1, 6))
+def test_ranges_skip_system_keys(agent, app, limit):
+    page = json.loads(send(agent, "", f"GET /v1/kv?limit={limit}")[1])
+    in_txn = app.kv.txn([], [{"range": {"prefix": "", "limit": limit}}])["results"][0]["range"]
+    for result in (page, in_txn):
+        assert ([item["key"] for item in result["items"]], result["more"]) == (OWN[:limit], limit < 4)
+
+
+def test_counts_and_events_skip_system_keys(agent, app):
+    assert json.loads(send(agent, "", "GET /v1/kv?count")[1])["count"] == 4
+    assert {event["key"] for event in json.loads(send(agent, "", "GET /v1/events?after=0")[1])["events"]} == set(OWN)
+
+
+def test_deleting_everything_deletes_application_keys(app):
+    assert app.kv.delete_range("") == 4
+    assert not app.kv.snapshot("").items
+
+
+def test_a_retried_range_deletion_keeps_newer_keys(agent, app):
+    first = send(agent, "", "DELETE /v1/kv?prefix=", headers={"Idempotency-Key": "once"})
+    app.kv.put("z", "newer")
+    assert send(agent, "", "DELETE /v1/kv?prefix=", headers={"Idempotency-Key": "once"}) == first
+    assert app.kv.get("z").value == b"newer"
+
+
+@pytest.mark.parametrize("access", [{}, {"access": {"anonymous": "admin"}}])
+def test_only_the_local_coordinator_reaches_its_keys(access):
+    coordinator = {"listen": "127.0.0.1:0", "agents": {"bind": "127.0.0.1:0"}, "store": {"kind": "group"}, "tokens": [token("x", "admin")]}
+    with AgentProcess({**STATE, **access, "coordinator": coordinator}) as agent:
+        wait_until(lambda: agent.metric("pilotfish_coordinator_leads"), "leadership", interval_s=0.2)
+        assert send(agent, "", "GET /v1/kv?prefix=pilotfish/")[0] == 403
+        assert send(agent, UNAUTHENTICATED_STORE_TOKEN, "GET /v1/kv?prefix=pilotfish/")[0] in (401, 403)
+
+
+@pytest.mark.parametrize(
+    ("text", "warns"),
+    [
+        ("listen: {admin: '[::1]:15020'}", False),
+        ("objects: {}\napi: {listen: '0.0.0.0:15030'}", True),
+        ("listen: {admin: '0.0.0.0:15020'}\naccess: {}", False),
+        ("listen: {admin: '0.0.0.0:15020'}\naccess: {anonymous: admin}", True),
+    ],
+)
+def test_check_warns_of_open_listeners(tmp_path, text, warns):
+    (tmp_path / "agent.yaml").write_text(text)
+    result = pilotfish("check", "--config", str(tmp_path / "agent.yaml"))
+    assert (result.returncode, "UNAUTHENTICATED" in result.stderr) == (0, warns)
+
+
+def test_doctor_and_log_warn_of_open_listeners():
+    with AgentProcess({"listen": {"admin": "0.0.0.0:0"}}) as agent:
+        assert "UNAUTHENTICATED" in agent.event("configuration warning")["warnings"][0]
+        assert "UNAUTHENTICATED" in pilotfish("doctor", "--admin", f"127.0.0.1:{agent.admin[1]}").stdout
