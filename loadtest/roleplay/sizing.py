@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable
+from pathlib import Path
 
 from loadtest.harness.processes import cpu_s, memory
 from loadtest.roleplay.rig import Rig
@@ -20,12 +21,17 @@ async def _cpu_during(rig: Rig, work: Awaitable[object], idle: tuple[float, ...]
     return tuple(cpu_s(agent.pid) - used - rate * elapsed for agent, used, rate in zip(rig.agents.values(), before, idle, strict=True))
 
 
+def _waited_s() -> float:
+    return int(Path("/proc/self/schedstat").read_text().split()[1]) / 1e9
+
+
 async def mixed(users: Users, seconds: float) -> bool:
     """Whether every operation succeeded."""
-    activities = users.activities()
+    activities, waited = users.activities(), _waited_s()
     own, replica = await _cpu_during(users.rig, asyncio.gather(*(activity.run(seconds) for activity in activities)))
     resident = memory(users.rig.agents["eu"].pid).rss >> 10
     print(f"{users.count} users: {own / seconds:.3f} cores, {resident} MiB; replica {replica / seconds:.3f} cores", *activities, sep="\n  ")
+    print(f"  the load generator waited {_waited_s() - waited:.1f} s for a CPU")
     return not any(activity.errors for activity in activities)
 
 
