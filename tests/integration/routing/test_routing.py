@@ -271,15 +271,15 @@ def test_what_no_service_claims_and_whom_nobody_answers() -> None:
 
 def test_the_access_log_has_the_reason(town: Town) -> None:
     town.get("own.local", "/nothing-logged")
-    town.get("silent.local", "/short?logged")
+    town.get("silent.local", "/short?logged=1")
 
     def rows() -> dict[str, dict[str, Any]]:
         lines = town.log.read_text().splitlines() if town.log.exists() else []
         return {row["target"]: row for row in map(json.loads, lines)}
 
-    found = wait_until(lambda: rows() if len({"/nothing-logged", "/short?logged"} & rows().keys()) == 2 else None, "the log's lines")
+    found = wait_until(lambda: rows() if len({"/nothing-logged", "/short?logged=***"} & rows().keys()) == 2 else None, "the log's lines")
     assert (found["/nothing-logged"]["status"], found["/nothing-logged"]["flag"]) == (404, "NR")
-    late = found["/short?logged"]
+    late = found["/short?logged=***"]
     assert (late["status"], late["flag"], late["service"]) == (504, "UT", "silent")
     assert "no response head in time" in late["detail"]
 
