@@ -27,6 +27,7 @@ from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
 from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache
 from agent.proxy.plugins.host import PluginHost
+from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.sink import ResponseSink
 from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
@@ -165,6 +166,7 @@ class DataPath:
         self.connections: set[OpenConnection] = set()
         """Open client connections, for draining."""
         self.crowd = ConnectionLimiter()
+        self.response_buffers = ResponseBuffers()
         self.fills: dict[bytes, ResponseSink] = {}
         self.hit_for_pass: dict[bytes, float] = {}
         self.in_flight = 0

@@ -187,7 +187,7 @@ class Exchange(Reply):
             if self.keeper is not None:
                 self.keeper.add(piece)
             self.send_piece(piece)
-        if self.connection.writing_paused and self.forward is not None:
+        if self.connection.must_pause_upstream(len(piece)) and self.forward is not None:
             self.forward.pause()
 
     def on_flush(self) -> None:

@@ -69,6 +69,10 @@ class Downstream:
             self.reading_paused = False
             self.transport.resume_reading()
 
+    def must_pause_upstream(self, written: int) -> bool:
+        """Called after writing a piece of an uncached response, with its size."""
+        return self.writing_paused
+
     def reads_on(self) -> bool:
         """Whether the client has not taken all that was written, and has taken some since this was asked last."""
         before, now = self.unread, int(self.transport.get_write_buffer_size())

@@ -20,6 +20,9 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     heads_bytes_max: Size = 33_554_432
     """Bytes of all request heads together that have begun and not ended, and of requests sent ahead of their turn. Beyond it, who holds
     most is answered 408, or cut off."""
+    responses_bytes_max: Size = 33_554_432
+    """Bytes of uncached responses buffered for all slow HTTP/1 clients together. Beyond it, upstreams are read 16 KiB at a time; no client
+    is disconnected. The default shrinks in a small container."""
     header_count_max: Positive = 128
     """Field lines in a head; more are answered 431."""
     target_bytes_max: Size = 16_384

@@ -213,7 +213,7 @@ class Fill(Flight):
             leader = self.leader
             if leader is not None:
                 leader.send_piece(piece)
-                if leader.connection.writing_paused and self.forward is not None:
+                if leader.connection.must_pause_upstream(len(piece)) and self.forward is not None:
                     self.forward.pause()
             return
         entry = self.entry

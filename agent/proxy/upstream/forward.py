@@ -166,10 +166,17 @@ class Forward(Contest):
         winner = self.winner
         if winner is not None and winner.connection is not None and not winner.over:
             connection = winner.connection
+            self._limit_reads(connection)
             connection.resume_reading()
             timeouts.arm_idle_limit(self, connection, self.path.clock())
 
+    def _limit_reads(self, connection: UpstreamConnection) -> None:
+        buffers = self.path.response_buffers
+        if buffers.exhausted:
+            buffers.limit_reads(connection.transport)
+
     def on_progress(self, connection: UpstreamConnection) -> None:
+        self._limit_reads(connection)
         timeouts.arm_idle_limit(self, connection, self.path.clock())
 
     def touch(self) -> None:
@@ -278,6 +285,7 @@ class Forward(Contest):
             if self.route_breaker is not None:
                 self.route_breaker.connected()
         connection.begin(attempt, head.method)
+        self._limit_reads(connection)
         connection.may_switch = head.upgrade != b"" and self.body_done
         if head.method == b"CONNECT":
             self._open_tunnel(attempt, connection)

@@ -203,6 +203,10 @@ class TlsTransport:
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._raw.set_write_buffer_limits(high, low)
 
+    def underlying(self) -> Any:
+        """The transport that carries the encrypted bytes."""
+        return self._raw
+
     def get_extra_info(self, name: str, default: object = None) -> Any:
         if name == "decrypt":
             return self._decrypt_all_layers
