@@ -19,6 +19,7 @@ import yaml
 
 from agent.app.config_env import conceal, remember_templates, with_templates
 from agent.app.config_shorthand import normalize
+from agent.app.memory_defaults import container_limit, fit
 from agent.app.registry import FEATURES
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
@@ -26,6 +27,7 @@ from agent.core.identity.config import IdentityConfig
 from agent.core.layered import mark_explicit
 from agent.core.routing.effective import with_effective_routes
 from agent.core.routing.overrides import parse_overrides
+from agent.core.units import Size
 from agent.framework.config import Settings
 from agent.framework.exposure import exposures
 from agent.framework.spec import resolve
@@ -60,7 +62,7 @@ RELOADABLE = frozenset(path for spec in FEATURES for path in spec.reloadable)
 """Fields of those sections that a reload can change."""
 OTHER_VARIABLES = frozenset(
     {
-        *("PILOTFISH_CONFIG", "PILOTFISH_TEST_BUILD", "PILOTFISH_TEST_REDIS"),
+        *("PILOTFISH_CONFIG", "PILOTFISH_MEMORY_LIMIT", "PILOTFISH_TEST_BUILD", "PILOTFISH_TEST_REDIS"),
         *("PILOTFISH_API", "PILOTFISH_ADMIN", *(f"PILOTFISH_ACCESS_{name}" for name in ("TOKEN", "TOKEN_FILE", "CA", "CERT", "KEY"))),
         *("PILOTFISH_COORDINATOR", "PILOTFISH_TOKEN"),
     }
@@ -126,7 +128,7 @@ def read(path: Path, environ: Mapping[str, str]) -> Loaded:
         raise ConfigError(source, [Problem("", f"cannot be read: {error.strerror}")]) from error
     except UnicodeDecodeError as error:
         raise ConfigError(source, [Problem("", f"is not UTF-8: byte {error.start}")]) from error
-    loaded = _parse(text, environ, source)
+    loaded = _parse(text, environ, source, container_limit())
     return msgspec.structs.replace(loaded, settings=_settled(loaded.settings, path.parent))
 
 
@@ -191,13 +193,15 @@ def _typing_hints(text: str) -> dict[int, str]:
     }
 
 
-def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
+def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int = 0) -> Loaded:
     node = _compose(text, source)
     walker = Walker(environ)
     document = walker.read_document(node, Settings) if node is not None else {}
     if document is None:
         raise ConfigError(source, _explained(walker, text))
     origins = _override(walker, document, environ)
+    if limit := environ.get("PILOTFISH_MEMORY_LIMIT"):
+        memory_limit = walker.read_text(limit, Size, "$PILOTFISH_MEMORY_LIMIT")
     for spec in FEATURES:
         if spec.complete and isinstance(section := document.get(spec.name), dict):
             walker.warnings += [Problem(spec.name, message) for message in resolve(spec.complete)(section, environ)]
@@ -219,6 +223,7 @@ def _parse(text: str, environ: Mapping[str, str], source: str) -> Loaded:
         if not problems:
             remember_templates(document, walker.templates)
             walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in exposures(settings, FEATURES)]
+            settings = fit(settings, memory_limit, walker.lines, origins)
             return Loaded(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
     raise ConfigError(source, _explained(walker, text))
 

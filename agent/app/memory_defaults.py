@@ -1,0 +1,81 @@
+"""Shrinks the default sizes of caches, logs and buffers to fit the container's memory limit."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from functools import cache
+from operator import attrgetter
+from pathlib import Path
+from typing import Final, TypeVar
+
+from msgspec import Struct, structs
+
+from agent.cluster.consensus.config import ConsensusConfig
+from agent.core.objects.config import ObjectsConfig
+from agent.documents.config import DocumentsConfig
+from agent.framework.config import Settings
+
+MIB: Final = 1024 * 1024
+RESERVED: Final = 96 * MIB
+"""For the interpreter, code and connections."""
+SCALE_MIN: Final = 1 / 8
+COSTS: Final = {
+    "cache.size": 1.5,
+    "http.heads_bytes_max": 1.0,
+    "http.responses_bytes_max": 1.0,
+    "objects.size": 1.5,
+    "objects.behind_bytes_max": 1.0,
+    "documents.cache": 1.5,
+    "consensus.history_size": 2.0,
+    "consensus.snapshots.size": 2.5,
+}
+"""Estimated resident bytes per configured byte, allowing for fragmentation and for snapshots in progress."""
+
+_Section = TypeVar("_Section", bound=Struct)
+
+
+@cache
+def container_limit(root: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")) -> int:
+    """The lowest memory limit of this process's cgroup (v1 or v2) and its ancestors, or 0. Read once, so that reloads agree."""
+    limits = []
+    with suppress(OSError, ValueError):
+        for line in membership.read_text(encoding="utf-8").splitlines():
+            _, controllers, name = line.split(":", 2)
+            if controllers in ("", "memory"):
+                group, file = Path(name.lstrip("/")), "memory.limit_in_bytes" if controllers else "memory.max"
+                for folder in (group, *group.parents):
+                    with suppress(OSError, ValueError):  # not mounted here, or "max"
+                        limits.append(int((root / controllers / folder / file).read_bytes()))
+    return min(limits, default=0)
+
+
+def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment: Collection[str]) -> Settings:
+    """Scale the enabled features' defaults by one factor. Sizes that the user set stay.
+
+    The factor ignores sizes in the file: otherwise a reload that changed one would change others, which need a restart.
+    """
+    defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsConfig())
+    paths = [path for path in COSTS if getattr(settings, path.partition(".")[0]) is not None and path not in in_environment]
+    fixed = sum(attrgetter(path)(settings) * cost for path, cost in COSTS.items() if path in in_environment)
+    scale = max((limit - RESERVED - fixed) / sum(attrgetter(path)(defaults) * COSTS[path] for path in paths), SCALE_MIN)
+    if not limit or scale >= 1:
+        return settings
+    floors = _floors(settings)
+    for path in paths:
+        size = attrgetter(path)(settings)
+        if path not in in_file and size == attrgetter(path)(defaults):
+            settings = _replace(settings, path, min(size, max(int(size * scale) // MIB * MIB, floors.get(path, 0))))
+    return settings
+
+
+def _floors(settings: Settings) -> dict[str, int]:
+    """The sizes that other settings depend on."""
+    floors = {"cache.size": settings.cache.object_bytes_max, "http.heads_bytes_max": settings.http.head_bytes_max}
+    if (objects := settings.objects) is not None:
+        floors["objects.behind_bytes_max"] = 2 * objects.value_bytes_max
+        floors["objects.size"] = sum(space.quota for space in objects.namespaces.values()) + 8 * objects.value_bytes_max
+    return floors
+
+
+def _replace(section: _Section, path: str, size: int) -> _Section:
+    name, _, rest = path.partition(".")
+    return structs.replace(section, **{name: _replace(getattr(section, name), rest, size) if rest else size})
