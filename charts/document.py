@@ -54,6 +54,12 @@ def borrow(schema: dict[str, Any]) -> None:
     injector["defaults"].update(bare(own["SidecarConfig"]))
     coordinator["store"].update(bare(own["CoordinatorStore"]))
     coordinator["tokens"]["items"] = bare(own["CoordinatorToken"])
+    access = {
+        "tokens": {"type": "array", "items": bare(own["CoordinatorToken"])},
+        "grants": {"type": "object", "additionalProperties": {"type": "array", "items": bare(own["AccessGrant"])}},
+        "anonymous": bare(own["AccessConfig"]["properties"]["anonymous"]),
+    }
+    schema["properties"]["access"].update(properties=access, additionalProperties=False)
     for one in (injector["agentConfig"], coordinator["config"]):
         one.update(properties=dict.fromkeys(own["Settings"]["properties"], True), additionalProperties=False)
 

@@ -78,6 +78,9 @@ mtls:
   certificateLifetime: "24h"
   # Raise it to rotate the CA now. It also rotates by itself every six months.
   caGeneration: 0
+# [Access control](../../docs/guides/access-control.md) for sidecars and coordinator pods: `tokens` (hashes only),
+# `grants` and `anonymous`.
+access: {}
 # [Sharded PostgreSQL](../../docs/guides/postgresql.md), served on each injected pod's loopback.
 database:
   # The `database` section for agents and coordinators, such as `shards` and `tables`. It must contain no passwords.

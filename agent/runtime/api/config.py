@@ -6,7 +6,7 @@ from agent.core.units import Address, Duration, Positive, Size
 
 
 class ApiConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The HTTP API for local applications, including replicated state and the object cache. It has no authentication: keep it on loopback
+    """The HTTP API for local applications, including replicated state and the object cache. Without `access`, keep it on loopback
     or a Unix socket."""
 
     listen: Address = "127.0.0.1:15030"

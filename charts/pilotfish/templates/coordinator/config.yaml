@@ -40,6 +40,7 @@
 {{- $_ := set $own "consensus" (dict "bind" (printf "%s:7948" $any) "data" "/var/lib/pilotfish/consensus" "voters" (int $c.replicas) "bootstrap" $names) }}
 {{- end }}
 {{- with (.Values.database | default dict).config }}{{ $_ := set $own "database" (deepCopy .) }}{{ end }}
+{{- with .Values.access }}{{ $_ := set $own "access" (deepCopy .) }}{{ end }}
 {{- with .Values.region }}{{ $_ := set $own "agent" (dict "region" .) }}{{ end }}
 apiVersion: v1
 kind: ConfigMap

@@ -6,6 +6,7 @@
 {{- $defaults = merge $defaults (dict "mtls" .) }}
 {{- end }}
 {{- with (.Values.database | default dict).config }}{{ $agent = merge $agent (dict "database" (deepCopy .)) }}{{ end }}
+{{- with .Values.access }}{{ $agent = merge $agent (dict "access" (deepCopy .)) }}{{ end }}
 {{- $alone := "" }}
 {{- if .Values.coordinator.enabled }}
 {{- if not .Values.fleet.existingSecret }}
