@@ -7,10 +7,13 @@ from contextlib import ExitStack
 import pytest
 
 from tests.harness.agent import AgentProcess
+from tests.harness.coordinator.control import agent
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.process.browser import Browser, chromium
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.state.sidecar import LoopThread
+from tests.harness.wait import wait_until
 
 pytestmark = [pytest.mark.xdist_group("browser"), pytest.mark.skipif(chromium() is None, reason="there is no Chromium")]
 
@@ -33,7 +36,7 @@ def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_act
         upstream, head = stack.enter_context(Upstream(response("hi"))), stack.enter_context(CoordinatorProcess({}))
         one, two = (stack.enter_context(agent_of(name, head, upstream)) for name in "ab")
         browser.open(f"http://{head.addresses['coordinator'][0]}/")
-        browser.shows("#agents", "a", "b", "alive", "eu: a 1, b 1")
+        browser.shows("#agents", "a", "b", "alive", "eu: a 1, b 1", "MiB")
         with RawClient(one.egress) as client:
             for _ in range(120):
                 assert client.get("/").status == 200
@@ -44,7 +47,7 @@ def test_the_fleet_its_services_a_rollout_and_a_death_are_shown_and_a_button_act
         browser.shows("#audit", "rollout.begun", "anonymous")
         browser.evaluate("window.confirm = () => true")
         browser.evaluate("document.querySelector('button[data-order$=\"/back\"]').click()")
-        browser.shows("#rollouts", "back")
+        browser.shows("#rollouts", "rolled back")
         two.kill()
         browser.shows("#troubles", "b has not reported")
         browser.shows("#events", "dead", "b")
@@ -69,3 +72,26 @@ def test_who_has_no_token_is_asked_for_one(browser: Browser) -> None:
         assert browser.evaluate("getComputedStyle(document.getElementById('login')).display") == "none"
         browser.open("about:blank")
         browser.problems[:] = [text for text in browser.problems if "401" not in text]  # Chromium tells of each refused request
+
+
+@pytest.mark.parametrize(("egress", "total"), [(58, "58"), (0, "27")])
+def test_ingress_and_host_usage_are_shown_separately(browser: Browser, egress: int, total: str) -> None:
+    sections = {
+        "services": {"web": {"requests_per_s": float(egress)}, "application": {"requests_per_s": 27.0}},
+        "vitals": {"cpu": 0.8, "memory": 0.5, "process_cpu": 0.12, "process_memory_bytes": 40 << 20},
+    }
+    with CoordinatorProcess({}) as head, ExitStack() as stack:
+        thread = LoopThread()
+        stack.callback(thread.end)
+        host, port = head.addresses["agents"][0].split(":")
+        client = thread.do(lambda: agent("web-1", (host, int(port)), keys=()))
+        for name, section in sections.items():
+            client.report(name, section.copy)
+        thread.do(lambda: client.start({}))
+        stack.callback(lambda: thread.run(client.stop()))
+        browser.open(f"http://{head.addresses['coordinator'][0]}/")
+        wait_until(lambda: browser.text("#summary .tile:nth-child(2) strong") == total, "the request rate of one direction")
+        cells = browser.evaluate("[...document.querySelectorAll('#agents td')].map((cell) => cell.textContent)")
+        assert cells[3:6] == ["12 %", "40.0 MiB", "80 % / 50 %"]
+        assert cells[7:9] == [str(egress), "27"]
+        browser.open("about:blank")
