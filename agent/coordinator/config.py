@@ -14,26 +14,26 @@ UNAUTHENTICATED_STORE_TOKEN = "pilotfish-coordinator"
 
 
 class CoordinatorStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where the coordinator keeps what must outlive it."""
+    """The coordinator's storage backend."""
 
     kind: Literal["memory", "group", "etcd"] = "memory"
-    """memory: in this process, for one replica that may forget. group: the replicated state of a group of agents, this process's own where
-    it has `consensus`. etcd: an etcd (3.4 or later) that is there already."""
+    """``memory``: not persistent, for a single replica. ``group``: a consensus group, this process's own if it has ``consensus``. ``etcd``:
+    an existing etcd 3.4 or later."""
     endpoints: tuple[str, ...] = ()
-    """group: the `api` addresses of agents that have the state (``host:port`` or ``unix:/path``); none is this process's own. etcd: URLs
-    such as ``http://10.0.0.1:2379``. The next one is asked where one does not answer."""
+    """For ``group``: the ``api`` addresses of replicas (``host:port`` or ``unix:/path``); empty means this process. For ``etcd``: URLs such
+    as ``http://10.0.0.1:2379``. On failure the next endpoint is tried."""
     prefix: str = "pilotfish/"
-    """Before every key. Two fleets with one storage need two."""
+    """Key prefix. Fleets that share a store need different prefixes."""
     timeout: Duration = 5.0
-    """A read or a commit that has no answer after so long is given up."""
+    """Timeout for reads and commits."""
     certificate: str = ""
-    """etcd: PEM file with our certificate, where it wants one."""
+    """PEM file with the client certificate, if etcd requires one."""
     key: str = ""
-    """PEM file."""
+    """PEM file with the private key."""
     authorities: str = ""
-    """PEM file: whose certificates we believe; the system's where empty."""
+    """PEM file with trusted CA certificates. Defaults to the system trust store."""
     user: str = ""
-    """etcd: a user's name, where it asks for one."""
+    """User name for etcd authentication."""
     token_file: str = ""
     """group: a file with the token for `endpoints` that have an `access` section."""
     password_file: str = ""
@@ -41,53 +41,51 @@ class CoordinatorStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class CoordinatorTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """TLS for the coordinator's API. The files are read again when they change."""
+    """TLS for the coordinator's API. The files are reloaded when they change."""
 
     certificate: str
-    """PEM file: our certificate and the chain behind it."""
+    """PEM file with the server certificate and its chain."""
     key: str
-    """PEM file."""
+    """PEM file with the private key."""
     authorities: str = ""
-    """PEM file: whose clients' certificates we believe. Absent: clients have tokens alone."""
+    """PEM file with the CAs trusted for client certificates. If unset, clients authenticate only by token."""
     trust_domain: str = ""
-    """Of clients' SPIFFE IDs."""
+    """Trust domain of the clients' SPIFFE IDs."""
     roles: dict[str, Literal["viewer", "operator", "admin", "agent"]] = {}
-    """Paths of SPIFFE IDs (or what they begin with) to the role that they have, such as ``/ns/mesh/sa/agent: agent``; the longest
-    counts."""
+    """Maps SPIFFE ID paths or path prefixes to roles, such as ``/ns/mesh/sa/agent: agent``. The longest match wins."""
 
 
 class CoordinatorToken(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who may call the API with which token. To change one, add the new one beside the old one, and take that away later."""
+    """An API token. To rotate it, add the new token first and remove the old one later."""
 
     name: str
-    """Whose it is: what the audit log says."""
+    """The token's owner, as recorded in the audit log."""
     role: Literal["viewer", "operator", "admin", "agent"] = "viewer"
     sha256: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
-    """Of the token, in hexadecimal, as `pilotfish coordinator --new-token` prints it."""
+    """Hexadecimal hash of the token, as printed by ``pilotfish coordinator --new-token``."""
     expires: str = ""
-    """A date (``2027-01-31``) from which on it is refused; never where empty."""
+    """Date (``2027-01-31``) from which the token is rejected. If empty, it never expires."""
 
 
 class CoordinatorAudit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The log of every change and decision."""
 
     keep: Positive = 20_000
-    """Records that stay in the store; older ones go to the archive."""
+    """Number of records kept in the store. Older records are archived."""
     archive: str = ""
-    """A folder, on each replica, to which the one that leads writes them. Where empty they are dropped, and only the hash of the last one
-    stays."""
+    """Directory on each replica where the leader archives records. If empty, old records are dropped and only the last one's hash is
+    kept."""
 
 
 class CoordinatorAgents(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Where agents report (`control` in their files)."""
+    """The listener that agents connect to (their ``control`` section)."""
 
     bind: Address = "127.0.0.1:7950"
-    """TCP, for agents."""
+    """TCP listen address for agents."""
     advertise: str = ""
-    """The address, `host` or `host:port`, that agents and other replicas are told; where empty, `bind`'s, or the one that others reach
-    this host at."""
+    """Address advertised to agents and other replicas: ``host`` or ``host:port``. Defaults to ``bind``, or this host's routable address."""
     heartbeat: Annotated[float, Meta(ge=0.1, le=15, extra={"unit": "duration"})] = 1.0
-    """How often an agent says that it is there. One that is silent for 2.5 of them is suspect, for 4 dead; its lease ends after 3.5."""
+    """Agent heartbeat interval. An agent is suspect after 2.5 missed intervals, loses its lease after 3.5, and is dead after 4."""
     security: StreamSecurity = StreamSecurity()
 
 
@@ -101,21 +99,21 @@ class CoordinatorModels(Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A replica of the coordinator, beside this agent, which has no egress listener where it has no services. Changing it needs a restart,
-    except for `tokens`."""
+    """Runs a coordinator replica in this process. Without services, the process has no egress listener. Changes require a restart, except
+    to ``tokens``."""
 
     listen: Address = "127.0.0.1:15040"
-    """Its API: for people, commands, the console."""
+    """Listen address of the API and console."""
     advertise: str = ""
-    """`host:port` at which the other replicas reach that API; where empty, `listen` as it is bound."""
+    """``host:port`` at which other replicas reach the API. Defaults to the bound ``listen`` address."""
     store: CoordinatorStore = CoordinatorStore()
     tls: CoordinatorTls | None = None
-    """Absent: plain HTTP."""
+    """If unset, the API uses plain HTTP."""
     tokens: tuple[CoordinatorToken, ...] = ()
     anonymous: Literal["", "viewer", "operator", "admin"] = ""
-    """The role of those who say nothing of themselves: none where empty. More than viewer is allowed on loopback alone."""
+    """Role of unauthenticated callers; empty denies access. Roles above viewer are allowed only on loopback."""
     hosts: tuple[str, ...] = ()
-    """Names that a request's Host may have on loopback, beside localhost and addresses."""
+    """Allowed Host names on loopback, in addition to localhost and IP addresses."""
     audit: CoordinatorAudit = CoordinatorAudit()
     agents: CoordinatorAgents = CoordinatorAgents()
     scaling: CoordinatorScaling = CoordinatorScaling()
@@ -123,4 +121,4 @@ class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     insights: CoordinatorInsights = CoordinatorInsights()
     recovery: RecoveryConfig = RecoveryConfig()
     agents_max: Positive = 20_000
-    """Agents that this coordinator knows; one more is refused."""
+    """Maximum number of agents. Further agents are rejected."""

@@ -29,10 +29,10 @@ from agent.runtime.redis.config import TiersConfig
 
 
 class AgentIdentity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Who this agent is. Changing it needs a restart."""
+    """The agent's identity. Changes require a restart."""
 
     id: str = ""
-    """Unique in the mesh; the host name where empty."""
+    """Unique ID within the mesh. Defaults to the host name."""
     region: str = "local"
     zone: str = ""
 
@@ -51,20 +51,19 @@ class PluginConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     name: str
     """Entry point in the group ``pilotfish.plugins``, or a name for the plugin at `path`."""
     path: str = ""
-    """Where to load it from: a Python file or a package's directory, if need be with ``:Class`` behind it; a relative path starts
-    at the configuration's directory."""
+    """Python file or package directory, optionally followed by ``:Class``. Relative to the configuration file's directory."""
     config: dict[str, Any] = {}
     """Checked against the plugin's own typed configuration."""
     required: bool = False
-    """A fault of a required plugin fails the request; one of any other is counted and passed over."""
+    """If true, a plugin fault fails the request. Otherwise the fault is counted and the request continues."""
     budget: Duration = 0.005
-    """A hook that takes longer counts as a fault."""
+    """Time limit per hook call. Exceeding it counts as a fault."""
     faults_max: Positive = 10
-    """Faults after which the plugin is switched off; a hundred calls without one make up for one."""
+    """Number of faults that disables the plugin. Every 100 calls without a fault cancel one."""
 
 
 class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Everything an agent is told."""
+    """The top level of the configuration file."""
 
     agent: AgentIdentity = AgentIdentity()
     listen: Listen = Listen()
@@ -72,7 +71,7 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     application: Service | None = None
     """The local application behind `listen.ingress`."""
     announce: tuple[Announcement, ...] = ()
-    """What this agent tells the members of its cluster to send here."""
+    """Local services to announce to the cluster."""
     identity: IdentityConfig | None = None
     """Absent: no mTLS between sidecars."""
     egress: Egress = Egress()
@@ -85,18 +84,18 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     why: WhyConfig = WhyConfig()
     log: Log = Log()
     tracing: TracingConfig | None = None
-    """Absent: requests have no spans, and nothing of it is loaded."""
+    """Distributed tracing. Disabled if unset."""
     plugins: tuple[PluginConfig, ...] = ()
     cluster: ClusterConfig | None = None
-    """Absent: this agent knows no others, and nothing listens for them."""
+    """Membership and gossip. If unset, the agent runs standalone."""
     access: AccessConfig | None = None
     """Absent: the admin and application APIs require no credentials."""
     api: ApiConfig = ApiConfig()
-    """For the applications beside this agent; it listens where `consensus` or `objects` is configured."""
+    """The API for local applications. It listens only if a feature that uses it, such as ``consensus`` or ``objects``, is configured."""
     consensus: ConsensusConfig | None = None
-    """Absent: this agent takes no part in agreeing with others, and asks none."""
+    """Replicated state, locks and elections. Disabled if unset."""
     objects: ObjectsConfig | None = None
-    """Absent: there is no cache of the application's own objects."""
+    """The application object cache. Disabled if unset."""
     documents: DocumentsConfig | None = None
     """Geo-replicated documents and personas. Absent: disabled."""
     network: NetworkConfig | None = None
@@ -106,12 +105,12 @@ class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     database: DatabaseConfig | None = None
     """Absent: the PostgreSQL shard router is not loaded."""
     injector: InjectorConfig | None = None
-    """For `pilotfish injector` alone: what it puts into pods."""
+    """Sidecar injection settings, used only by ``pilotfish injector``."""
     tiers: TiersConfig = TiersConfig()
-    """Redis as a second and a third cache behind this agent's memory. Absent: nothing of it is loaded."""
+    """Redis as L2 and L3 caches. Disabled if unset."""
     coordinator: CoordinatorConfig | None = None
-    """Absent: this agent is no coordinator. `pilotfish coordinator` needs it."""
+    """Runs a coordinator replica. Required by ``pilotfish coordinator``."""
     insights: InsightsConfig | None = None
     """If absent, the agent does not predict failures or give advice."""
     control: ControlConfig | None = None
-    """Absent: this agent reports to no coordinator, and hears none."""
+    """Connection to a coordinator. Disabled if unset."""

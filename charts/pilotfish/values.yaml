@@ -130,7 +130,7 @@ coordinator:
     secretName: ""
   # Permissions and APIs for scaling workloads.
   scaling:
-    # Where it may read and set the replicas of Deployments and StatefulSets.
+    # Namespaces in which the coordinator may read and scale Deployments and StatefulSets.
     namespaces: []
     # Recommendations for HorizontalPodAutoscalers, served as `external.metrics.k8s.io`. A cluster can have only one
     # provider of this API.

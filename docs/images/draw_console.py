@@ -21,7 +21,7 @@ from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 
 PLACES = [("eu-1", "a"), ("eu-1", "a"), ("eu-1", "b"), ("us-2", "a"), ("us-2", "b")]
-STEPS = {"window": "1s", "step_for": "4s", "requests_min": 20, "steps": ["5%", "25%", "50%", "100%"]}
+STEPS = {"window": "1s", "step_for": "20s", "requests_min": 20, "steps": ["5%", "25%", "50%", "100%"]}
 
 
 def configuration(number: int, head: AgentProcess, old: Upstream, new: Upstream) -> dict[str, Any]:
@@ -51,7 +51,7 @@ def traffic(agent: AgentProcess, number: int, ended: threading.Event) -> None:
     """A working set that grows with the agent's number."""
     with RawClient(agent.egress) as client:
         sent = 0
-        while not ended.wait(0.01):
+        while not ended.wait(0.05):
             sent += 1
             client.get(f"/personas/{sent * 7 % (40 + 30 * number)}", "personas")
             if sent % 3 == 0:
@@ -71,13 +71,15 @@ def main(target: str) -> int:
             threading.Thread(target=traffic, args=(agent, number, ended), daemon=True).start()
         wait_until(lambda: ask(head, "PUT", "/v1/shards/sessions/policy", {"mode": "slices"})[0] == 200, "the policy of the shards")
         wait_until(lambda: ask(head, "PUT", "/v1/rollouts/personas", {"to": "personas-2", **STEPS})[0] == 200, "the rollout to begin")
-        scaled = {"metrics": [{"metric": "requests", "value": 20}], "min_replicas": 2, "max_replicas": 20}
+        scaled = {"metrics": [{"metric": "requests", "value": 5}], "min_replicas": 2, "max_replicas": 20}
         assert ask(head, "PUT", "/v1/scaling/personas", scaled)[0] == 200
         browser.call("Emulation.setDeviceMetricsOverride", width=1360, height=900, deviceScaleFactor=1, mobile=False)
         browser.open(f"http://{head.addresses['coordinator'][0]}/")
         browser.shows("#agents", "web-1", "web-5")
         drawn = "document.querySelector('.spark polyline')?.getAttribute('points').split(' ').length ?? 0"
-        wait_until(lambda: browser.evaluate(drawn) >= 8 and "50 %" in browser.text("#rollouts"), "some steps", 90.0)
+        wait_until(
+            lambda: browser.evaluate(drawn) >= 8 and browser.evaluate("!!document.querySelector('.steps .past')"), "some steps", 90.0
+        )
         Path(target).write_bytes(browser.screenshot(dark="dark" in target))
         assert browser.problems == []
     return 0

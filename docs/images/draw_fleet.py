@@ -20,7 +20,7 @@ UP = ["up", "--fleet", "--for", "300s"]
 
 
 def main(target: str) -> int:
-    """Do what the screen says, and look at the console until half of the requests go to the new version."""
+    """Start the suggested rollout and capture the console after its first step."""
     fleet = subprocess.Popen([sys.executable, "-m", "agent", *UP], stdout=subprocess.PIPE, text=True)
     assert fleet.stdout is not None
     try:
@@ -37,7 +37,7 @@ def main(target: str) -> int:
         with Browser() as browser:
             browser.call("Emulation.setDeviceMetricsOverride", width=1360, height=900, deviceScaleFactor=1, mobile=False)
             browser.open(console.group(1))
-            wait_until(lambda: "50 %" in browser.text("#rollouts"), "half of the requests", 200.0)
+            wait_until(lambda: browser.evaluate("!!document.querySelector('.steps .past')"), "the second step", 200.0)
             Path(target).write_bytes(browser.screenshot())
             assert browser.problems == []
     finally:

@@ -1,6 +1,6 @@
-"""Lets in who shows an API key or a JSON Web Token, says to the upstream who it is, and keeps callers' stored responses apart.
+"""Authenticates callers by API key or JWT, passes their identity upstream, and keeps their cached responses separate.
 
-Hooks run before the cache is asked, so that a stored response is as well protected as the upstream.
+The hooks run before the cache lookup, so cached responses are protected too.
 """
 
 import hashlib

@@ -1,6 +1,6 @@
-"""Refuses requests whose body is too large, by route: at once where Content-Length says so, else as soon as it has come.
+"""Rejects oversized request bodies per route, from Content-Length or as soon as the streamed body exceeds the limit.
 
-The agent's own bound (`http.body_bytes_max`) holds for all requests; this one is for those that should stay far below it.
+`http.body_bytes_max` applies to all requests. Use this plugin for routes that need a lower limit.
 """
 
 from msgspec import Struct

@@ -1,7 +1,7 @@
-"""Sends some requests to another service: by a header, by a cookie, or a sticky share of callers.
+"""Routes requests to a canary service by header, by cookie, or for a sticky fraction of callers.
 
-Routes can split requests by weight too (`services.*.routes[].split`); here the same caller always gets the same side, and who
-wants to can ask for one.
+Routes can also split traffic by weight (`services.*.routes[].split`). This plugin keeps each caller on one version and lets
+callers opt in or out.
 """
 
 import zlib

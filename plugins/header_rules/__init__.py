@@ -1,7 +1,7 @@
-"""Sets and removes header fields of requests and responses by rule, with values made of the request.
+"""Sets and removes request and response headers by rule, with values templated from the request.
 
-Routes have fixed header rules of their own (`services.*.routes[].request_headers`); this plugin is for rules that reach across
-services, that depend on other fields, or whose values are put together for each request.
+Routes have static header rules (`services.*.routes[].request_headers`). Use this plugin for rules that span services, depend on
+other headers or need per-request values.
 """
 
 import re

@@ -1,7 +1,7 @@
-"""Copies a share of the requests to another service, whose answers nobody sees.
+"""Mirrors a fraction of requests to another service and discards its responses.
 
-The copy is sent behind the request and never waited for; what cannot be sent at once is dropped and counted. The first plugin
-in the list sees requests as they came, so put this one behind those whose changes the copy should have.
+Copies are sent in the background. A copy that cannot be sent immediately is dropped and counted. Plugins run in order, so list
+this one after those whose changes the copy should include.
 """
 
 import zlib

@@ -66,8 +66,8 @@ class ConsensusConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     from measurements. The leader's setting applies (a quorum's, in a Byzantine epoch). A mode pinned with ``pilotfish consensus mode``
     takes precedence."""
     model: str = ""
-    """A trained model file (docs/concepts/consensus-modes.md), which chooses the election timeout and, where `mode` is ``auto``, between
-    ordered and fast. What it chooses goes through the log. Empty: none does. The leader's counts."""
+    """Trained model file (docs/concepts/consensus-modes.md) that chooses the election timeout and, in ``auto`` mode, between ordered and
+    fast. Its choices are replicated through the log. The leader's setting applies. Disabled if empty."""
     history_size: Size = 16 * 1024 * 1024
     """Bytes of events kept for watches to resume from. When they first exceed it, the leader lowers the group's `history_bytes` limit to
     this, unless an operator has changed that limit. The default shrinks in a small container."""

@@ -19,9 +19,8 @@ class HierarchyTiming(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 
 class HierarchyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Regional groups and one global group (docs/concepts/hierarchy.md). The agents of a region (`agent.region`) are a group of their
-    own, which is called after it: `<group>-<region>`; local commands are its. Each region is one member of the global group, for which
-    whoever leads the region acts."""
+    """Regional groups and one global group (docs/concepts/hierarchy.md). Each region (``agent.region``) forms a group named
+    ``<group>-<region>``, which handles local commands. Its leader represents the region in the global group."""
 
     regions: tuple[str, ...] = ()
     """Regions that bootstrap the global group once all are visible and each has its own group. Use the same list in each. A region not in

@@ -8,81 +8,80 @@ from agent.core.units import Count, Duration, Positive, Share, Size
 
 
 class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Bounds on what one client or upstream can make the agent hold."""
+    """Limits on the resources that a client or upstream can consume."""
 
     connections_max: Positive = 20_000
-    """Client connections a listener keeps open. For one more, those are closed that have said nothing for longest; where none has been
-    silent for a second, it is answered 503 and closed. Half of the process's open files (`ulimit -n`) is a bound too, for all listeners."""
+    """Maximum client connections per listener. At the limit, the longest-idle connections are closed; if none has been idle for a second,
+    the new one gets 503. All listeners together are also limited to half of ``ulimit -n``."""
     streams_max: Positive = 4096
     """Concurrent streams on one HTTP/2 client connection. Clients queue further requests or open another connection."""
     head_bytes_max: Size = 32_768
-    """Bytes of a message head, from its first line to the empty one; a longer one is answered 431."""
+    """Maximum size of the start line and headers. Larger requests get 431."""
     heads_bytes_max: Size = 33_554_432
-    """Bytes of all request heads together that have begun and not ended, and of requests sent ahead of their turn. Beyond it, who holds
-    most is answered 408, or cut off."""
+    """Maximum total size of incomplete request headers and pipelined requests. Above it, the connection that buffers most gets 408 or is
+    closed."""
     responses_bytes_max: Size = 33_554_432
     """Bytes of uncached responses buffered for all slow HTTP/1 clients together. Beyond it, upstreams are read 16 KiB at a time; no client
     is disconnected. The default shrinks in a small container."""
     header_count_max: Positive = 128
-    """Field lines in a head; more are answered 431."""
+    """Maximum number of headers. Requests with more get 431."""
     target_bytes_max: Size = 16_384
-    """Bytes of a request target; a longer one is answered 414."""
+    """Maximum size of the request target. Longer targets get 414."""
     body_bytes_max: Size = 0
-    """Bytes of a request body; a longer one is answered 413. 0 means no bound (bodies stream and are not held)."""
+    """Maximum request body size. Larger bodies get 413. 0 means unlimited (bodies are streamed)."""
     buffer_bytes_max: Size = 65_536
-    """Bytes the agent holds a direction and connection before it stops reading from the faster side."""
+    """Bytes buffered per connection and direction before the agent applies backpressure."""
 
 
 class ClientTimeouts(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """How long the agent waits for a client. 0 is no limit."""
 
     head: Duration = 10.0
-    """From the first byte of a request to the end of its head (408)."""
+    """Time from a request's first byte to the end of its headers (408)."""
     body_idle: Duration = 0.0
-    """Between two reads of a request body (408), and between two writes that a client accepts (closed)."""
+    """Maximum pause while a client sends a request body (408) or reads a response (the connection is closed)."""
     keep_alive: Duration = 75.0
-    """An idle connection between two requests; it is then closed without a message."""
+    """Idle time between requests before the connection is closed."""
     http2_idle: Duration = 3600.0
     """An HTTP/2 connection without streams; it is then closed with GOAWAY."""
     tunnel_idle: Duration = 0.0
-    """A tunnel (CONNECT, Upgrade) over which nothing moved."""
+    """Idle timeout for CONNECT and Upgrade tunnels."""
 
 
 class HeaderPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What the agent adds to messages that pass through it (RFC 9110 section 7.6, RFC 7239)."""
+    """Headers that the agent adds to proxied messages (RFC 9110 section 7.6, RFC 7239)."""
 
     via: str = "pilotfish"
-    """Pseudonym in ``Via``; also what a loop is recognised by when it equals the agent's id."""
+    """Pseudonym in ``Via``. Also used for loop detection when it equals the agent's ID."""
     forwarded: Literal["x-forwarded", "forwarded", "both", "off"] = "x-forwarded"
     """Which of ``X-Forwarded-For/-Proto/-Host`` and RFC 7239 ``Forwarded`` an upstream gets."""
     trust_forwarded: bool = True
-    """Whether a client's own forwarding fields are kept and appended to (a sidecar's client is its application), or
-    dropped and written anew."""
+    """Keep and append to the client's forwarding headers. If false, they are replaced. A sidecar's client is its own application."""
     request_id: bool = True
-    """Whether a request without ``X-Request-Id`` gets one on its way to the upstream."""
+    """Add ``X-Request-Id`` to upstream requests that lack it."""
     trace_sample: Share = 0.0
-    """Share of requests without ``traceparent`` that get a new, sampled one (W3C Trace Context). A good one is always passed on, with
-    its ``tracestate``; a malformed one counts as none and goes no further, nor does a ``tracestate`` without a good one."""
+    """Fraction of requests without ``traceparent`` that get a new, sampled one (W3C Trace Context). A valid ``traceparent`` is always
+    forwarded with its ``tracestate``. Otherwise both are dropped."""
     server: Literal["pass", "off"] = "pass"
-    """Whether an upstream's ``Server`` field reaches the client."""
+    """Forward the upstream's ``Server`` header to the client."""
 
 
 class Drain(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """How an agent leaves."""
+    """Graceful shutdown."""
 
     delay: Duration = 0.0
-    """Between ``/readyz`` turning 503 and the listeners closing, for load balancers to notice."""
+    """Delay between ``/readyz`` returning 503 and the listeners closing, so that load balancers can react."""
     timeout: Duration = 30.0
-    """How long requests in flight may go on after the listeners closed."""
+    """How long in-flight requests may continue after the listeners close."""
     idle: Duration = 1.0
-    """How long a connection without a request may still bring one after the listeners closed: a client that sends just when its
-    connection is closed cannot know whether its request was taken."""
+    """How long idle connections still accept a request after the listeners close. This avoids closing a connection just as the client sends
+    on it."""
 
 
 class WhyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The explanation of single requests."""
+    """Per-request diagnostics."""
 
     header: bool = False
-    """Whether a request header ``X-Pilotfish-Why: 1`` is answered with the chain of decisions in place of the response."""
+    """Let ``X-Pilotfish-Why: 1`` return the agent's decisions instead of the response."""
     recent: Count = 1024
     """How many of the latest requests ``GET /why?id=`` can explain. 0 keeps none."""

@@ -135,8 +135,7 @@ class ServiceLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     connections_max: Positive = 1_048_576
     """Maximum connections per endpoint. Each HTTP/1 request holds one for as long as its stream or WebSocket lasts."""
     idle_max: Count = 4096
-    """Idle connections kept to one endpoint: a burst of answers frees many at once that the next requests want
-    again. `idle_timeout` closes the surplus."""
+    """Maximum idle connections per endpoint, kept for reuse after a burst. ``idle_timeout`` closes the surplus."""
     idle_timeout: Duration = 30.0
     """How long an idle connection is kept."""
     connection_age_max: Duration = 30.0

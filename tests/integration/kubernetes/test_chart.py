@@ -266,7 +266,7 @@ def test_a_key_without_a_value_is_as_none(section: str, key: str) -> None:
         ({"injector": {"defaults": {"mode": "proxies"}}}, "transparent"),
         ({"injector": {"agentConfig": {"egres": {}}}}, "egres"),
         ({"injector": {"defaults": {"secret": "mine"}}, "coordinator": {"enabled": True}}, "pilotfish.io/secret"),
-        ({"certificates": {"existingSecret": "mine"}}, "written over yours"),
+        ({"certificates": {"existingSecret": "mine"}}, "overwrite your certificate"),
         ({"certificates": {"schedule": "weekly"}}, "schedule"),
         ({"coordinator": {"enabled": True}, "fleet": {"keyring": ["c2hvcnQ="]}}, "keyring"),
         ({"coordinator": {"enabled": True}, "fleet": {"keyring": [KEY], "existingSecret": "mine"}}, "expected one of them"),
