@@ -75,6 +75,9 @@ def _save(args: argparse.Namespace) -> int:
     if args.keep is not None and (args.keep < 1 or not path.is_dir()):
         print("pilotfish backup save: --keep needs an existing directory and a count of at least 1", file=sys.stderr)
         return 2
+    if not args.coordinator and (args.token_file or args.certificate or args.authorities):
+        print("pilotfish backup save: token and TLS options need --coordinator; --admin uses $PILOTFISH_ACCESS_TOKEN", file=sys.stderr)
+        return 2
     if path.is_dir():
         path /= f"pilotfish-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}Z.backup"
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):

@@ -19,7 +19,7 @@ class BackupPart(Part):
     api: BackupApi | None = None
 
     def routes(self) -> Iterable[Route]:
-        return [Route("GET", "/v1/backup", "admin", self._download, download_operation(), anywhere=True)]
+        return [Route("GET", "/v1/backup", "admin", self._download, download_operation("ApiError"), anywhere=True)]
 
     async def _download(self, request: web.Request) -> web.StreamResponse:
         if self.api is None:
