@@ -46,7 +46,7 @@ class Answer:
         try:
             return json.loads(self.body) if self.body else {}
         except ValueError as error:
-            raise SidecarError(f"the agent's answer is not JSON: {error}", "bad_answer", self.status) from error
+            raise SidecarError(f"the agent's response is not JSON: {error}", "bad_answer", self.status) from error
 
     @property
     def revision(self) -> int:
@@ -79,7 +79,7 @@ class Transport:
     def _session(self, waits: bool = False) -> aiohttp.ClientSession:
         """Watches and queued requests (`waits`) use a separate, unlimited pool so that they cannot block lease renewals."""
         if self._closed:
-            raise SidecarError("this Sidecar is closed: make another", "closed")
+            raise SidecarError("this Sidecar is closed: create a new one", "closed")
         if waits not in self._http:
             connector: aiohttp.BaseConnector
             limit = 0 if waits else CONNECTIONS_MAX
@@ -160,7 +160,7 @@ class Transport:
                 last = AgentUnreachable(f"no agent answers at {self.address} ({self.address.source}): {error}", "unreachable")
             except _SENT as error:
                 unknown = True
-                last = OutcomeUnknown(f"no answer of the agent at {self.address}: {type(error).__name__} {error}".rstrip(), "no_answer")
+                last = OutcomeUnknown(f"no response from the agent at {self.address}: {type(error).__name__} {error}".rstrip(), "no_answer")
             else:
                 if answer.status < 400 or answer.status in call.expect:
                     return answer

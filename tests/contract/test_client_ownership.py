@@ -150,7 +150,7 @@ def test_what_is_closed_holds_nothing_any_more_and_says_so(state: StateThread) -
         await sidecar.close()
         with pytest.raises(LockLost):
             held.check()
-        with pytest.raises(SidecarError, match="closed: make another"):
+        with pytest.raises(SidecarError, match="closed: create a new one"):
             await sidecar.kv.get("a")
         await sidecar.close()
         async with client(state) as other:

@@ -47,7 +47,7 @@ async def regroup(shared: GlobalState, what: str) -> None:
     """`recover`: begin anew with this region alone; `join`: be ready to be let in elsewhere. Raises OrderError."""
     host, part, consensus = shared.consensus.host(), shared.part, shared.consensus
     if host is None or part is None or not host.leads:
-        raise RegionCommandError(f"run the command on the agent that leads this region: {consensus.leader_name() or 'nobody does now'}")
+        raise RegionCommandError(f"run the command on the agent that leads this region: {consensus.leader_name() or 'no current leader'}")
     if not part.me or part.home != consensus.life.group_id:
         raise RegionCommandError("this region is not in a global group: there is nothing to recover")
     if shared.without_s() <= shared.config.timing.election:

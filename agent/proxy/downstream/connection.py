@@ -73,7 +73,7 @@ class ClientConnection(Downstream):
         too_many = max(counters.open - self.path.http.connections_max, len(self.path.connections) + 1 - self.path.crowd.clients_max)
         if too_many > 0 and not self.path.crowd.make_room(self.path.connections, too_many, self.path.clock()):
             counters.refused += 1
-            self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has its {self.path.http.connections_max} connections")
+            self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has reached its limit of {self.path.http.connections_max} connections")
             return
         if self.gate.kind == 2 and self.original_destination is None:
             self.original_destination = original_destination(transport.get_extra_info("socket"))
@@ -165,7 +165,7 @@ class ClientConnection(Downstream):
                     self._incomplete(data)
                     break
                 if end > http.head_bytes_max:
-                    self._refuse(431, flags.DOWNSTREAM_PROTOCOL_ERROR, f"head of {end} octets; at most {http.head_bytes_max}")
+                    self._refuse(431, flags.DOWNSTREAM_PROTOCOL_ERROR, f"head of {end} bytes; at most {http.head_bytes_max}")
                     break
                 try:
                     head = path.parse_head(data[:end] if end < len(data) else data)
@@ -206,7 +206,7 @@ class ClientConnection(Downstream):
         http = self.path.http
         if len(data) > http.head_bytes_max:
             status, what = (414, "request line") if b"\n" not in data and data.count(b" ") < 2 else (431, "head")
-            self._refuse(status, flags.DOWNSTREAM_PROTOCOL_ERROR, f"{what} of more than {http.head_bytes_max} octets")
+            self._refuse(status, flags.DOWNSTREAM_PROTOCOL_ERROR, f"{what} of more than {http.head_bytes_max} bytes")
             return
         complaint = complaint_of_beginning(data)
         if complaint:
@@ -413,14 +413,14 @@ class ClientConnection(Downstream):
         timeouts = self.path.client_timeouts
         exchange = self.exchange
         if self.state == HEAD:
-            self._refuse(408, flags.DOWNSTREAM_TIMEOUT, f"no whole request head within {timeouts.head:g} s")
+            self._refuse(408, flags.DOWNSTREAM_TIMEOUT, f"no complete request head within {timeouts.head:g} s")
         elif self.state == BUSY and exchange is not None:
             if self.writing_paused:
                 exchange.flag = flags.DOWNSTREAM_TIMEOUT
                 self.transport.abort()
             elif not self.body_complete:
                 exchange.cancel_upstream()
-                exchange.fail(Failure(408, flags.DOWNSTREAM_TIMEOUT, f"nothing of the request body for {timeouts.body_idle:g} s"))
+                exchange.fail(Failure(408, flags.DOWNSTREAM_TIMEOUT, f"no request body data for {timeouts.body_idle:g} s"))
             elif self.eof:
                 half_close.look(self, self.timer, exchange, now)
         elif self.reads_on():
