@@ -38,6 +38,7 @@ GROUPS = {
         "documents": "get personas zoe",
         "database": "status --config pilotfish.yaml",
         "redis": "check --nodes 127.0.0.1:6379",
+        "backup": "save state.backup",
         "wal": "verify /var/lib/pilotfish/main/wal",
     },
     "Deploy on Kubernetes": {

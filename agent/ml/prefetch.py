@@ -1,9 +1,9 @@
-"""Train the ranker of guesses, and say what it is worth: ``python -m agent.ml.prefetch``.
+"""Train the prefetch ranker and evaluate it: ``python -m agent.ml.prefetch``.
 
-Without arguments, simulated visitors of sites that are linked in different ways (`agent.sim.browsing`) give the rows; the ranker is
-judged on sites that it has not seen, beside the chain alone and beside no fetching ahead. ``--rows FILE`` trains on the rows that an
-agent has gathered (``GET /prefetch/samples``) instead, and judges on a part of them that was kept back. ``--out FILE`` writes the model.
-``--watch URL…`` does so again and again with the rows of running agents, and hands them each ranker that is better (`training`).
+By default it trains on simulated visits to sites with different link structures (`agent.sim.browsing`), and is compared on
+held-out sites with the Markov chain alone and with no prefetching. ``--rows FILE`` trains on an agent's
+samples (``GET /prefetch/samples``) instead, and evaluates on a held-out part. ``--out FILE`` writes the model.
+``--watch URL…`` retrains periodically on samples from running agents and sends them each improved model (`training`).
 """
 
 import argparse

@@ -1,9 +1,9 @@
-"""Learn from simulated groups which mode and election timeout suit them, and compare with the rules: ``python -m agent.ml.tune``.
+"""Train a model that selects the consensus mode and election timeout: ``python -m agent.ml.tune``.
 
-A scenario is a group under load on a network (round trip, its spread, loss) with crashes of members and commands of which some touch the
-same key. Under each choice it is run, and the mean time that its commands took is what the model learns from what an agent can measure
-(`core.modes.adviser`). Judged on scenarios that it has not seen, by the choice that it makes, against the rules, the default, and the best
-that was tried. ``--out FILE`` writes the model for `consensus.model`, where it beats the rules.
+Each scenario simulates a group under load, with network latency, jitter, loss, crashes and conflicting commands, once per candidate
+setting. The model predicts mean command latency from the metrics available to an agent (`core.modes.adviser`).
+Its choices on held-out scenarios are compared with the rules, the default and the best
+candidate. ``--out FILE`` writes the model for `consensus.model` if it beats the rules.
 """
 
 import argparse

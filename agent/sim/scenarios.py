@@ -64,7 +64,7 @@ def _cycle(swarm: Swarm, host: Host, random: Random, run_s: tuple[float, float],
 
 
 def pause(swarm: Swarm, _recorder: Recorder, random: Random, _end: float) -> None:
-    """a quarter of the members stop for about 5 s again and again, and run a moment between"""
+    """a quarter of the members repeatedly pause for about 5 s, running briefly in between"""
     for host in _unwell(swarm, random):
         own = Random(random.random())
         swarm.engine.at(SETTLE_S + 5 * own.random(), _cycle, swarm, host, own, (0.002, 2.0), (4.0, 6.0))
@@ -78,17 +78,17 @@ def slow(swarm: Swarm, _recorder: Recorder, random: Random, _end: float) -> None
 
 
 def loss(swarm: Swarm, recorder: Recorder, random: Random, end: float) -> None:
-    """5 % of the packets are lost, some come twice or late; members crash too"""
+    """5 % of the packets are lost, some are duplicated or delayed; members crash too"""
     crash(swarm, recorder, random, end)
 
 
 def partition(swarm: Swarm, recorder: Recorder, random: Random, end: float) -> None:
-    """every minute the network falls into halves for 20 s"""
+    """every minute the network splits in half for 20 s"""
     _partitions(swarm, recorder, random, end, 0.5, False)
 
 
 def asymmetric(swarm: Swarm, recorder: Recorder, random: Random, end: float) -> None:
-    """every minute a tenth of the members is heard but does not hear, for 20 s"""
+    """every minute a tenth of the members can send but not receive, for 20 s"""
     _partitions(swarm, recorder, random, end, 0.9, True)
 
 

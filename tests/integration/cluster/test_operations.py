@@ -27,7 +27,7 @@ def test_a_member_that_was_killed_and_does_not_come_back_is_removed() -> None:
         mesh.wait_for(["a", "b", "c"], **ALIVE)
         a = mesh.agents["a"]
         refused = cluster(a, "remove", "c")
-        assert refused.returncode == 1 and "c is there" in refused.stderr
+        assert refused.returncode == 1 and "c is alive" in refused.stderr
         assert cluster(a, "remove", "nobody").returncode == 1
         killed = mesh.agents["c"].process
         assert killed is not None
