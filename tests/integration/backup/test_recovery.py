@@ -18,6 +18,8 @@ from tests.harness.coordinator import etcd
 from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators, ask
 from tests.harness.wait import wait_until
 
+TOKENS = [{"name": role, "role": role, "sha256": hashlib.sha256(role.encode()).hexdigest()} for role in ("admin", "operator")]
+
 
 class DocumentGroup(Group):
     def start_with(self, name, own):
@@ -32,6 +34,11 @@ def backup(*arguments, code=0, **environ):
 
 def save(agent, file, *options, code=0):
     return backup("save", file, "--admin", agent.addresses["admin"], *options, code=code)
+
+
+def save_with_retries(agent, file):
+    """An election can fail a single attempt."""
+    eventually(lambda: pilotfish("backup", "save", str(file), "--admin", agent.addresses["admin"]).returncode == 0)
 
 
 def restore(agent, file, *options, code=0):
@@ -64,6 +71,14 @@ def lose_everything(group):
     for name in group.running:
         group.agents[name].kill()
         group.wipe(name)
+
+
+def add_region(realm, name):
+    def added():
+        pilotfish("consensus", "regions", "add", realm.home[name], "--admin", realm.agents["a"].addresses["admin"])
+        return realm.globally(name)["ready"]
+
+    eventually(added)
 
 
 def files(folder):
@@ -161,11 +176,19 @@ def test_a_failed_save_keeps_the_previous_file(tmp_path, tmp_path_factory):
     assert files(tmp_path) == {file: b"previous"}
 
 
+def test_only_administrators_can_save(tmp_path):
+    config = {"documents": {"data": str(tmp_path / "data")}, "api": {"listen": "127.0.0.1:0"}, "access": {"tokens": TOKENS}}
+    with AgentProcess(config) as agent:
+        command = ("save", tmp_path / "backup", "--admin", agent.addresses["admin"])
+        assert ": 401" in backup(*command, code=1)
+        assert ": 403" in backup(*command, code=1, PILOTFISH_ACCESS_TOKEN="operator")
+        assert "saved" in backup(*command, PILOTFISH_ACCESS_TOKEN="admin")
+
+
 @pytest.mark.slow
 def test_total_loss_of_three_coordinators(tmp_path):
     file = tmp_path / "backup"
-    tokens = [{"name": role, "role": role, "sha256": hashlib.sha256(role.encode()).hexdigest()} for role in ("admin", "operator")]
-    with Coordinators("a", "b", "c", section={"tokens": tokens}) as group:
+    with Coordinators("a", "b", "c", section={"tokens": TOKENS}) as group:
         set_policy(group.agents[group.chief()])
         address = group.agents["b"].addresses["coordinator"][0]
         assert "admin" in backup("save", file, "--coordinator", address, code=1, PILOTFISH_TOKEN="operator")
@@ -217,7 +240,7 @@ def test_total_loss_of_all_regions(tmp_path):
         lock(realm, "b", "held?scope=global")
         for name in "ab":
             put(realm, name, "key", name.encode())
-            save(realm.agents[name], tmp_path / name)
+            save_with_retries(realm.agents[name], tmp_path / name)
         revision, token = put(realm, "b", "key?scope=global", b"lost"), lock(realm, "b", "later?scope=global")
         lose_everything(realm)
         assert "'main-us'" in restore(realm.agents["a"], tmp_path / "b", code=1)
@@ -226,7 +249,7 @@ def test_total_loss_of_all_regions(tmp_path):
         for name in "ab":
             realm.start(name)
         eventually(lambda: regions("b", "join", "--yes"))
-        eventually(lambda: regions("a", "add", "us"))
+        add_region(realm, "b")
         for name in "ab":
             assert eventually(lambda name=name: GlobalClient(realm, name).get("key")) == "saved"
             assert eventually(lambda name=name: Client(realm, name).get("key")) == name
@@ -237,3 +260,19 @@ def test_total_loss_of_all_regions(tmp_path):
         realm.agents["b"].kill()  # it could have issued tokens that the survivor never saw
         eventually(lambda: regions("a", "recover", "--yes"))
         assert lock(realm, "a", "last?scope=global") > restored_token + 1000
+
+
+@pytest.mark.slow
+def test_a_restored_region_rejoins_the_surviving_global_group(tmp_path):
+    with Realm({"eu": ("a",), "us": ("b",), "ap": ("c",)}) as realm:
+        put(realm, "c", "key?scope=global", b"old")
+        put(realm, "c", "key", b"saved")
+        save_with_retries(realm.agents["c"], tmp_path / "backup")
+        realm.agents["c"].kill()
+        realm.wipe("c")
+        put(realm, "a", "key?scope=global", b"new")
+        restore(realm.agents["c"], tmp_path / "backup")
+        realm.start("c")
+        add_region(realm, "c")
+        assert eventually(lambda: GlobalClient(realm, "c").get("key")) == "new"
+        assert eventually(lambda: Client(realm, "c").get("key")) == "saved"
