@@ -122,7 +122,6 @@ COMPONENTS: Final[dict[str, Schema]] = {
     ),
     "Status": fields(
         id=TEXT,
-        exposures_=array(TEXT),
         uptime_s=NUMBER,
         draining=FLAG,
         in_flight=COUNT,
@@ -210,7 +209,7 @@ def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
             if duplicates := merged.keys() & added.keys():
                 raise ValueError(f"{module.__name__}.{name} redefines {sorted(duplicates)}")
             merged.update(added)
-    components["Status"] = fields(**status)
+    components["Status"] = fields(**status, exposures_=array(TEXT))
     return {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish agent admin API", "version": "1"},
