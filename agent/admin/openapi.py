@@ -163,17 +163,17 @@ COMPONENTS: Final[dict[str, Schema]] = {
 
 _LISTING: Final = {
     "list": "any value: list stored responses",
-    "service": "only of this service",
-    "host": "only of this host",
-    "prefix": "only targets that begin with this",
-    "limit": "at most so many, 100 unless given",
+    "service": "filter by service",
+    "host": "filter by host",
+    "prefix": "filter by target prefix",
+    "limit": "maximum number of entries (default: 100)",
 }
-_WHY: Final = {"id": "X-Request-Id of the request", "target": "its target; the latest one"}
+_WHY: Final = {"id": "X-Request-Id of the request", "target": "request target; selects the latest match"}
 
 _PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/healthz": {"get": operation("The process is alive", {200: "Alive"})},
-    "/readyz": {"get": operation("The agent and its application take requests", {200: "Readiness", 503: "Readiness"})},
-    "/readyz/outbound": {"get": operation("The agent alone takes requests", {200: "Readiness", 503: "Readiness"})},
+    "/readyz": {"get": operation("Readiness of the agent and its application", {200: "Readiness", 503: "Readiness"})},
+    "/readyz/outbound": {"get": operation("Readiness of the agent only", {200: "Readiness", 503: "Readiness"})},
     "/metrics": {"get": operation("Metrics for Prometheus or OpenMetrics", {200: "text/plain,application/openmetrics-text"})},
     "/config": {"get": operation("The running configuration, secrets hidden", {200: "Config"})},
     "/clusters": {"get": operation("Services, endpoints, health, latency, breakers", {200: "Clusters"})},
@@ -187,12 +187,12 @@ _PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     },
     "/load": {"post": operation("The application reports its own load", {200: "LoadTaken", 400: "Error", 409: "Error"}, body="Load")},
     "/routes": {"get": operation("Services and their routes", {200: "Routes"})},
-    "/why": {"get": operation("Why a recent request was answered as it was", {200: "Why", 404: "Error"}, _WHY)},
-    "/status": {"get": operation("Totals by service, and how the last reload went", {200: "Status"})},
-    "/plugins": {"get": operation("Plugins and their record", {200: "Plugins"})},
-    "/reload": {"post": operation("Read the configuration again", {200: "Reload", 409: "Reload"})},
-    "/withdraw": {"post": operation("Say that it will leave, and go on until it is ended", {200: "Withdrawn"})},
-    "/drain": {"post": operation("Finish what is under way and exit", {202: "Draining"})},
+    "/why": {"get": operation("Explain how a recent request was handled", {200: "Why", 404: "Error"}, _WHY)},
+    "/status": {"get": operation("Totals by service and the result of the last reload", {200: "Status"})},
+    "/plugins": {"get": operation("Plugins and their statistics", {200: "Plugins"})},
+    "/reload": {"post": operation("Reload the configuration", {200: "Reload", 409: "Reload"})},
+    "/withdraw": {"post": operation("Announce shutdown and keep serving until terminated", {200: "Withdrawn"})},
+    "/drain": {"post": operation("Finish in-flight requests and exit", {202: "Draining"})},
     "/debug/loop": {"get": operation("Event loop lag, tasks, connections, timers, pauses of the garbage collector", {200: "Loop"})},
     "/openapi.json": {"get": operation("This document", {200: "OpenApi"})},
 }
