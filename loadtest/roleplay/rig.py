@@ -34,9 +34,8 @@ class Rig(DocumentRegions):
         return agent
 
     def advertise_memory_limit(self, mib: int) -> None:
-        """Show the agents a container's limit, as a plain file in a private mount namespace. The kernel does not enforce it."""
-        script = f'mount -t tmpfs none /sys/fs/cgroup && echo {mib << 20} > /sys/fs/cgroup/memory.max && exec "$@"'
-        self._wrapper = ("unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh", *self._wrapper)
+        """The agents size their defaults to it. The kernel does not enforce it."""
+        self._wrapper += (f"PILOTFISH_MEMORY_LIMIT={mib}MiB",)
 
     def use_postgres(self) -> None:
         server = self.enter_context(PostgresServer(fsync="on", autovacuum="on"))
