@@ -63,7 +63,7 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
     for cluster in snapshot["clusters"]:
         for row in cluster["endpoints"]:
             found.append(
-                f"    {(names or {}).get(row['address'], cluster['name'])} {row['address']}: {condition(row)}, {row['ewma_ms']:.1f} "
+                f"    {(names or {}).get(row['address'], cluster['name'])} {row['address']}: {condition(row)}, {_latency_ms(row)} "
                 f"ms, {row['requests']} attempts, {row['failures']} failed, breaker {row['breaker']}"
             )
     return found
@@ -102,6 +102,11 @@ def _troubles(status: dict[str, Any]) -> list[str]:
             state = "" if row["enabled"] else "DISABLED, "
             found.append(f"  plugin {name}: {state}{row['faults']} faults, the last: {row['last_fault']}")
     return found
+
+
+def _latency_ms(row: dict[str, Any]) -> str:
+    """A dash until the endpoint has responded. Older agents do not report `measured`."""
+    return f"{row['ewma_ms']:.1f}" if row.get("measured", True) else "-"
 
 
 def condition(row: dict[str, Any]) -> str:
@@ -146,7 +151,7 @@ def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
                 row["address"],
                 Text(condition(row), style=colour),
                 row["breaker"],
-                f"{row['ewma_ms']:.1f}",
+                _latency_ms(row),
                 str(row["in_flight"]),
                 str(row["requests"]),
                 str(row["failures"]),

@@ -58,7 +58,7 @@ FLEET: Final = Dashboard(
             "Overview",
             (
                 stat("Agents up", 'sum(up{job=~".*pilotfish.*"})'),
-                stat("Request rate", f"sum(rate({REQUESTS}_count[$__rate_interval]))", "reqps"),
+                stat("Egress request rate", f'sum(rate({REQUESTS}_count{{service!="application"}}[$__rate_interval]))', "reqps"),
                 stat(
                     "Errors",
                     f'(sum(rate({REQUESTS}_count{{code="5xx"}}[$__rate_interval])) or vector(0)) '
