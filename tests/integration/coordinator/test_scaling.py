@@ -388,8 +388,8 @@ def test_a_service_keeps_its_replicas_while_a_new_version_has_its_requests(stage
         assert ask(stage.head, "POST", "/v1/rollouts/web/next")[1]["share"] == 0.5
         for name in ("web", "web-2"):
             assert ask(stage.head, "PUT", f"/v1/scaling/{name}", policy)[0] == 200
-        reasons = stage.recommended("web", 2)["reasons"]
-        assert "2 at least: web-2 has 50% of its requests, which may come back" in reasons
+        floor = "2 at least: web-2 has 50% of its requests, which may come back"
+        wait_until(lambda: floor in stage.recommended("web", 2)["reasons"], "the lower load to be reported", WAIT_S)
         reasons = stage.recommended("web-2", 2)["history"][-1]["reasons"]
         assert "2 at least: up to 100% of the requests to web will shift here" in reasons
         assert ask(stage.head, "POST", "/v1/rollouts/web/back")[0] == 200
