@@ -14,7 +14,10 @@ _FIXES: Final = {  # by OpenSSL's X509_V_ERR code
 
 def client_context(authorities: str | Path | None) -> ssl.SSLContext:
     """Python's default context for a CA file, or for the system's CAs. Raises OSError."""
-    context = ssl.create_default_context(cafile=authorities or None)
+    return with_explanations(ssl.create_default_context(cafile=authorities or None))
+
+
+def with_explanations(context: ssl.SSLContext) -> ssl.SSLContext:
     context.sslobject_class = _ExplainingObject
     context.sslsocket_class = _ExplainingSocket
     return context

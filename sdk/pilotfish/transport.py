@@ -157,7 +157,7 @@ class Transport:
                 server_s = min(max(left, 0.05), SERVER_TIMEOUT_S_MAX) if tells_server else None
                 answer = await self.once(call, max(left, 0.05) + ANSWER_S + waits_s, server_s, waits_s > 0)
             except _NOT_SENT as error:
-                last = AgentUnreachable(f"no agent answers at {self.address} ({self.address.source}): {error}", "unreachable")
+                last = AgentUnreachable(f"no agent answers at {self.address} ({self.address.source}): {_explained(error)}", "unreachable")
             except _SENT as error:
                 unknown = True
                 last = OutcomeUnknown(f"no response from the agent at {self.address}: {type(error).__name__} {error}".rstrip(), "no_answer")
@@ -285,6 +285,12 @@ def _parsed(body: bytes) -> Any:
         return json.loads(body)
     except ValueError:
         return {}
+
+
+def _explained(error: Exception) -> str:
+    if "CA cert does not include key usage" in str(error):
+        return f"{error}; for Python 3.13+, reissue the CA with `openssl req -x509 -addext keyUsage=critical,keyCertSign,cRLSign`"
+    return str(error)
 
 
 def _unknown(last: SidecarError) -> SidecarError:

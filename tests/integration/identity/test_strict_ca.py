@@ -16,6 +16,7 @@ from agent.core.routing.config import UpstreamTls
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import connect
 from agent.runtime.tls.contexts import ClientTls
+from pilotfish import AsyncSidecar, Credentials, SidecarError
 from tests.harness.programs import require_program
 
 FIX = "-addext keyUsage=critical,keyCertSign,cRLSign"
@@ -83,6 +84,19 @@ def test_error_names_the_fix(client, monkeypatch):
     monkeypatch.setattr("agent.coordinator.store.etcd_client.CONNECT_S", 60)
     with pytest.raises(Exception, match=re.escape(FIX)):
         uvloop.run(against_server(client))
+
+
+def test_sdk_error_names_the_fix():
+    async def sdk(port):
+        for timeout_s in (0.2, 0.5, 1, 2, 4, 8, 16):  # the SDK retries until its deadline, which may interrupt the last handshake
+            async with AsyncSidecar(f"https://127.0.0.1:{port}", credentials=Credentials(ca="ca.crt"), timeout_s=timeout_s) as sidecar:
+                with pytest.raises(SidecarError) as raised:
+                    await sidecar.kv.get("a")
+            if "certificate" in str(raised.value):
+                break
+        return str(raised.value)
+
+    assert FIX in uvloop.run(against_server(sdk))
 
 
 def test_reissued_ca_verifies_existing_certificates():
