@@ -12,12 +12,13 @@ from typing import Final
 from agent.core.network.paths import LinkEstimator, LinkQuality, TcpSample
 from agent.core.network.queuing import ClassQueue, FairQueue
 from agent.network.config import DEFAULT_CLASS, TrafficClass
-from agent.network.messages import PROTOCOL, Message, Probe, encode
+from agent.network.messages import PROTOCOL, SEGMENT_BYTES, Message, Probe, encode
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame
 
-UNSENT_BYTES_MAX: Final = 32 * 1024
-"""Bytes handed to the socket can no longer be reordered, so few may wait there."""
+UNSENT_S: Final = 0.002
+UNSENT_BYTES_MAX: Final = 128 * 1024
+"""Bytes handed to the socket can no longer be reordered, so it holds only `UNSENT_S` of traffic, and at most this much."""
 POLL_S: Final = 0.001
 _TCP_INFO: Final = struct.Struct("=100xI16xQ16xI8xI")
 """tcpi_total_retrans, tcpi_bytes_acked, tcpi_notsent_bytes and tcpi_data_segs_out of Linux's `struct tcp_info`."""
@@ -29,6 +30,7 @@ class RegionLink:
         self.quality: LinkQuality | None = None
         self.onward: dict[str, LinkQuality] = {}
         self.queue = FairQueue({name: ClassQueue(one.weight, one.bandwidth) for name, one in classes.items()}, bandwidth)
+        self._paced = bandwidth > 0
         self._region = region
         self._transport = transport
         self._loop = asyncio.get_running_loop()
@@ -36,6 +38,8 @@ class RegionLink:
         self._woken = False
 
     def probe(self, now: float) -> None:
+        if self._paced:
+            self._use_cubic()  # repeated because the transport replaces connections
         self.estimator.observe_tcp(self._sample(), now)
         self.quality = self.estimator.quality(now) if self._transport.connected(self._region) else None
         if self.quality is None:
@@ -65,12 +69,14 @@ class RegionLink:
     def _pump(self) -> None:
         self._woken = False
         now, transport = monotonic(), self._transport
-        while transport.waiting_bytes(self._region) < UNSENT_BYTES_MAX and (payload := self.queue.pop(now)):
+        room = self._room()
+        while room > 0 and (payload := self.queue.pop(now)):
+            room -= len(payload)
             self._write(payload)
         transport.flush()
         if (ready_at := self.queue.ready_at()) is None:
             return
-        if ready_at <= now and not transport.waiting_bytes(self._region):
+        if ready_at <= now and self._room() > 0:
             self.wake()
         else:
             self._timer = self._loop.call_later(max(POLL_S, ready_at - now), self.wake)
@@ -78,11 +84,19 @@ class RegionLink:
     def _write(self, payload: bytes) -> None:
         self._transport.send(self._region, Frame(PROTOCOL, SERVICE, 0, 0, payload))
 
+    def _room(self) -> float:
+        sample = self._sample()
+        limit = min(UNSENT_BYTES_MAX, SEGMENT_BYTES + (self.quality.throughput * UNSENT_S if self.quality else 0))
+        return limit - self._transport.waiting_bytes(self._region) - (sample.unsent if sample else 0)
+
+    def _use_cubic(self) -> None:
+        """BBR nearly stops for 200 ms every 10 s to measure the round trip, which would stall every class."""
+        if sys.platform == "linux" and (sock := self._transport.socket_to(self._region)) is not None:
+            with suppress(OSError):
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"cubic")
+
     def _sample(self) -> TcpSample | None:
-        sock = self._transport.socket_to(self._region)
-        if sys.platform == "linux" and sock is not None:
+        if sys.platform == "linux" and (sock := self._transport.socket_to(self._region)) is not None:
             with suppress(OSError, struct.error):
-                # Repeated because the transport replaces connections.
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
                 return TcpSample(*_TCP_INFO.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)))
         return None

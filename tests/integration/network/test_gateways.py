@@ -14,6 +14,7 @@ from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
 from tests.harness.documents.regions import REPLICATION_PORT, DocumentRegions
 from tests.harness.net.addresses import closed_address, loopback_address
+from tests.harness.net.certificate_authority import Authority
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.net.tunnel_server import echo_server
 from tests.harness.wait import wait_until
@@ -23,7 +24,8 @@ TUNNELS = {name: PORT + index for index, name in enumerate(("echo", "direct", "r
 
 
 class Gateways(ExitStack):
-    def start(self):
+    def start(self, **security):
+        self.security = security or {"keys": [KEY]}
         self.hosts = {region: loopback_address() for region in ("eu", "us", "ap")}
         self.links = {region: self.enter_context(SlowLink((self.hosts[region], PORT))) for region in ("eu", "us")}
         echo = {"address": self.enter_context(echo_server())}
@@ -41,7 +43,7 @@ class Gateways(ExitStack):
         gateways = {name: {"address": f"{host}:{PORT}"} for name, host in self.hosts.items()}
         if region in self.links:
             gateways |= {name: {"address": link.address} for name, link in self.links.items()}
-        network = {"bind": f"{self.hosts[region]}:{PORT}", "keys": [KEY], "gateways": gateways, **network}
+        network = {"bind": f"{self.hosts[region]}:{PORT}", "gateways": gateways, **self.security, **network}
         return self.enter_context(AgentProcess({"agent": {"region": region}, "network": network, "services": services or {}}))
 
     def connect(self, tunnel):
@@ -128,6 +130,13 @@ def test_gateway_with_another_key_is_refused(gateways):
     with AgentProcess({"agent": {"region": "ap"}, "network": network}) as stranger:
         wait_until(lambda: gateways.us.event("peer_refused"), "the refusal")
         assert stranger.metric("pilotfish_network_link_up") == 0
+
+
+def test_gateways_authenticate_by_certificate(tmp_path):
+    files = Authority().write(tmp_path / "tls", "spiffe://fish.test/gateway")
+    tls = {"certificate": files.certificate, "key": files.key, "authorities": files.authorities, "trust_domain": "fish.test"}
+    with Gateways() as stack, stack.start(keys=[], tls=tls).connect("echo") as sock:
+        assert echo(sock, bytes(200_000)) == bytes(200_000)
 
 
 def test_keys_are_masked(gateways):

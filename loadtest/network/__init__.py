@@ -1,0 +1,1 @@
+"""Failover and QoS between regions, in network namespaces."""
