@@ -237,6 +237,8 @@ def client(data: bytes) -> None:
     rig = _rigs[0]
     count = data[0] & 7 if data else 0
     by, data = data[1 : 1 + count], data[1 + count :]
+    if b"PRI * HTTP/2.0\r\n\r\n" in data:
+        return  # libnghttp2 takes the connection over, and llhttp cannot judge its output
     whole = Seen(rig, [data])
     parts = Seen(rig, cut(data, by))
     assert parts.requests == whole.requests

@@ -38,7 +38,7 @@ def test_check_reports_every_error_with_its_path_and_exits_2(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("name", sorted(path.name for path in (ROOT / "config").glob("*.yaml")))
 def test_the_example_configurations_are_good(name: str) -> None:
-    done = pilotfish("check", "--config", f"config/{name}")
+    done = pilotfish("check", "--config", str(ROOT / "config" / name))
     assert done.returncode == 0, done.stdout + done.stderr
 
 
