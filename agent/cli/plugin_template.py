@@ -30,7 +30,7 @@ testpaths = ["tests"]
 pythonpath = ["."]
 """,
     "@MODULE@/__init__.py": '''\
-"""What the plugin is for, in a line that `pilotfish plugin list` shows."""
+"""A one-line summary, shown by `pilotfish plugin list`."""
 
 from msgspec import Struct
 
@@ -38,12 +38,12 @@ from agent.hooks import Context, Duration, Plugin, RequestChanges, RequestView, 
 
 
 class @CLASS@Config(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What may stand under `config` in the agent's YAML file; a mistake there is reported with its path."""
+    """The plugin's `config` section. The agent validates it and reports errors with their path."""
 
     greeting: str
-    """What the upstream is told. Required, as it has no default."""
+    """The header value sent upstream. Required, as it has no default."""
     match: Scope = Scope()
-    """Which requests: services, paths, methods."""
+    """The services, paths and methods to apply to."""
     report_every: Duration = 60.0
     """Written as 10s, 5m or a number of seconds."""
 
@@ -65,7 +65,7 @@ class @CLASS@(Plugin):
         self.context = context
 
     def on_request(self, request: RequestView) -> RequestChanges | None:
-        """Before the cache and the upstream are asked. Must return at once: no waiting, no files, no network."""
+        """Runs before the cache lookup. It must not block or do I/O."""
         if not self.config.match.matches(request):
             return None
         self.greeted += 1
@@ -84,7 +84,7 @@ class @CLASS@(Plugin):
             self.context.background(self.report, self.greeted)
 
     async def report(self, greeted: int) -> None:
-        """Runs behind the requests: here it may wait."""
+        """Runs in the background, so it may await I/O."""
         if self.context is not None:
             self.context.log("greeted", requests=greeted)
             self.context.count("reports")

@@ -92,7 +92,8 @@ class AccessControl:
             return
         self.refused["role"] += 1
         if not who.by:
-            raise ApiError(401, "unauthenticated", f"this needs the role {needed}: give a token (Authorization: Bearer …) or a certificate")
+            hint = "send a bearer token ($PILOTFISH_TOKEN or --token-file in the CLI) or a client certificate"
+            raise ApiError(401, "unauthenticated", f"this needs the role {needed}: {hint}")
         raise ApiError(403, "forbidden", f"{who.name} has the role {who.role}, and this needs {needed}")
 
     # -- tokens
