@@ -179,7 +179,7 @@ def test_a_file_is_read_again_when_it_changes_and_says_where_it_is_wrong(tmp_pat
         with pytest.raises(ValueError, match="at most 1048576 bytes"):
             await source.find()
         path.write_text("".join(f"127.0.{n >> 8}.{n & 255}\n" for n in range(5000)))
-        with pytest.raises(ValueError, match="found 5000 places"):
+        with pytest.raises(ValueError, match="found 5000 addresses"):
             await source.find()
 
     run(work)

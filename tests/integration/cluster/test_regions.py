@@ -263,5 +263,5 @@ def test_two_regions_of_one_name_are_told_that_they_need_two() -> None:
     with regions:
         wait_until(lambda: len(regions.wan_states(regions.eu, "a1")) == 2, "the gateways to find each other")
         for fleet, name, other in ((regions.eu, "a1", "b1"), (regions.us, "b1", "a1")):
-            words = f"the gateway {other}.eu is of region eu too"
+            words = f"the gateway {other}.eu also claims region eu"
             wait_until(lambda: words in fleet.agents[name].get("/cluster/health")["trouble"], words)  # noqa: B023

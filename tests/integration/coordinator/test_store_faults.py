@@ -124,7 +124,7 @@ def test_an_etcd_that_asks_who_we_are_is_told(tmp_path: Path) -> None:
 
     async def test(etcd: Etcd) -> None:
         wrong = EtcdStore(CoordinatorStore(endpoints=tuple(etcd.urls), **place))
-        with pytest.raises(StoreUnavailable, match="does not know root"):
+        with pytest.raises(StoreUnavailable, match="rejected the user root"):
             await wrong.get("x")
         store = EtcdStore(CoordinatorStore(endpoints=tuple(etcd.urls), password_file=str(secret), **place))
         revision = await store.commit({"x": b"1"})

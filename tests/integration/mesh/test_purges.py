@@ -75,7 +75,7 @@ def test_what_is_no_context_or_too_long_is_refused(fleet: Fleet) -> None:
     status, body = fleet.agents["a"].call("/cache/purge", {"all": True, "wait": "1s", "after": "?"}, "POST")
     assert (status, b"not a context" in body) == (400, True)
     status, body = fleet.agents["a"].call("/cache/purge", {"tag": "x" * 2000}, "POST")
-    assert (status, b"cannot be told" in body) == (400, True)
+    assert (status, b"cannot be notified" in body) == (400, True)
 
 
 def test_who_does_not_answer_is_missing_and_repaired_when_it_does(fleet: Fleet) -> None:

@@ -76,7 +76,7 @@ def test_list_shows_where_each_is_from(made: Path) -> None:
     assert {name for name, row in rows.items() if row["origin"] == "bundled"} == {"auth", "body_limit", "canary", "header_rules", "mirror"}
     own = rows["rate-card"]
     assert own["origin"].startswith("path: ") and own["hooks"] == ["on_request", "on_response", "on_tick"]
-    assert own["summary"].startswith("What the plugin is for")
+    assert own["summary"].startswith("A one-line summary")
     text = pilotfish("plugin", "list").stdout
     assert "canary" in text and "on_route" in text and "rate-card" not in text
 

@@ -73,7 +73,7 @@ def test_a_new_agent_is_ready_when_it_has_the_map_or_has_waited_for_it_long_enou
         fleet.start("front-1", **control)
         agent = fleet.agents["front-1"]
         status, told = agent.call("/readyz")
-        assert status == 503 and b"waits for the map of carts" in told
+        assert status == 503 and b"waiting for the map of carts" in told
         wait_until(lambda: agent.call("/readyz")[0] == 200, "it to be ready all the same")
 
 
