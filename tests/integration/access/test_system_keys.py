@@ -96,5 +96,5 @@ def test_check_warns_of_open_listeners(tmp_path, text, warns):
 
 def test_doctor_and_log_warn_of_open_listeners():
     with AgentProcess({"listen": {"admin": "0.0.0.0:0"}}) as agent:
-        assert "UNAUTHENTICATED" in agent.event("configuration warning")["warnings"][0]
+        assert any("UNAUTHENTICATED" in warning for warning in agent.event("configuration warning")["warnings"])
         assert "UNAUTHENTICATED" in pilotfish("doctor", "--admin", f"127.0.0.1:{agent.admin[1]}").stdout
