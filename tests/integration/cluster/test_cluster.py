@@ -170,7 +170,7 @@ def test_a_step_of_a_rotation_waits_for_who_missed_the_one_before(tmp_path: Path
             lambda: [row["sealing"] for row in a.post("/cluster/keys", {"op": "list"})["keys"]] == [2, 1], "c to seal with the old key"
         )
         status, answer = a.call("/cluster/keys", {"op": "remove", "key": KEY}, "POST")
-        assert status == 400 and b"remove: 1 of 3 members still seal with the key" in answer
+        assert status == 400 and b"remove: 1 of 3 members still encrypt with the key" in answer
         assert a.post("/cluster/keys", {"op": "use", "key": OTHER_KEY})["acknowledged"] == 3
         assert a.post("/cluster/keys", {"op": "remove", "key": KEY})["acknowledged"] == 3
         mesh.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")

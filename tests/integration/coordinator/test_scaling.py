@@ -354,8 +354,9 @@ def test_a_webhook_is_told_once_signed_and_tried_again(stage: Stage) -> None:
 @pytest.mark.slow
 def test_a_webhook_hears_what_was_a_dry_run_and_that_a_load_went_before_its_replicas_came(stage: Stage) -> None:
     def say(gpu: float) -> None:
-        for agent in stage.agents:
-            agent.post("/load", {"metrics": {"gpu": gpu}, "ttl": "10m"})
+        """Set the mean by changing one agent's load, so that no decision can fall between two reports."""
+        for agent, load in zip(stage.agents, (2 * gpu - 0.3, 0.3), strict=True):
+            agent.post("/load", {"metrics": {"gpu": load}, "ttl": "10m"})
 
     say(0.9)
     metrics, behavior = [{"metric": "gpu", "value": 0.3}], {"scale_down": {"stabilization_window": 0}}
