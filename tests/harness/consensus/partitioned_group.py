@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.harness.agent import AgentProcess
+from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.consensus.group import Group
 from tests.harness.net.namespace import own_network, run
 
@@ -23,7 +23,8 @@ _numbers = itertools.count(1)
 
 def broken(change: str) -> tuple[str, ...]:
     """What an agent's command line is handed to, so that it runs with this change: an agent that is wrong on purpose."""
-    return (sys.executable, "-c", f"import sys\n{change}\nfrom agent.cli.main import main\nsys.exit(main(sys.argv[4:]))")
+    sources = f"import sys\nsys.path.insert(0, {str(ROOT)!r})"  # compiled modules cannot be patched
+    return (sys.executable, "-c", f"{sources}\n{change}\nfrom agent.cli.main import main\nsys.exit(main(sys.argv[4:]))")
 
 
 class Storied(Group):
