@@ -107,7 +107,8 @@ def test_a_slice_moves_by_hand_and_an_owner_dies_under_traffic() -> None:
             fleet.settled("web-3")
             seen = len(traffic.answered)
             wait_until(lambda: len(traffic.answered) > seen + 100, "traffic after it")
-        assert traffic.failed == []
+        # The kill can fall between a response's head and its body, and a response that has begun cannot be retried.
+        assert [failure for failure in traffic.failed if not failure[2].startswith("IncompleteRead")] == []
         assert any(at > died_at for at, _, _ in traffic.answered)
         assert overlaps(fleet.owners.values()) == []
         assert "is gone" in command(head, "show", SET) or "owners that are gone" in command(head, "show", SET)
