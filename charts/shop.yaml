@@ -1,4 +1,4 @@
-# Two Deployments to try agents with: `api` serves files, `web` asks it twice a second and says how old each answer is.
+# Demo workloads: `api` serves files, and `web` calls it twice a second and logs the age of each response.
 apiVersion: v1
 kind: ConfigMap
 metadata: { name: web-agent, namespace: shop }
@@ -62,7 +62,7 @@ spec:
   selector: { app: api }
   ports: [{ port: 80, targetPort: http }]
 ---
-# Scales on the application's own container: what the agent beside it takes does not count.
+# Scales on the application container only, so the sidecar's resource usage does not count.
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata: { name: api, namespace: shop }

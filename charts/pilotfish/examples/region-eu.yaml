@@ -1,5 +1,5 @@
-# One of two regions, each a cluster of its own whose pods reach the other's by address (peered networks).
-# The Secret is the same in both, in the release's namespace and in those of the agents:
+# One of two regions. Each is a separate cluster whose pods can reach the other's pod IPs (peered networks).
+# Create the same Secret in both clusters, in the release namespace and in every agent namespace:
 #   echo "[\"$(pilotfish cluster keys generate)\"]" > keyring.json
 #   kubectl create secret generic fleet-keys --from-file=keyring.json
 region: eu
@@ -8,12 +8,12 @@ coordinator:
   enabled: true
   config:
     cluster:
-      # The coordinators are this region's gateways. A name whose addresses are the other region's coordinators.
+      # The coordinators are this region's gateways. This name must resolve to the other region's coordinators.
       wan: { seeds: ["coordinators.us.example:7947"] }
 injector:
   agentConfig:
     services:
-      # Endpoints of this region first, the other's when these fail.
+      # Prefer this region's endpoints, and fail over to the other region.
       catalogue:
         hosts: [catalogue]
         endpoints:

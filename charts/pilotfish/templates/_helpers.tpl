@@ -11,7 +11,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
-{{- /* What a selector may have: it can never change. Called with (list . "component"). */}}
+{{- /* Selector labels, which are immutable. Called with (list . "component"). */}}
 {{- define "pilotfish.selector" -}}
 {{- $root := index . 0 -}}
 app.kubernetes.io/name: {{ $root.Chart.Name }}
@@ -42,7 +42,7 @@ readOnlyRootFilesystem: true
 capabilities: { drop: [ALL] }
 {{- end }}
 
-{{- /* Where a pod may run, and how important it is. Called with the component's values. */}}
+{{- /* Pod placement and priority. Called with the component's values. */}}
 {{- define "pilotfish.scheduling" -}}
 {{- with .nodeSelector }}
 nodeSelector: {{- toYaml . | nindent 2 }}
@@ -58,7 +58,7 @@ priorityClassName: {{ . }}
 {{- end }}
 {{- end }}
 
-{{- /* Over nodes and zones, where there are several. Called with (list . "component"). */}}
+{{- /* Spreads pods across nodes and zones where possible. Called with (list . "component"). */}}
 {{- define "pilotfish.spread" -}}
 {{- $root := . -}}
 {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
@@ -78,7 +78,7 @@ priorityClassName: {{ . }}
 {{- .Values.certificates.existingSecret | default (printf "%s-injector-tls" (include "pilotfish.name" .)) -}}
 {{- end }}
 
-{{- /* How agents and coordinators find and believe each other. */}}
+{{- /* Gossip discovery and authentication settings shared by agents and coordinators. */}}
 {{- define "pilotfish.cluster" -}}
 name: {{ .Values.fleet.name }}
 bind: {{ ternary "[::]:7946" "0.0.0.0:7946" (eq (first .Values.ipFamilies) "ipv6") | quote }}

@@ -2,7 +2,7 @@
 {{- $name := include "pilotfish.keysSecret" . }}
 {{- $keyring := .Values.fleet.keyring }}
 {{- if not $keyring }}
-{{- /* Made once, and found again at each upgrade. A tool that renders without a cluster finds none: give it fleet.keyring. */}}
+{{- /* Generated once and looked up on upgrade. Set fleet.keyring when rendering without a cluster, where lookup finds nothing. */}}
 {{- $there := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- if $there }}
 {{- $keyring = index $there.data "keyring.json" | b64dec | fromJsonArray }}

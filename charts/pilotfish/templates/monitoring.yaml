@@ -13,7 +13,7 @@ spec:
   selector:
     matchLabels: {{- include "pilotfish.selector" (list $ "injector") | nindent 6 }}
   endpoints:
-    # Its certificate is for the API server: whoever scrapes it may not know the authority.
+    # The certificate is issued for the API server's use, so Prometheus may not trust its CA.
     - port: https
       scheme: https
       tlsConfig: { insecureSkipVerify: true }
@@ -79,7 +79,7 @@ data:
 {{- end }}
 {{- end }}
 
-{{- /* Metrics have labels of their own called service, endpoint and namespace, as the operator's are; and alerts know our jobs by name. */}}
+{{- /* Keep our service, endpoint and namespace labels, which collide with the operator's. Alerts depend on the job names. */}}
 {{- define "pilotfish.labelled" -}}
 honorLabels: true
 relabelings: [{ targetLabel: job, replacement: pilotfish-{{ . }} }]

@@ -20,9 +20,9 @@ spec:
   replicas: {{ $c.replicas }}
   {{- end }}
   serviceName: {{ $name }}-peers
-  # A group is founded when all of its first members are there.
+  # The consensus group bootstraps only once all initial members are running.
   podManagementPolicy: Parallel
-  # One that is back has to stay before the next one may go.
+  # A restarted replica must stay ready this long before the rollout continues.
   minReadySeconds: 15
   selector:
     matchLabels: {{- include "pilotfish.selector" (list . "coordinator") | nindent 6 }}
@@ -82,7 +82,7 @@ spec:
             httpGet: { path: /healthz, port: health }
             periodSeconds: 2
             failureThreshold: 60
-          # Not the agent's own, which is ready alone: the next replica may go when this one knows who leads, which takes a majority.
+          # Unlike the agent's probe, this requires a known leader, so a rollout continues only while there is a quorum.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -184,7 +184,7 @@ subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace }} }
 {{- end }}
 ---
-# For people, commands and agents: any replica that is ready.
+# Routes operators, the CLI and agents to any ready replica.
 apiVersion: v1
 kind: Service
 metadata:
@@ -227,7 +227,7 @@ spec:
   {{- end }}
 {{- end }}
 ---
-# For members that look for each other, also before they are ready.
+# Peer discovery, including replicas that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -249,7 +249,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 spec:
-  # One at a time, so that a majority of the group is always there.
+  # Evict one replica at a time to preserve the quorum.
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "pilotfish.selector" (list . "coordinator") | nindent 6 }}
@@ -290,7 +290,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{- include "pilotfish.selector" (list . "coordinator") | nindent 14 }}
-    # Pods with an agent, wherever they are.
+    # Injected pods in any namespace.
     - from:
         - namespaceSelector: {}
           podSelector:
@@ -301,14 +301,14 @@ spec:
         - { port: 7946, protocol: UDP }
     - ports: [{ port: 15021, protocol: TCP }]
     {{- if include "pilotfish.metricsSecret" . }}
-    # The API server, for which no selector is.
+    # Open to all sources, because no selector can match the API server.
     - ports: [{ port: 15443, protocol: TCP }]
     {{- end }}
     {{- if $c.scaling.keda }}
     - ports: [{ port: 15444, protocol: TCP }]
     {{- end }}
     {{- if dig "cluster" "wan" false ($c.config | default dict) }}
-    # Gateways of other regions, whose addresses nobody here knows; who has not the fleet's keys is not heard.
+    # Other regions' gateway addresses are unknown here. The fleet keyring authenticates their traffic.
     - ports: [{ port: 7947, protocol: TCP }, { port: 7947, protocol: UDP }]
     {{- end }}
     {{- with .Values.networkPolicy.apiFrom }}

@@ -3,7 +3,7 @@
 {{- $job := printf "%s-certificate" (include "pilotfish.name" .) }}
 {{- if eq .Values.certificates.from "cert-manager" }}
 {{- if not .Values.certificates.issuerRef.name }}
-# An authority that stays, so that the API server believes a renewed certificate before the injector has it, and the old one until then.
+# A long-lived CA lets the API server trust both the old and the new certificate during renewal.
 {{- $authority := printf "%s-authority" $name }}
 apiVersion: cert-manager.io/v1
 kind: Issuer

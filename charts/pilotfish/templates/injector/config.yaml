@@ -1,6 +1,6 @@
 {{- if .Values.injector.enabled }}
 {{- $defaults := deepCopy (.Values.injector.defaults | default dict) }}
-{{- /* A key without a value takes the default away. */}}
+{{- /* Helm drops the default when a key is set to null. */}}
 {{- $agent := deepCopy (.Values.injector.agentConfig | default (dict "egress" (dict "unmatched" "pass"))) }}
 {{- with include "pilotfish.mtls" . }}
 {{- $defaults = merge $defaults (dict "mtls" .) }}

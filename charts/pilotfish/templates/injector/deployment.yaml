@@ -62,7 +62,7 @@ spec:
             httpGet: { path: /healthz, port: https, scheme: HTTPS }
             failureThreshold: 6
           lifecycle:
-            # The API server goes on asking for a moment after the pod was told to end.
+            # The API server keeps sending requests briefly after pod termination begins.
             preStop: { exec: { command: [sleep, "5"] } }
           resources: {{- toYaml .Values.injector.resources | nindent 12 }}
           securityContext: {{- include "pilotfish.containerSecurity" . | nindent 12 }}
@@ -102,7 +102,7 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
-  # Pods that do not work serve nobody: they must not keep their nodes from being drained.
+  # Unhealthy pods serve no traffic and must not block node drains.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "pilotfish.selector" (list . "injector") | nindent 6 }}
@@ -141,7 +141,7 @@ spec:
   # Egress stays open: no portable rule selects the API server.
   policyTypes: [Ingress]
   ingress:
-    # The API server comes from outside of the pods' network: no selector is for it.
+    # The API server is outside the pod network, so no selector can match it.
     - ports: [{ port: 15443, protocol: TCP }]
     {{- if include "pilotfish.mtls" . }}
     - from:

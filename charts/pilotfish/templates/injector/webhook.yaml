@@ -14,7 +14,7 @@ webhooks:
   - name: {{ $kind }}.pilotfish.io
     admissionReviewVersions: [v1]
     sideEffects: None
-    # Again where another webhook changed the pod after this one: a container that it added is told of the agent too.
+    # Run again if a later webhook changes the pod, so that containers it adds are also configured for the agent.
     reinvocationPolicy: IfNeeded
     failurePolicy: {{ eq (include "pilotfish.mtls" $) "strict" | ternary "Fail" $.Values.injector.failurePolicy }}
     timeoutSeconds: {{ $.Values.injector.timeoutSeconds }}
