@@ -70,7 +70,7 @@ def copy_constraints(schema: dict[str, Any]) -> None:
         item.update(properties=dict.fromkeys(definitions["Settings"]["properties"], True), additionalProperties=False)
 
 
-def generate() -> dict[Path, str]:
+def made() -> dict[Path, str]:
     """Return the expected content of each generated file."""
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     copy_constraints(schema)
@@ -85,10 +85,10 @@ def generate() -> dict[Path, str]:
 
 
 if __name__ == "__main__":
-    stale = [path for path, text in generate().items() if not path.exists() or path.read_text(encoding="utf-8") != text]
+    stale = [path for path, text in made().items() if not path.exists() or path.read_text(encoding="utf-8") != text]
     for path in stale:
         if "--check" in sys.argv:
             print(f"{path}: run `python charts/document.py`", file=sys.stderr)
         else:
-            path.write_text(generate()[path], encoding="utf-8")
+            path.write_text(made()[path], encoding="utf-8")
     sys.exit(1 if stale and "--check" in sys.argv else 0)
