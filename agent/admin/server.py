@@ -187,10 +187,10 @@ class AdminServer:
         return web.json_response(rows)
 
     async def why(self, request: web.Request) -> web.Response:
-        story = find(self.agent.path.recent, request.query.get("id", ""), request.query.get("target", ""))
-        if story is None:
+        record = find(self.agent.path.recent, request.query.get("id", ""), request.query.get("target", ""))
+        if record is None:
             return web.json_response({"error": "no recent request with that id or target is known"}, status=404)
-        return web.json_response(explain(self.agent.agent_id, story))
+        return web.json_response(explain(self.agent.agent_id, record))
 
     async def status(self, request: web.Request) -> web.Response:
         agent = self.agent

@@ -56,7 +56,7 @@ class Agent(AgentContext):
         self.path.agent_id = self.agent_id
         self.path.connector.log = self.log
         self.path.zone = settings.agent.zone
-        self._make_gates(settings)
+        self._make_listener_contexts(settings)
         self.path.passthrough = Passthrough(self.path, settings.agent.zone)
         self.features.load(settings)
         self.install(settings)
@@ -69,9 +69,9 @@ class Agent(AgentContext):
         for listener in self.listeners:
             await listener.open(self.loop)
             own.update(own_places(listener.host, listener.port))
-            self.addresses.setdefault(listener.gate.counters.name, []).append(listener.address())
-        for gate in self.gates:
-            gate.own_addresses = frozenset(own)
+            self.addresses.setdefault(listener.listener_context.counters.name, []).append(listener.address())
+        for listener_context in self.listener_contexts:
+            listener_context.own_addresses = frozenset(own)
         await self.features.start()
         self.tasks.append(self.loop.create_task(self._tick()))
 
@@ -83,7 +83,7 @@ class Agent(AgentContext):
         for feature in self.features:
             feature.started()
 
-    def _make_gates(self, settings: Settings) -> None:
+    def _make_listener_contexts(self, settings: Settings) -> None:
         listen = settings.listen
         http = (EGRESS, "", listen.egress), (INGRESS, "", listen.ingress), (TRANSPARENT, "", listen.transparent)
         for kind, service, value in (*http, *((TCP, name, address) for name, address in listen.tcp.items())):
@@ -91,14 +91,14 @@ class Agent(AgentContext):
             if not addresses:
                 continue
             counters = ListenerCounters(f"tcp:{service}" if service else KIND_NAMES[kind])
-            gate = ListenerContext(self.path, kind, self.path.table, counters)
-            gate.service = service
+            listener_context = ListenerContext(self.path, kind, self.path.table, counters)
+            listener_context.service = service
             self.path.listeners.append(counters)
-            self.gates.append(gate)
+            self.listener_contexts.append(listener_context)
             for address in addresses:
                 place = parse_address(address, 0)
                 assert place is not None, "validated"
-                self.listeners.append(Listener(gate, place[0], place[1], listen.reuse_port, listen.backlog))
+                self.listeners.append(Listener(listener_context, place[0], place[1], listen.reuse_port, listen.backlog))
 
     # -- configuration
 
@@ -155,8 +155,8 @@ class Agent(AgentContext):
         path.install(table, clusters, self.shard_uses(settings, clusters))
         application = {"application": _catch_all(settings.application)} if settings.application is not None else {}
         ingress = self._ingress = RouteTable(application, self._ingress)
-        for gate in self.gates:
-            gate.table = ingress if gate.kind == INGRESS else table
+        for listener_context in self.listener_contexts:
+            listener_context.table = ingress if listener_context.kind == INGRESS else table
         self.sources = {name: source for name, source in self.sources.items() if name in clusters}
 
     async def _start_added(self, features: list[Feature]) -> None:

@@ -12,9 +12,9 @@ from agent.cli.cluster_text import plain
 ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "client": "bright_black", "absent": "yellow"}
 
 
-def size(octets: int) -> str:
+def size(size_bytes: int) -> str:
     """In its largest unit."""
-    found = float(octets)
+    found = float(size_bytes)
     for unit in ("B", "KiB", "MiB"):
         if found < 1024:
             return f"{found:.0f} {unit}"
@@ -126,7 +126,7 @@ def mode(found: dict[str, Any]) -> RenderableType:
 def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
     if rules is None:
         return []
-    figures, advice = rules["figures"], rules["advice"]
+    stats, advice = rules["figures"], rules["advice"]
     advised = f"{advice['mode']}, election {advice['election_ms']} ms: {advice['gain']:.0%} lower command latency" if advice else ""
     return [
         ("model recommends", advised),
@@ -134,8 +134,8 @@ def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
         (
             "metrics",
             (
-                f"{figures['commands_s']:.1f} commands/s, {figures['conflicts']:.1%} in conflict, round trip "
-                f"{figures['rtt_s'] * 1000:.1f} ms, {figures['loss']:.2%} lost, {figures['wrong']} invalid messages"
+                f"{stats['commands_s']:.1f} commands/s, {stats['conflicts']:.1%} in conflict, round trip "
+                f"{stats['rtt_s'] * 1000:.1f} ms, {stats['loss']:.2%} lost, {stats['wrong']} invalid messages"
             ),
         ),
     ]

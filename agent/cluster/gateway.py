@@ -224,8 +224,8 @@ class Gateway:
         return {
             "name": wan.name,
             "members": self.members(),
-            "gossip": wan.figures.gossip(),
-            "invalidations": {**wan.figures.invalidations(), "made_up": self.bridge.made_up},
+            "gossip": wan.stats.gossip(),
+            "invalidations": {**wan.stats.invalidations(), "made_up": self.bridge.made_up},
         }
 
     # -- cross-region requests
@@ -247,7 +247,7 @@ class Gateway:
         wan = self.wan
         assert wan is not None
         name = await greeted(wan, names, wait_s)
-        answers = await wan.asks.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
+        answers = await wan.rpc.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
         found = answers.get(name)
         return found.values[0] if found is not None and found.values else ""
 

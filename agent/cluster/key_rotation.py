@@ -82,7 +82,7 @@ class KeyRotation:
             raise ValueError(f"found {operation!r}, expected one of {', '.join(OPERATIONS)}")
         own = self.obey(operation, key)
         names = sorted(cluster.peers.live)
-        answers = await cluster.asks.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
+        answers = await cluster.rpc.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
         errors = {name: answers[name].error if name in answers else UNHEARD for name in names}
         errors = {name: text for name, text in errors.items() if text}
         errors.update(

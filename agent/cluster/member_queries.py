@@ -60,7 +60,7 @@ async def ping(cluster: ClusterState, name: str) -> float:
     if name not in cluster.peers.live and node.state < DEAD and cluster.swim.rtt_s(name) > 0.0:
         return cluster.swim.rtt_s(name)  # a member of another program: what probing measured
     began = time.monotonic()
-    answers = await cluster.asks.ask((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
+    answers = await cluster.rpc.ask((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
     if name not in answers:
         raise TimeoutError(f"{name} has not answered within {PING_WAIT_S:g} s")
     return time.monotonic() - began
@@ -68,7 +68,7 @@ async def ping(cluster: ClusterState, name: str) -> float:
 
 async def load_of(cluster: ClusterState, name: str, wait_s: float) -> Load:
     """How busy a member is now. TimeoutError: no answer. ValueError: none that can be read."""
-    answers = await cluster.asks.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
+    answers = await cluster.rpc.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
     if name not in answers:
         raise TimeoutError(f"{name} has not answered within {wait_s:g} s")
     return heard("".join(answers[name].values[:1]), Load)

@@ -90,7 +90,7 @@ class ClusterNode(ClusterState):
         self.facts: Callable[[], LocalFacts] = LocalFacts
         """Asked each second, and at `publish`."""
         self.cache_use: Callable[[], CacheUse | None] = lambda: None
-        self.figures = ClusterStats(self)
+        self.stats = ClusterStats(self)
         self.gateway: Gateway | None = None
         """Set before `start` where this agent speaks for its region to others."""
         self.act: Callable[[str, tuple[str, ...]], Acting] = not_known
@@ -98,7 +98,7 @@ class ClusterNode(ClusterState):
         self.regions = Regions(self)
         self._keys_given = keys
         self.standing = Diagnostics(log)
-        self.crowd = MemoryTrimmer(give_back)
+        self.trimmer = MemoryTrimmer(give_back)
         self.since: dict[str, float] = {}
         """Member → when its state changed last, of the monotonic clock."""
         self.left = asyncio.Event()
@@ -116,34 +116,34 @@ class ClusterNode(ClusterState):
         """Listen and begin to look for others. Raises OSError, which begins with the setting, where the place is taken, or keys or
         certificates cannot be read."""
         config, log = self.config, self.log
-        chance = SystemRandom()
+        rng = SystemRandom()
         with blamed("keyring_file"):
             self.keys = self._keys_given or Keys(config)
         with blamed("tls"):
             tls = self.tls = self._tls()
         self.envelope = Envelope(config.name, self.keys.ring)
-        self.inlet = PacketThrottle(SocketTransport(place_to_bind(config.bind), tls))
+        self.throttle = PacketThrottle(SocketTransport(place_to_bind(config.bind), tls))
         with blamed("bind"):
-            await self.inlet.listen()
+            await self.throttle.listen()
         try:
             with blamed("advertise"):
                 own = self._own()
         except OSError:
-            await self.inlet.close()
+            await self.throttle.close()
             raise
         swim_config = PRESETS[config.preset]
         swim_config = replace(swim_config, packet_bytes=min(swim_config.packet_bytes, DATAGRAM_BYTES - self.envelope.overhead_bytes))
         now = time.monotonic()
-        core = GossipCore(self.name, int(time.time() * 1000), GossipConfig(), chance, now)
+        core = GossipCore(self.name, int(time.time() * 1000), GossipConfig(), rng, now)
         self.gossiper = Gossiper(core, self._on_gossip_effect, log)
-        self.swim = Swim(swim_config, own, chance.random, now, encoded_size, lambda join: self._push_pull_state())
-        self.driver = Driver(self.swim, self.inlet, self.envelope, self._on_member_effect, log)
-        self.asks = MemberRpc(self.name, self._send_rpc, self._act)
+        self.swim = Swim(swim_config, own, rng.random, now, encoded_size, lambda join: self._push_pull_state())
+        self.driver = Driver(self.swim, self.throttle, self.envelope, self._on_member_effect, log)
+        self.rpc = MemberRpc(self.name, self._send_rpc, self._act)
         self.key_orders = KeyRotation(self, self.regions)
         self.publisher = Publisher(self.gossiper.order, self._refuse)
         self.purges = Purges(self.gossiper.order, self._issued, self._context)
-        self.joiner = Joiner(self.driver.join, lambda: member_queries.live_places(self), time.monotonic, chance.random)
-        self.discovery = Discovery(sources(config, self.name, place_of(own.address, own.port)), self.joiner.on_found, log, chance.random)
+        self.joiner = Joiner(self.driver.join, lambda: member_queries.live_places(self), time.monotonic, rng.random)
+        self.discovery = Discovery(sources(config, self.name, place_of(own.address, own.port)), self.joiner.on_found, log, rng.random)
         self.since[self.name] = now
         await self.driver.start()
         self.gossiper.start()
@@ -166,7 +166,7 @@ class ClusterNode(ClusterState):
     def _own(self) -> NodeState:
         seeds = [parse_place(seed, 1)[0] for seed in self.config.seeds]
         towards = next((host for host in seeds if host.replace(".", "").isdecimal() or ":" in host), "")
-        host, port = advertised(self.config.advertise, self.inlet.place, towards)
+        host, port = advertised(self.config.advertise, self.throttle.place, towards)
         incarnation = max(int(time.time()) - INCARNATION_EPOCH, 1)
         return NodeState(self.name, address_octets(host), port, incarnation, 0, encode_profile(self._profile))
 
@@ -200,7 +200,7 @@ class ClusterNode(ClusterState):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self.gossiper.stop()
-        self.asks.stop()
+        self.rpc.stop()
         await self.driver.stop()
         if self.gateway is not None:
             await self.gateway.stop()
@@ -239,8 +239,8 @@ class ClusterNode(ClusterState):
             },
             "members": [member_json(each, self.facts_of(each.name)) for each in sorted(rows, key=lambda each: each.name)],
             "keys": self.keys.fingerprints(),
-            "gossip": self.figures.gossip(),
-            "invalidations": self.figures.invalidations(),
+            "gossip": self.stats.gossip(),
+            "invalidations": self.stats.invalidations(),
             "wan": self.gateway.snapshot() if self.gateway is not None else None,
         }
 
@@ -337,9 +337,9 @@ class ClusterNode(ClusterState):
         """Our part of a push/pull."""
         return self.stamps.close(GOSSIP, self.gossiper.core.push_pull(time.monotonic()))
 
-    def _send_rpc(self, name: str, is_answer: bool, octets: bytes) -> None:
+    def _send_rpc(self, name: str, is_answer: bool, data: bytes) -> None:
         """A question, or an answer, in a packet where it fits one."""
-        frame = self.stamps.close(ANSWER if is_answer else ASK, octets)
+        frame = self.stamps.close(ANSWER if is_answer else ASK, data)
         self.driver.feed(swim.SendUser(name, frame, reliable=len(frame) > PACKET_BYTES))
 
     def _on_gossip_effect(self, effect: gossip.Effect) -> None:
@@ -360,7 +360,7 @@ class ClusterNode(ClusterState):
         elif isinstance(effect, gossip.Apply):
             self.take_invalidation(effect.invalidation)
         elif isinstance(effect, gossip.MarkStale):
-            self.figures.marked_stale += 1
+            self.stats.marked_stale += 1
             self.log.info("cluster_marked_stale", origin=shown(effect.origin), reason=shown(effect.reason))
             self.on_mark_stale(effect.older_than + time.perf_counter() - time.monotonic(), effect.hosts)
         elif isinstance(effect, gossip.PurgeAnswer):
@@ -384,9 +384,9 @@ class ClusterNode(ClusterState):
         if kind == GOSSIP:
             self.gossiper.feed(gossip.Received(body))
         elif kind == ASK:
-            self.asks.on_ask(body, self.stamps.wall_ms())
+            self.rpc.on_ask(body, self.stamps.wall_ms())
         elif kind == ANSWER:
-            self.asks.on_answer(body)
+            self.rpc.on_answer(body)
 
     def _opened(self, source: str, payload: bytes) -> tuple[int, bytes]:
         """Kind and body. Kind -1, which is counted: no frame, one that is too large, or a newer agent's."""
@@ -397,7 +397,7 @@ class ClusterNode(ClusterState):
                 kind, body = -1, b""
             if kind in (GOSSIP, ASK, ANSWER):
                 return kind, body
-        self.figures.bad_frames += 1
+        self.stats.bad_frames += 1
         return -1, b""
 
     def _on_event(self, event: swim.MemberEvent) -> None:
@@ -444,7 +444,7 @@ class ClusterNode(ClusterState):
     def _look(self) -> None:
         now = time.monotonic()
         self.stamps.next_second()
-        self.swim.note_local_health(self.wellbeing.look(now, self.swim.counters.lag_s))
+        self.swim.note_local_health(self.local_health.look(now, self.swim.counters.lag_s))
         if self.keys.refresh():
             self.note_keys(self.keys.path)
         self.publisher.tell_round_trips({name: self.swim.rtt_s(name) for name in self.peers.live}, self.peers.place_of, now)
@@ -453,7 +453,7 @@ class ClusterNode(ClusterState):
             self.gateway.look(now)
         self.regions.look()
         self.standing.look(self, now)
-        self.crowd.look(self.swim.live_count, self.swim.queued[0])
+        self.trimmer.look(self.swim.live_count, self.swim.queued[0])
 
     def _tell_path(self) -> None:
         self.on_judgements(self.peers.judgements())
@@ -484,14 +484,14 @@ class ClusterNode(ClusterState):
             self.gateway.on_lan_invalidation(Invalidation(self.name, generation, sequence, kind, soft, host, value))
 
     def _refuse(self, text: str) -> None:
-        self.figures.refused += 1
+        self.stats.refused += 1
         self.log.warning("cluster_fact_refused", text=text)
 
     def _count_fault(self) -> None:
-        self.figures.faults += 1
+        self.stats.faults += 1
 
     def _fault(self, where: str) -> None:
-        self.figures.faults += 1
+        self.stats.faults += 1
         self.log.error("cluster_fault", where=where, text=traceback.format_exc(limit=-4))
 
 

@@ -73,17 +73,17 @@ class Publisher:
                 items.append(("hot", value))
         return items
 
-    def tell_seat(self, group: str, value: bytes) -> None:
+    def advertise_member(self, group: str, value: bytes) -> None:
         """Our place in a consensus group, a `Seat`."""
         if self._said.get(f"seat:{group}") != value:
             self._say([(f"seat:{group}", value)], urgent=True)
 
-    def tell_door(self, group: str, value: bytes) -> None:
+    def advertise_endpoint(self, group: str, value: bytes) -> None:
         """Where we hear other regions' global group, a `RegionEndpoint`."""
         if self._said.get(f"door:{group}") != value:
             self._say([(f"door:{group}", value)], urgent=True)
 
-    def tell_doors(self, values: dict[str, bytes]) -> None:
+    def advertise_endpoints(self, values: dict[str, bytes]) -> None:
         """Doors of regions, by key, each a `Doors`; what was told and is not among them any more is withdrawn."""
         items: list[tuple[str, bytes | None]] = [(key, value) for key, value in values.items() if self._said.get(key) != value]
         items.extend((key, None) for key in self._said if key.startswith("doors:") and key not in values)
@@ -94,7 +94,7 @@ class Publisher:
         if self._said.get("shares") != value:
             self._say([("shares", value)], urgent=True)
 
-    def tell_chair(self, value: bytes) -> None:
+    def advertise_coordinator(self, value: bytes) -> None:
         """Where the coordinator beside us hears agents, a `CoordinatorEndpoint`."""
         if self._said.get("chair") != value:
             self._say([("chair", value)], urgent=True)

@@ -19,9 +19,9 @@ EndpointsByRegion = dict[str, dict[str, RegionEndpoint]]
 """Region → agent → its door, with its name."""
 
 
-def chosen(doors: Iterable[RegionEndpoint]) -> tuple[RegionEndpoint, ...]:
+def chosen(endpoints: Iterable[RegionEndpoint]) -> tuple[RegionEndpoint, ...]:
     """Those that are told, the leader's first."""
-    return tuple(sorted(doors, key=lambda door: (not door.leads, door.name))[:DOORS_MAX])
+    return tuple(sorted(endpoints, key=lambda endpoint: (not endpoint.leads, endpoint.name))[:DOORS_MAX])
 
 
 class EndpointRelay:
@@ -37,26 +37,28 @@ class EndpointRelay:
     def look(self, wan: ClusterState) -> None:
         """Each second: tell either side what the other says."""
         lan = self._lan
-        out: dict[str, list[RegionEndpoint]] = {group: [replace(door, name=lan.name)] for group, door in self.own.items()}
+        out: dict[str, list[RegionEndpoint]] = {group: [replace(endpoint, name=lan.name)] for group, endpoint in self.own.items()}
         for name, profile in lan.peers.live.items():
             if profile.region == lan.region:
                 for key, fact in lan.peers.facts(name).items():
                     if isinstance(fact, RegionEndpoint):
                         out.setdefault(key.partition(":")[2], []).append(replace(fact, name=name))
-        wan.publisher.tell_doors({f"doors:{group}:{lan.region}": encode(RegionEndpoints(chosen(doors))) for group, doors in out.items()})
+        wan.publisher.advertise_endpoints(
+            {f"doors:{group}:{lan.region}": encode(RegionEndpoints(chosen(endpoints))) for group, endpoints in out.items()}
+        )
         found: dict[str, EndpointsByRegion] = {}
         for name, profile in sorted(wan.peers.live.items()):
             if profile.region not in ("", lan.region):
                 for key, fact in wan.peers.facts(name).items():
                     group, region = place_in(key)
                     if isinstance(fact, RegionEndpoints) and region == profile.region and group:
-                        found.setdefault(group, {}).setdefault(region, {}).update((door.name, door) for door in fact.doors)
+                        found.setdefault(group, {}).setdefault(region, {}).update((endpoint.name, endpoint) for endpoint in fact.doors)
         self.far = {group: dict(list(known.items())[:REGIONS_MAX]) for group, known in found.items()}
-        lan.publisher.tell_doors(
+        lan.publisher.advertise_endpoints(
             {
-                f"doors:{group}:{region}": encode(RegionEndpoints(chosen(doors.values())))
+                f"doors:{group}:{region}": encode(RegionEndpoints(chosen(endpoints.values())))
                 for group, known in self.far.items()
-                for region, doors in known.items()
+                for region, endpoints in known.items()
             }
         )
 

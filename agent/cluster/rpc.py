@@ -92,13 +92,13 @@ class MemberRpc:
         self._number += 1
         number = self._number
         waiting = self._waiting[number] = Waiting(names, enough or len(names), asyncio.get_running_loop().create_future())
-        octets = _encode(RpcRequest(number, self._name, stamp, what, arguments))
+        data = _encode(RpcRequest(number, self._name, stamp, what, arguments))
         again_s = AGAIN_S
         try:
             async with asyncio.timeout(wait_s):
                 while not waiting.done.done():
                     for name in sorted(waiting.left):
-                        self._send(name, False, octets)
+                        self._send(name, False, data)
                     await asyncio.wait((waiting.done,), timeout=again_s)
                     again_s *= 2.0
         except TimeoutError:
@@ -107,9 +107,9 @@ class MemberRpc:
             del self._waiting[number]
         return waiting.answers
 
-    def on_ask(self, octets: bytes, wall_ms: int) -> None:
+    def on_ask(self, data: bytes, wall_ms: int) -> None:
         try:
-            ask = _ask.decode(octets)
+            ask = _ask.decode(data)
         except UNREADABLE:
             self.refused += 1
             return
@@ -147,20 +147,20 @@ class MemberRpc:
             self._answer(ask, (), str(error) or type(error).__name__)
 
     def _answer(self, ask: RpcRequest, values: tuple[str, ...], error: str = "") -> None:
-        octets = _encode(RpcResponse(ask.number, self._name, error[:512], values[:NAMED_MAX]))
+        data = _encode(RpcResponse(ask.number, self._name, error[:512], values[:NAMED_MAX]))
         key = (ask.asker, ask.number, ask.stamp)
         if key in self._heard:
-            self._heard[key] = octets
-        self._send(ask.asker, True, octets)
+            self._heard[key] = data
+        self._send(ask.asker, True, data)
 
     def stop(self) -> None:
         """What is being worked on is given up."""
         for task in self._acting:
             task.cancel()
 
-    def on_answer(self, octets: bytes) -> None:
+    def on_answer(self, data: bytes) -> None:
         try:
-            answer = _answer.decode(octets)
+            answer = _answer.decode(data)
         except UNREADABLE:
             self.refused += 1
             return

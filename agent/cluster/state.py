@@ -39,11 +39,11 @@ class ClusterState:
 
     # These exist once the node has started.
     keys: Keys
-    inlet: PacketThrottle
+    throttle: PacketThrottle
     swim: Swim
     driver: Driver
     gossiper: Gossiper
-    asks: MemberRpc
+    rpc: MemberRpc
     publisher: Publisher
     purges: Purges
     joiner: Joiner
@@ -56,7 +56,7 @@ class ClusterState:
         self.zone = zone
         self.log = log
         self.stamps = FrameCodec(lambda: int(time.time() * 1000))
-        self.wellbeing = LocalHealth(Throttle())
+        self.local_health = LocalHealth(Throttle())
         self.running = False
         self.peers = peers
         self.events = events

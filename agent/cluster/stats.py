@@ -34,9 +34,9 @@ class ClusterStats:
         cluster = self._cluster
         return {
             **cluster.driver.links.dropped,
-            "shed": cluster.inlet.shed,
+            "shed": cluster.throttle.shed,
             "bad_frame": self.bad_frames,
-            "bad_ask": cluster.asks.refused,
+            "bad_ask": cluster.rpc.refused,
             "unreadable": cluster.gossiper.core.unreadable + cluster.peers.unreadable,
         }
 
@@ -61,10 +61,10 @@ class ClusterStats:
             "suspicions": counters.suspicions,
             "refutations": counters.refutations,
             "lag_s": round(counters.lag_s, 3),
-            "throttled_share": round(cluster.wellbeing.throttled_share, 3),
+            "throttled_share": round(cluster.local_health.throttled_share, 3),
             "queued_members": queued_members,
             "queued_users": queued_users,
-            "waiting_packets": cluster.inlet.waiting,
+            "waiting_packets": cluster.throttle.waiting,
             "open_streams_in": streams_in,
             "open_streams_out": streams_out,
             "clock_skew_s": cluster.stamps.skew_s,

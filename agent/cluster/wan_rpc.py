@@ -126,7 +126,7 @@ class Regions:
         gateway = await greeted(cluster, (name for name, fact in facts.items() if len(fact.seconds) == most), wait_s)
         if not gateway:
             return {}
-        answers = await cluster.asks.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
+        answers = await cluster.rpc.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
         found = answers.get(gateway)
         return dict(zip(found.values[::2], found.values[1::2], strict=False)) if found is not None else {}
 
@@ -146,7 +146,7 @@ class Regions:
         if cluster.gateway is not None:
             return cluster.gateway.members()
         gateway = await greeted(cluster, self.said(), wait_s)
-        answers = await cluster.asks.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
+        answers = await cluster.rpc.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
         return msgspec.json.decode(answers[gateway].values[0]) if gateway in answers and answers[gateway].values else None
 
     async def shown(self) -> dict[str, Any]:
@@ -162,7 +162,7 @@ class Regions:
 
 async def greeted(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
     """The first of some members that answers; empty where none does."""
-    answers = await cluster.asks.ask(names, cluster.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
+    answers = await cluster.rpc.ask(names, cluster.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
     return next(iter(answers), "")
 
 

@@ -85,7 +85,7 @@ class ControlClient:
         keys: Callable[[], tuple[bytes, ...]] = tuple,
         tls: "MutualTls | None" = None,
         random: Random | None = None,
-        shelf: DocumentCache | None = None,
+        document_cache: DocumentCache | None = None,
     ) -> None:
         self.identity = identity
         self.connected = False
@@ -112,7 +112,7 @@ class ControlClient:
         self._log = log
         self._keys = keys
         self._tls = tls
-        self._shelf = shelf
+        self._document_cache = document_cache
         self._random = random or Random(SystemRandom().getrandbits(64))
         self._loop = asyncio.get_running_loop()
         self._instance = self._random.getrandbits(62) | 1
@@ -121,7 +121,7 @@ class ControlClient:
         """By the application (`POST /load`), for section `replica`."""
         self._followed: dict[str, Followed] = {}
         self._lease = Lease()
-        self._teller = DeltaEncoder()
+        self._encoder = DeltaEncoder()
         self._pace = Pace(0.0, 0.0)
         self._term = 0
         self._term_at = float("-inf")
@@ -131,7 +131,7 @@ class ControlClient:
         self._lost_at = float("-inf")
         self._reported_at = 0.0
         self._beat_s = 1.0
-        self._patience = Timeouts(self._random)
+        self._timeouts = Timeouts(self._random)
         self._timer: asyncio.TimerHandle | None = None
         self._sent_on: list[Place] = []
         self._task: asyncio.Task[None] | None = None
@@ -152,7 +152,7 @@ class ControlClient:
         """Call `take` with the topic's latest document, at once where it is known, and on each change. It must not block; where it raises,
         the coordinator hears so. One follower a topic."""
         followed = self._followed[topic] = Followed(take)
-        kept = self._shelf.read(topic) if self._shelf is not None else None
+        kept = self._document_cache.read(topic) if self._document_cache is not None else None
         if kept is not None and not self._apply(topic, followed, *kept):
             self.from_disk += 1
         if self._line is not None and self.connected:
@@ -173,8 +173,8 @@ class ControlClient:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        if self._shelf is not None:
-            await self._shelf.close()
+        if self._document_cache is not None:
+            await self._document_cache.close()
 
     def tell(self) -> None:
         """Report now."""
@@ -212,13 +212,13 @@ class ControlClient:
                     hops += 1
                     places = [*self._sent_on, *(other for other in places if other not in self._sent_on)]
                 self._sent_on = []
-            await asyncio.sleep(self._patience.lost_s() if held else self._patience.vain_s())
+            await asyncio.sleep(self._timeouts.lost_s() if held else self._timeouts.vain_s())
 
     async def _hold(self, place: Place) -> bool:
         """Stay with the coordinator there for as long as it goes. Whether it was one that leads."""
         self.attempts += 1
         self._dismissed = False
-        answer_s = self._patience.answer_s
+        answer_s = self._timeouts.answer_s
         line = self._line = CoordinatorConnection(
             self.identity.id, self._keys, self._tls, self._log, self.counters, self._on_message, answer_s
         )
@@ -232,7 +232,7 @@ class ControlClient:
         except (OSError, ValueError) as error:  # a name that is none is a UnicodeError
             self.last_error = f"{place[0]}:{place[1]}: {str(error) or type(error).__name__}"
             if isinstance(error, TimeoutError):
-                self._patience.timed_out()
+                self._timeouts.timed_out()
         finally:
             if self._timer is not None:
                 self._timer.cancel()
@@ -266,11 +266,11 @@ class ControlClient:
     def _await_welcome(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._loop.call_later(self._patience.answer_s, self._not_welcome)
+        self._timer = self._loop.call_later(self._timeouts.answer_s, self._not_welcome)
 
     def _not_welcome(self) -> None:
         if self._line is not None:
-            self._line.abort(f"no answer within {self._patience.answer_s:g} s")
+            self._line.abort(f"no answer within {self._timeouts.answer_s:g} s")
 
     # -- with one
 
@@ -280,14 +280,14 @@ class ControlClient:
         if line is None or not self.connected:
             return
         now = self._loop.time()
-        if now - self._heard_at > self._patience.silence_s:
-            self._patience.silent(now - self._entered_at)
+        if now - self._heard_at > self._timeouts.silence_s:
+            self._timeouts.silent(now - self._entered_at)
             line.abort(f"silent for {now - self._heard_at:.1f} s")
             return
         self._timer = self._loop.call_later(self._beat_s, self._beat)
         beat = Beat(self._lease.beat(now))
         if now - self._reported_at >= max(self._interval_s(), self._pace.report_s) - self._beat_s / 2 and not line.full:
-            report = self._teller.report(self._read())
+            report = self._encoder.report(self._read())
             self._reported_at = now
             if report is not None:
                 self.reports += 1
@@ -328,11 +328,11 @@ class ControlClient:
         elif isinstance(message, Elsewhere):
             self._elsewhere(line, message)
         elif isinstance(message, Again):
-            self._teller.begin_again()
+            self._encoder.begin_again()
             self._reported_at = float("-inf")
         elif isinstance(message, Pace):
             self._pace = message
-            self._patience.spread_s = message.spread_s
+            self._timeouts.spread_s = message.spread_s
         elif isinstance(message, Order):
             self._order(line, message)
 
@@ -343,9 +343,9 @@ class ControlClient:
             return
         self._term, self._term_at = welcome.term, now
         self._beat_s = max(welcome.beat_s, BEAT_S_MIN)
-        self._patience.welcomed(welcome.lease_s)
+        self._timeouts.welcomed(welcome.lease_s)
         self._lease.begin(self._entered_at if welcome.counts else 0.0, welcome.lease_s)
-        self._teller.begin_again()
+        self._encoder.begin_again()
         self._reported_at = float("-inf")
         self.coordinator = welcome.coordinator or line.coordinator
         self.connected = True
@@ -359,7 +359,7 @@ class ControlClient:
             host, _, port = text.rpartition(":")
             if host and port.isdecimal() and 0 < int(port) < 65536:
                 self._sent_on.append((host.strip("[]"), int(port)))
-        self._patience.after_s = elsewhere.after_s
+        self._timeouts.after_s = elsewhere.after_s
         self._dismissed = True
         line.abort(f"sent elsewhere: {elsewhere.reason}")
 
@@ -368,8 +368,8 @@ class ControlClient:
         if followed is None:
             return
         error = self._apply(document.topic, followed, document.digest, document.body)
-        if not error and self._shelf is not None:
-            self._shelf.keep(document.topic, document.digest, document.body)
+        if not error and self._document_cache is not None:
+            self._document_cache.keep(document.topic, document.digest, document.body)
         line.say(Took(document.topic, document.version, error))
 
     def _apply(self, topic: str, followed: Followed, digest: bytes, body: bytes) -> str:

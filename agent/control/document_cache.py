@@ -27,11 +27,11 @@ def pack(topic: str, digest: bytes, body: bytes) -> bytes:
     return MAGIC + hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() + rest
 
 
-def unpack(octets: bytes) -> tuple[str, bytes, bytes]:
+def unpack(data: bytes) -> tuple[str, bytes, bytes]:
     """Topic, digest and body. Raises ValueError for what `pack` has not made, or not whole."""
     start = len(MAGIC) + SUM_BYTES
-    rest = octets[start:]
-    if not octets.startswith(MAGIC) or hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() != octets[len(MAGIC) : start]:
+    rest = data[start:]
+    if not data.startswith(MAGIC) or hashlib.blake2b(rest, digest_size=SUM_BYTES).digest() != data[len(MAGIC) : start]:
         raise ValueError("is corrupt or not a document")
     return msgspec.msgpack.decode(rest, type=tuple[str, bytes, bytes])
 

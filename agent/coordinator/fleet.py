@@ -90,7 +90,7 @@ class Fleet:
         """…its name…"""
         self.leads_in = 0
         """…and its term, where that is known."""
-        self.say: Callable[[str, bytes], bool] = lambda agent, octets: False
+        self.say: Callable[[str, bytes], bool] = lambda agent, data: False
         self.fault: Callable[[str], None] = lambda where: None
         """Called in the handler of an exception that a watcher raised."""
         self.timings = timings

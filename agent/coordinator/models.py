@@ -174,7 +174,7 @@ class ModelsPart(Part):
         ]
         return web.json_response(rows)
 
-    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         for name, lifecycle in self.context.models.items():
             for role, trial in (("active", lifecycle.active), ("shadow", lifecycle.shadow)):
                 yield "model_version", (name, role), trial.model.version if trial is not None else 0

@@ -80,7 +80,7 @@ class Part:
         """Its endpoints, the same on every replica."""
         return ()
 
-    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         """For metrics: name without `pilotfish_`, labels, value; each is in `FeatureSpec.metrics`."""
         return ()
 

@@ -53,7 +53,7 @@ class Coordinator:
         self.terms = 0
         self.faults = dict.fromkeys(("leader", "replicas", "audit", *(part.name for part in self.parts)), 0)
         self.events = self._ring()
-        self.door = AccessControl(config, context.now, context.wall)
+        self.access_control = AccessControl(config, context.now, context.wall)
         self.tls = ApiTls(config.tls) if config.tls is not None else None
         self._client = self.tls.client if self.tls is not None else lambda: None
         self.replicas = Replicas(context.store, Replica(self.identity, "", build, self.started_at), context.log, self._client)
@@ -65,7 +65,7 @@ class Coordinator:
         routes = [*own.routes(), *(route for part in self.parts for route in part.routes())]
         schemas = {name: schema for part in self.parts for name, schema in part.components().items()}
         self.document = document(routes, {**COMPONENTS, **schemas})
-        self.api = Api(routes, config.hosts, self.door, self.forwarder, context.audit, context.log, self.leads, self.leader)
+        self.api = Api(routes, config.hosts, self.access_control, self.forwarder, context.audit, context.log, self.leads, self.leader)
         context.audit.told = self._on_record
         self.fleet.watch(self._on_agent)
 
@@ -100,7 +100,7 @@ class Coordinator:
 
     def reconfigure(self, config: CoordinatorConfig) -> None:
         """Take what may change while it runs: tokens."""
-        self.door.reconfigure(config)
+        self.access_control.reconfigure(config)
 
     def resign(self) -> None:
         """Let another lead. This replica stands again at once, behind those that wait."""

@@ -40,8 +40,8 @@ class AgentStream:
         self._fleet = fleet
         self._log = log
         self._loop = asyncio.get_running_loop()
-        chance = Random(SystemRandom().getrandbits(64))
-        self.transport = PeerTransport(LABEL, name, self._on_frames, fleet.on_gone, log, chance, keys, tls)
+        rng = Random(SystemRandom().getrandbits(64))
+        self.transport = PeerTransport(LABEL, name, self._on_frames, fleet.on_gone, log, rng, keys, tls)
         self.transport.incoming_max = fleet.agents_max
         self.transport.unproved_max = UNPROVED_MAX
         self.transport.backlog = BACKLOG
@@ -86,8 +86,8 @@ class AgentStream:
     def _fault(self, where: str) -> None:
         self._log.error("coordinator_fault", where=where, text=traceback.format_exc(limit=-4))
 
-    def _say(self, agent: str, octets: bytes) -> bool:
-        return self.transport.send(agent, Frame("", SERVICE, 0, 0, octets))
+    def _say(self, agent: str, data: bytes) -> bool:
+        return self.transport.send(agent, Frame("", SERVICE, 0, 0, data))
 
     def _on_frames(self, agent: str, frames: list[Frame]) -> None:
         for frame in frames:

@@ -16,14 +16,14 @@ WAITING_BYTES_MAX: Final = 1024 * 1024
 
 
 class Topic:
-    """`octets`: the message that brings the document, made once for all agents."""
+    """`data`: the message that brings the document, made once for all agents."""
 
-    __slots__ = ("acked", "digest", "failed", "octets", "version")
+    __slots__ = ("acked", "data", "digest", "failed", "version")
 
     def __init__(self, name: str, version: int, body: bytes) -> None:
         self.version = version
         self.digest = hashlib.blake2b(body, digest_size=16).digest()
-        self.octets = encode(Document(name, version, self.digest, body))
+        self.data = encode(Document(name, version, self.digest, body))
         self.acked: dict[str, int] = {}
         """Agent → the version that it has applied, of this document or one before."""
         self.failed: dict[str, str] = {}
@@ -34,7 +34,7 @@ class Topics:
     """`say(agent, octets)` sends, `waiting(agent)` says how many octets it has not taken yet, `defer(work)` calls back soon."""
 
     def __init__(self) -> None:
-        self.say: Callable[[str, bytes], bool] = lambda agent, octets: False
+        self.say: Callable[[str, bytes], bool] = lambda agent, data: False
         self.waiting: Callable[[str], int] = lambda agent: 0
         self.defer: Callable[[Callable[[], None]], object] = lambda work: None
         self.latest: dict[str, Topic] = {}
@@ -136,7 +136,7 @@ class Topics:
                 latest = self.latest.get(name)
                 if latest is not None:
                     self.pushed += 1
-                    self.say(agent, latest.octets)
+                    self.say(agent, latest.data)
         return True
 
     def owes(self, agent: str) -> bool:

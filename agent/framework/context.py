@@ -67,7 +67,7 @@ class AgentContext(ABC):
         store = CacheStore(settings.cache.size, settings.cache.policy, settings.cache.object_bytes_max)
         self.path = DataPath(self.loop, TimerWheel(self.loop), store, self.plugins)
         self.path.seed(int.from_bytes(os.urandom(8), "big"))
-        self.gates: list[ListenerContext] = []
+        self.listener_contexts: list[ListenerContext] = []
         self.application: Cluster | None = None
         """The local application behind the ingress listener."""
         self.sources: dict[str, Sources] = {}

@@ -10,13 +10,13 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 
-def secured(config: StreamSecurity, fabric: "ClusterNode | None") -> "tuple[Callable[[], tuple[bytes, ...]], MutualTls | None]":
+def secured(config: StreamSecurity, node: "ClusterNode | None") -> "tuple[Callable[[], tuple[bytes, ...]], MutualTls | None]":
     """Keys as they are at any time (of a cluster's, once it runs), and certificates. Raises OSError where files cannot be read."""
     tls = config.tls
-    if tls is None and not config.keys and not config.plaintext and fabric is not None:
-        tls = fabric.config.tls
+    if tls is None and not config.keys and not config.plaintext and node is not None:
+        tls = node.config.tls
         if tls is None:
-            return lambda: fabric.keys.ring.keys if fabric.keys.ring is not None else (), None
+            return lambda: node.keys.ring.keys if node.keys.ring is not None else (), None
     if tls is not None:
         from agent.runtime.transport.tls import MutualTls, TlsFiles
 

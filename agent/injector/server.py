@@ -68,7 +68,7 @@ class Webhook:
         self._render = render
         self._runner: web.AppRunner | None = None
         self._watching: asyncio.Task[None] | None = None
-        self.figures = WebhookStats()
+        self.stats = WebhookStats()
         self.address = ""
         self._ready_by = monotonic() + SYNC_WAIT_S
         self.limits: Callable[[str], Sequence[Limit]] = lambda namespace: ()
@@ -84,7 +84,7 @@ class Webhook:
 
     async def start(self) -> None:
         """Raises OSError where the certificate cannot be read, or the address not be listened on."""
-        certificate = self.figures.certificate = Certificate(self._config.certificate, self._config.key)
+        certificate = self.stats.certificate = Certificate(self._config.certificate, self._config.key)
         app = web.Application(client_max_size=REVIEW_BYTES_MAX)
         app.router.add_post("/inject", self._inject)
         app.router.add_get("/healthz", self._healthz)
@@ -110,16 +110,16 @@ class Webhook:
             review = await read_json(request)
             reply, outcome = answer(review, self._inject_into, refuses=self._config.on_problem == "refuse")
         except (BadReview, ValueError) as error:
-            self.figures.reviews["bad"] += 1
+            self.stats.reviews["bad"] += 1
             return web.json_response({"error": str(error)[:500]}, status=400)
-        self.figures.reviews[outcome] += 1
+        self.stats.reviews[outcome] += 1
         asked: dict[str, Any] = review["request"]
         self._log.info("reviewed", outcome=outcome, namespace=asked.get("namespace"), name=asked.get("name"), uid=asked["uid"])
         return web.json_response(reply)
 
     def _inject_into(self, pod: Any, namespace: str) -> Injected:
-        if self.figures.issuer is not None and self._config.issuer is not None:
-            issuer = structs.replace(self._config.issuer, trust_bundle=self.figures.issuer.authority.bundle())
+        if self.stats.issuer is not None and self._config.issuer is not None:
+            issuer = structs.replace(self._config.issuer, trust_bundle=self.stats.issuer.authority.bundle())
             self._config = structs.replace(self._config, issuer=issuer)
         known = self._config.secret_namespaces
         if not known or namespace in known:
@@ -135,11 +135,11 @@ class Webhook:
         return web.json_response({"status": "ok"})
 
     async def _readyz(self, request: web.Request) -> web.Response:
-        discovery = self.figures.discovery
+        discovery = self.stats.discovery
         if discovery is not None and not discovery.current and monotonic() < self._ready_by:
             return web.json_response({"status": "synchronizing"}, status=503)
         return await self._healthz(request)
 
     async def _metrics(self, request: web.Request) -> web.Response:
-        body, kind = self._render(self.figures)
+        body, kind = self._render(self.stats)
         return web.Response(body=body, headers={"Content-Type": kind})

@@ -88,7 +88,7 @@ def simulated(visits: int, price: Price) -> Forest:
         base = run(skew, 3, visits, None, None)
         for name, ranker in (("chain", None), ("ranker", model)):
             found = run(skew, 3, visits, ranker, price)
-            done = found.figures
+            done = found.stats
             cells = [
                 f"{skew:g}",
                 name,

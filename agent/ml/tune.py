@@ -90,12 +90,12 @@ def conflicts(group: Group, rtt_s: float) -> float:
     return found / len(group.asked)
 
 
-def by_rules(figures: GroupStats) -> Choice:
+def by_rules(stats: GroupStats) -> Choice:
     """The mode as `Controller` enters it, and ten round trips (Raft dissertation, 3.9 and 9: broadcast time is to be an order of magnitude
     below)."""
     rules = Rules()
-    fast = figures.conflicts <= rules.fast_conflicts and figures.rtt_s >= rules.fast_rtt_s and figures.loss <= rules.fast_loss
-    return (FAST if fast else ORDERED), clip(max(150, int(10_000 * figures.rtt_s)), ELECTION_MS)
+    fast = stats.conflicts <= rules.fast_conflicts and stats.rtt_s >= rules.fast_rtt_s and stats.loss <= rules.fast_loss
+    return (FAST if fast else ORDERED), clip(max(150, int(10_000 * stats.rtt_s)), ELECTION_MS)
 
 
 def train(rows: list[tuple[float, ...]], costs: list[float]) -> Any:
@@ -117,19 +117,19 @@ def each(pool: Executor, scenarios: list[Scenario]) -> list[dict[Choice, tuple[f
 def compare(forest: Forest, scenarios: list[Scenario], pool: Executor) -> dict[str, float]:
     """Mean time of a command in seconds (the geometric mean over scenarios, so that slow networks do not decide alone), by who chooses."""
     chosen: dict[str, Callable[[GroupStats], Choice]] = {
-        "ordered, 1 s": lambda figures: (ORDERED, DEFAULT_MS),
-        "rules for the mode, 1 s": lambda figures: (by_rules(figures)[0], DEFAULT_MS),
+        "ordered, 1 s": lambda stats: (ORDERED, DEFAULT_MS),
+        "rules for the mode, 1 s": lambda stats: (by_rules(stats)[0], DEFAULT_MS),
         "rules for both": by_rules,
-        "model for the timeout": lambda figures: choose(forest, figures, (by_rules(figures)[0],))[:2],
-        "model for both": lambda figures: choose(forest, figures, (ORDERED, FAST))[:2],
+        "model for the timeout": lambda stats: choose(forest, stats, (by_rules(stats)[0],))[:2],
+        "model for both": lambda stats: choose(forest, stats, (ORDERED, FAST))[:2],
     }
     found: dict[str, list[float]] = {name: [] for name in (*chosen, "best tried")}
     others: list[tuple[str, Future[tuple[float, float]]]] = []
     for one, results in zip(scenarios, each(pool, scenarios), strict=True):
-        figures = GroupStats(5, conflicts=mean(share for _, share in results.values()), rtt_s=one.rtt_s, loss=one.loss)
+        stats = GroupStats(5, conflicts=mean(share for _, share in results.values()), rtt_s=one.rtt_s, loss=one.loss)
         found["best tried"].append(min(cost for cost, _ in results.values()))
         for name, who in chosen.items():
-            choice = who(figures)
+            choice = who(stats)
             if choice in results:
                 found[name].append(results[choice][0])
             else:

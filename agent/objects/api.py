@@ -203,7 +203,7 @@ def get(api: ObjectsApi, call: Call) -> None:
                 else:
                     began = perf_counter()
                     api.say(call, item.record, item, L1_LINE)
-                    api.service.figures.took(L1, perf_counter() - began)
+                    api.service.stats.took(L1, perf_counter() - began)
                 return
             if item is not None:
                 api.miss(call, ReadResult(L1, item.record, item))
@@ -238,10 +238,10 @@ def put(api: ObjectsApi, call: Call) -> None:
         repeat = api.repeats.of(call)
         if api.repeated(call, repeat, put):
             return
-        wish = parse_put(call, api.service.config.value_bytes_max)
+        put_request = parse_put(call, api.service.config.value_bytes_max)
         if repeat is not None:
-            wish.tried = repeat.tried
-        outcome = api.service.put_now(asked.part, asked.key, wish)
+            put_request.tried = repeat.tried
+        outcome = api.service.put_now(asked.part, asked.key, put_request)
     except Refused as refused:
         raise _error(refused) from None
     if outcome is not None:
@@ -249,7 +249,7 @@ def put(api: ObjectsApi, call: Call) -> None:
         return
 
     async def work() -> None:
-        api.wrote(call, await api.service.put(asked.part, asked.key, wish), repeat)
+        api.wrote(call, await api.service.put(asked.part, asked.key, put_request), repeat)
 
     api.begin(call, work(), repeat=repeat)
 
@@ -299,7 +299,7 @@ def batch(api: ObjectsApi, call: Call) -> None:
         raise bad("path", call.plan.name.decode("latin-1")[:80], "/v1/objects/<namespace>")
     part = asked.part
     gets = [key_of(item) for item in body.get]
-    puts = [(item.octets(), item.wish(service.config.value_bytes_max)) for item in body.put]
+    puts = [(item.to_bytes(), item.put_request(service.config.value_bytes_max)) for item in body.put]
     deletes = [key_of(item) for item in body.delete]
 
     async def work() -> None:
@@ -313,7 +313,7 @@ def batch(api: ObjectsApi, call: Call) -> None:
                 )
             call.answer({"objects": [answer_json(key, found[key], now_ms) for key in gets]})
             return
-        works = [service.put(part, key, wish) for key, wish in puts] or [service.delete(part, key) for key in deletes]
+        works = [service.put(part, key, put_request) for key, put_request in puts] or [service.delete(part, key) for key in deletes]
         outcomes = await asyncio.gather(*works, return_exceptions=True)
         call.answer({"results": [_result(outcome) for outcome in outcomes]})
 
@@ -337,7 +337,7 @@ def hot(api: ObjectsApi, call: Call) -> None:
 
 def status(api: ObjectsApi, call: Call) -> None:
     """What this agent holds; asks nobody."""
-    call.answer(api.service.stats())
+    call.answer(api.service.status())
 
 
 def _with_key(api: ObjectsApi, call: Call) -> RequestOptions:

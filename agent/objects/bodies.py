@@ -27,7 +27,7 @@ class KeyBody(Body):
     key: Text = None
     key_base64: Text = None
 
-    def octets(self) -> bytes:
+    def to_bytes(self) -> bytes:
         return checked_key(octets("key", self.key, self.key_base64))
 
 
@@ -44,7 +44,7 @@ class PutBody(KeyBody, kw_only=True):
     affinity: str | None = None
     cost: Duration = None
 
-    def wish(self, value_bytes_max: int) -> PutRequest:
+    def put_request(self, value_bytes_max: int) -> PutRequest:
         """Raises ApiError."""
         if self.kind not in KINDS:
             raise bad("kind", self.kind, ", ".join(KINDS))
@@ -84,7 +84,7 @@ class BatchBody(Body):
 
 
 def key_of(item: str | KeyBody) -> bytes:
-    return checked_key(item.encode()) if isinstance(item, str) else item.octets()
+    return checked_key(item.encode()) if isinstance(item, str) else item.to_bytes()
 
 
 def answer_json(key: bytes, answer: ReadResult, now_ms: int) -> dict[str, Any]:

@@ -16,25 +16,25 @@ class Zstd:
         self._compressor: ZstdCompressor | None = None
         self._decompressor: ZstdDecompressor | None = None
 
-    def compress(self, octets: bytes) -> bytes:
+    def compress(self, data: bytes) -> bytes:
         if self._compressor is None:
             import zstandard
 
             self._compressor = zstandard.ZstdCompressor(level=LEVEL)
-        made: bytes = self._compressor.compress(octets)
+        made: bytes = self._compressor.compress(data)
         return made
 
-    def decompress(self, octets: bytes) -> bytes:
+    def decompress(self, data: bytes) -> bytes:
         """Raises ValueError where they are not zstd's, or more than a value may be."""
         import zstandard
 
         if self._decompressor is None:
             self._decompressor = zstandard.ZstdDecompressor()
         try:
-            size = zstandard.frame_content_size(octets)
+            size = zstandard.frame_content_size(data)
             if not 0 <= size <= self._max:
                 raise ValueError(f"the value declares a size of {size} bytes")
-            found: bytes = self._decompressor.decompress(octets)
+            found: bytes = self._decompressor.decompress(data)
         except zstandard.ZstdError as error:
             raise ValueError(str(error)) from None
         return found

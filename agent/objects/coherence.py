@@ -52,7 +52,7 @@ class Coherence:
 
     def __init__(self, service: ObjectService, tell: Tell | None) -> None:
         self.service = service
-        self.figures = CoherenceStats()
+        self.stats = CoherenceStats()
         self.watches: list[Watch] = []
         self.speaker: StreamPublisher | None = None
         self.listener: StreamConsumer | None = None
@@ -116,7 +116,7 @@ class Coherence:
         for name in names:
             key = watch.key(name)
             if key is not None:
-                self.figures.heard(TRACKING)
+                self.stats.heard(TRACKING)
                 self.service.invalidate(*key)
 
     # -- this agent's writes
@@ -133,7 +133,7 @@ class Coherence:
         waits: list[Awaitable[None]] = []
         if self.speaker is not None and self.shared(part) and affinity != LOCAL:
             waits.append(self.speaker.say(word))
-            self.figures.told(STREAM)
+            self.stats.told(STREAM)
         if part.policy.coherence == "linearizable" and self.service.version_oracle is not None:
             waits.append(self.service.version_oracle.raise_to(namespace, key, version))
         return _all(waits) if waits else None
@@ -143,7 +143,7 @@ class Coherence:
         word = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
         self._say(word)
         if self.speaker is not None and self.shared(self.service.open(namespace)):
-            self.figures.told(STREAM)
+            self.stats.told(STREAM)
             return self.speaker.say(word)
         return None
 
@@ -165,7 +165,7 @@ class Coherence:
             self._tell(*invalidation.say(word))
         except ValueError:  # a key or tag that no packet holds
             self._tell(*invalidation.say(Invalidation(word.namespace, b"", None)))
-        self.figures.told(GOSSIP)
+        self.stats.told(GOSSIP)
 
     # -- others' writes
 
@@ -174,11 +174,11 @@ class Coherence:
         try:
             word = invalidation.hear(kind, host, value)
         except VersionError:
-            self.figures.malformed += 1
+            self.stats.malformed += 1
             return
-        self.figures.heard(GOSSIP)
+        self.stats.heard(GOSSIP)
         if word.version is not None:
-            self.figures.lag(GOSSIP, self._age_s(word.version))
+            self.stats.lag(GOSSIP, self._age_s(word.version))
             with contextlib.suppress(ClockTooFarAheadError):  # what is written here from now on ranks above, as it comes after
                 self.service.writer.clock.receive(word.version.newest, int(self.service.wall_s() * 1000))
             self.service.invalidate(word.namespace, word.key, word.version)
@@ -202,7 +202,7 @@ class Coherence:
                 for item in part.items.values():
                     if item.asked_at <= older_than:
                         item.fresh_until = 0.0
-                        self.figures.doubted += 1
+                        self.stats.doubted += 1
 
     async def carry_out(self, tier: Tier, found: Sequence[Invalidation]) -> None:
         """Other regions wrote these: what the region's tier has of them goes. Raises TierError."""
@@ -210,12 +210,12 @@ class Coherence:
         work: list[Awaitable[object]] = []
         for word in found:
             if word.version is not None:
-                self.figures.lag(STREAM, self._age_s(word.version))
+                self.stats.lag(STREAM, self._age_s(word.version))
                 floor = records.encode(records.floor(word.version, now_ms, FLOOR_MS))
                 work.append(tier.delete(Key(word.namespace, word.key), floor, FLOOR_MS))
             elif word.stamp:
                 work.append(raise_clock(tier, word.namespace, word.tag.decode("latin-1"), word.stamp))
-            self.figures.heard(STREAM)
+            self.stats.heard(STREAM)
         for answer in await asyncio.gather(*work, return_exceptions=True):
             if isinstance(answer, BaseException):
                 raise answer

@@ -30,14 +30,14 @@ class Filler:
         store: ObjectStore,
         reader: Reader,
         leases: Leases,
-        figures: ObjectStats,
+        stats: ObjectStats,
         peek: Callable[[Namespace, bytes], ReadResult | None],
         waiters_max: int,
     ) -> None:
         self.store = store
         self.reader = reader
         self.leases = leases
-        self.figures = figures
+        self.stats = stats
         self.loop = asyncio.get_running_loop()
         self._peek = peek
         self.peers: PeerTier | None = None
@@ -86,13 +86,13 @@ class Filler:
             if (answer is not None and answer.record is not None) or passed_s >= wait_s or self.waiting >= self._waiters_max:
                 if mine:
                     self._free(part, key, token)
-                self.figures.waits_over += waited
+                self.stats.waits_over += waited
                 answer = answer or ReadResult(MISS)
                 answer.left_ms = max(round(left_s * 1000), 1)
                 return answer
             if not waited:
                 waited = True
-                self.figures.waits += 1
+                self.stats.waits += 1
             if mine:
                 left_s = min(left_s, random.uniform(0.5, 1.0) * min(POLL_S_MAX, max(POLL_S, passed_s / 2)))
             await self._wait(name, min(left_s, wait_s - passed_s))

@@ -115,7 +115,7 @@ class HotObjects:
         own = {one.key: one.rate for one in self._table.top(KEYS_HELD, now, self.config.rate * TOLD_SHARE)}
         self.fleet = merged([own, *self._others])
         came, went = self.set.update(self.fleet)
-        self.service.figures.hot = len(self.set.keys)
+        self.service.stats.hot = len(self.set.keys)
         for name in came:
             self._due[name] = now + self._share() * PULL_WITHIN_S
         for name in went:
@@ -148,17 +148,17 @@ class HotObjects:
         if not tiers:
             return
         if copy != key and await self._from_copy(part, key, copy, tiers[0]):
-            self.service.figures.hot_fetches["copied"] += 1
+            self.service.stats.hot_fetches["copied"] += 1
             return
         answer = await self.service.reader.look(part, key)
-        self.service.figures.hot_fetches["failed" if answer.record is None else "pulled" if missing else "renewed"] += 1
+        self.service.stats.hot_fetches["failed" if answer.record is None else "pulled" if missing else "renewed"] += 1
         peers = self.service.peers
         if peers is not None and answer.layer == L1 and answer.record is not None and not self.service.stores(part):
             peers.wrote(part, key, answer.record, False)  # its home, where the others look, has none or an older one
         if copy != key and answer.found and answer.item is not None and answer.item.layer == tiers[0].name:
-            octets = records.encode(answer.item.record)
+            data = records.encode(answer.item.record)
             with contextlib.suppress(TierError):  # a copy that is not there costs the key one more read
-                await tiers[0].put(Key(part.name, copy), octets, max(round(self.config.renew * 1000), 1))
+                await tiers[0].put(Key(part.name, copy), data, max(round(self.config.renew * 1000), 1))
 
     async def _from_copy(self, part: Namespace, key: bytes, copy: bytes, tier: Tier) -> bool:
         """Whether a copy of the key in the tier had something. It is no older than the time between two renewals, and dated so."""
@@ -166,10 +166,10 @@ class HotObjects:
         epoch = store.epoch
         asked_at = self._clock() - self.config.renew
         try:
-            octets = await tier.get(Key(part.name, copy))
-            if octets is None:
+            data = await tier.get(Key(part.name, copy))
+            if data is None:
                 return False
-            record = records.unpacked(records.decode(octets), reader.codec.decompress)
+            record = records.unpacked(records.decode(data), reader.codec.decompress)
             if record.tombstone or not await reader.clocks.allows(part, tier, record) or store.voided(part, key, epoch):
                 return False
         except (TierError, RecordError):

@@ -65,7 +65,7 @@ class LinearizableAccess:
             await oracle.raise_to(part.name, key, record.version)
         return answer
 
-    async def compare_and_set(self, part: Namespace, key: bytes, wish: PutRequest, oracle: VersionOracle) -> WriteResult:
+    async def compare_and_set(self, part: Namespace, key: bytes, put_request: PutRequest, oracle: VersionOracle) -> WriteResult:
         """Put where readers get what is expected, and the key's floor is still the one from before. Raises Refused."""
         writer = self._writer
         for _ in range(TRIES_MAX):
@@ -74,10 +74,10 @@ class LinearizableAccess:
             if there is None and floor is not None and self._wall_s() * 1000 - physical_ms(floor.newest) < ON_ITS_WAY_MS:
                 await asyncio.sleep(PAUSE_S)
                 continue
-            check(wish.expect, there)
+            check(put_request.expect, there)
             seen = writer.seen(part, key)
             above = floor if seen is None or (floor is not None and floor.rank > seen.rank) else seen
-            record = writer.record(part, wish, writer.version(part, wish.tags, above))
+            record = writer.record(part, put_request, writer.version(part, put_request.tags, above))
             if await oracle.replace(part.name, key, floor, record.version):
                 outcome = writer.settled(part, key, record, [], [])
                 await writer.tell(part, key, record.version, record.affinity)

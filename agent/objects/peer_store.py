@@ -61,11 +61,11 @@ class PeerObjectStore:
         size = 0
         while at < len(items) and len(page) < keys_max and size < bytes_max:
             item = items[at]
-            octets = records.encode(item.record)
-            if page and size + len(octets) > bytes_max:
+            data = records.encode(item.record)
+            if page and size + len(data) > bytes_max:
                 break
-            page.append((name_of(item.part.name, item.key), octets))
-            size += len(octets)
+            page.append((name_of(item.part.name, item.key), data))
+            size += len(data)
             at += 1
         return page, at.to_bytes(4, "big") if at < len(items) else b""
 

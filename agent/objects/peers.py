@@ -149,8 +149,8 @@ class PeerTier:
         return held is not None
 
 
-def _version(octets: bytes) -> Version | None:
+def _version(data: bytes) -> Version | None:
     try:
-        return records.version_of(octets)
+        return records.version_of(data)
     except RecordError:
         return None

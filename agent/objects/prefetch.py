@@ -55,7 +55,7 @@ class ObjectPrefetcher:
         if layer == MISS:
             cost_ms = NOWHERE_MS
         elif not held and layer != STALE:
-            cost_ms = self.service.figures.latest_s.get(layer, 0.0) * 1000.0
+            cost_ms = self.service.stats.latest_s.get(layer, 0.0) * 1000.0
         for each in self.planner.visit(subject, name, perf_counter(), held=held, size=size, cost_ms=cost_ms, learn=learn):
             task = self.service.loop.create_task(self._fetch(each))
             self._tasks.add(task)
@@ -87,11 +87,11 @@ class ObjectPrefetcher:
 
     def shown(self) -> dict[str, Any]:
         """For people."""
-        planner, figures = self.planner, self.planner.figures
-        done = figures.used + figures.late + figures.wasted + figures.failed
+        planner, stats = self.planner, self.planner.stats
+        done = stats.used + stats.late + stats.wasted + stats.failed
         return {
-            **{each: getattr(figures, each) for each in vars(figures)},
-            "precision": round((figures.used + figures.late) / done, 4) if done else None,
+            **{each: getattr(stats, each) for each in vars(stats)},
+            "precision": round((stats.used + stats.late) / done, 4) if done else None,
             "under_way": planner.budget.under_way,
             "contexts": len(planner.chain),
             "visitors": len(planner.trails),

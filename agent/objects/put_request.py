@@ -48,11 +48,11 @@ class PutRequest:
 class WriteProgress:
     """One stamped write on its way. A round that meets a newer record begins with another."""
 
-    __slots__ = ("failed", "name", "octets", "stored", "ttl_ms")
+    __slots__ = ("data", "failed", "name", "stored", "ttl_ms")
 
-    def __init__(self, name: Key, octets: bytes, ttl_ms: int) -> None:
+    def __init__(self, name: Key, data: bytes, ttl_ms: int) -> None:
         self.name = name
-        self.octets = octets
+        self.data = data
         self.ttl_ms = ttl_ms
         self.stored: list[str] = []
         self.failed: list[tuple[Tier, TierError]] = []

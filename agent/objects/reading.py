@@ -49,7 +49,7 @@ class Reader:
     def __init__(
         self,
         store: ObjectStore,
-        figures: ObjectStats,
+        stats: ObjectStats,
         codec: Zstd,
         tiers: Callable[[Namespace], Sequence[Tier]],
         region: str,
@@ -57,7 +57,7 @@ class Reader:
         promote_after: int,
     ) -> None:
         self.store = store
-        self.figures = figures
+        self.stats = stats
         self.codec = codec
         self.tiers = tiers
         self.warrants: ReadTracker | None = None
@@ -90,7 +90,7 @@ class Reader:
                 seal = sealed.end(mark)
         answer = self._judged(part, key, (found, layer), degraded, (epoch, asked_at), seal)
         if found is not None and answer.record is found:
-            self.figures.took(layer, self.loop.time() - asked_at)
+            self.stats.took(layer, self.loop.time() - asked_at)
         return answer
 
     def _judged(
@@ -145,10 +145,10 @@ class Reader:
         return ReadResult(L1 if fresh else STALE, own.record, own, degraded)
 
     def _just_written(self, own: Item) -> bool:
-        octets = self.waiting(Key(own.part.name, own.key))
-        if octets is None or self.warrants is None or self._wall_s() - own.record.created_ms / 1000.0 > self.warrants.horizon:
+        data = self.waiting(Key(own.part.name, own.key))
+        if data is None or self.warrants is None or self._wall_s() - own.record.created_ms / 1000.0 > self.warrants.horizon:
             return False
-        return records.version_of(octets) == own.record.version
+        return records.version_of(data) == own.record.version
 
     def usable(self, item: Item) -> bool:
         """Whether it may be answered with while somebody loads it anew."""
@@ -194,25 +194,25 @@ class Reader:
         if not self.clocks.recent(part, tier):
             await self.clocks.learn(part, tier)
         if lease is None:
-            octets = await tier.get(name)
+            data = await tier.get(name)
         else:
             answer = await tier.get_or_lease(name, lease.token, lease.ms, seen=lease.seen)
             lease.asked = True
             if isinstance(answer, Found):
-                octets = answer.record
+                data = answer.record
             else:
-                octets = answer.behind
+                data = answer.behind
                 if isinstance(answer, Leased):
                     lease.held = tier.name != PEER
                     lease.home = tier.name == PEER
                 elif isinstance(answer, Wait):
                     lease.left_ms = max(answer.left_ms, 1)
-        if octets is None:
+        if data is None:
             return None
         try:
-            packed = records.decode(octets)
+            packed = records.decode(data)
         except RecordError:
-            self.figures.malformed += 1
+            self.stats.malformed += 1
             await tier.drop(name)
             return None
         if lease is not None and (lease.behind is None or lease.behind.rank < packed.version.rank):
@@ -220,7 +220,7 @@ class Reader:
         try:
             record = records.unpacked(packed, self.codec.decompress)
         except RecordError:  # it may be too large for this agent and not for others: it stays
-            self.figures.malformed += 1
+            self.stats.malformed += 1
             return None
         return record if await self.clocks.allows(part, tier, record) else None
 
@@ -248,11 +248,11 @@ class Reader:
                 break
             try:
                 await self.clocks.learn(part, tier)
-                octets = await tier.get_many([names[key] for key in missing])
+                data = await tier.get_many([names[key] for key in missing])
             except TierError as error:
                 failed.append(f"{tier.name} {error.reason}")
                 continue
-            found = [(key, record) for key, each in zip(missing, octets, strict=True) if (record := self._opened(each)) is not None]
+            found = [(key, record) for key, each in zip(missing, data, strict=True) if (record := self._opened(each)) is not None]
             if tags := {tag for _, record in found for tag in record.tags}:
                 await self.clocks.learn(part, tier, list(tags))
             for key, record in found:
@@ -264,11 +264,11 @@ class Reader:
                 self._promote(part, names[key], record, None)
         return best, ", ".join(failed)
 
-    def _opened(self, octets: bytes | None) -> Record | None:
+    def _opened(self, data: bytes | None) -> Record | None:
         try:
-            return records.unpacked(records.decode(octets), self.codec.decompress) if octets is not None else None
+            return records.unpacked(records.decode(data), self.codec.decompress) if data is not None else None
         except RecordError:
-            self.figures.malformed += 1
+            self.stats.malformed += 1
             return None
 
     # -- nearer, where it is asked for often enough
@@ -279,13 +279,13 @@ class Reader:
         if lease is not None and lease.held:
             self._copy(part, name, record, lease.token)
         elif self._asked.estimate(hash(name)) >= self.promote_after and self._copy(part, name, record, 0):
-            self.figures.promoted += 1
+            self.stats.promoted += 1
 
     def demoted(self, item: Item) -> None:
         """An object went from L1 for want of room. Where it came from L3 and was asked for often, L2 is the place for it."""
         if item.layer == L3 and item.hits >= self.promote_after and not item.record.absent and self._wall_s() < item.fresh_until:
             if self._copy(item.part, Key(item.part.name, item.key), item.record, 0):
-                self.figures.demoted += 1
+                self.stats.demoted += 1
 
     def _copy(self, part: Namespace, name: Key, record: Record, token: int) -> bool:
         if record.affinity not in ("", self._region) and not token:
@@ -302,12 +302,12 @@ class Reader:
         left_ms = record.stale_until_ms - round(self._wall_s() * 1000)
         if left_ms <= 0:
             return
-        octets = records.encode(records.packed(record, part.policy.compress_above, self.codec.compress))
+        data = records.encode(records.packed(record, part.policy.compress_above, self.codec.compress))
         try:
             if record.affinity not in ("", self._region):
                 await tier.release(name, token)
             else:
-                await tier.put(name, octets, left_ms, token=token)
+                await tier.put(name, data, left_ms, token=token)
         except TierError:
             pass  # it stays where it is
 

@@ -61,19 +61,19 @@ class StreamPublisher:
     """Puts this agent's writes into the stream. A write waits for `say`, so that what is acknowledged stands there; where the stream is
     out of reach, the word waits here, within bounds, and goes later."""
 
-    def __init__(self, region: str, l3: Redis, stream: bytes, entries_max: int, figures: StreamStats) -> None:
+    def __init__(self, region: str, l3: Redis, stream: bytes, entries_max: int, stats: StreamStats) -> None:
         self._region = region
         self._l3 = l3
         self._stream = stream
         self._entries_max = entries_max
-        self._figures = figures
+        self._stats = stats
         self._waiting: dict[tuple[str, bytes], Invalidation] = {}
         self._retrying: asyncio.Task[None] | None = None
 
     async def say(self, word: Invalidation) -> None:
         """Never raises TierError."""
         if not self._waiting and await self._add(word):
-            self._figures.said += 1
+            self._stats.said += 1
             return
         self._wait(word)
 
@@ -91,7 +91,7 @@ class StreamPublisher:
         while self._waiting:
             name, word = next(iter(self._waiting.items()))
             if await self._add(word):
-                self._figures.said_late += 1
+                self._stats.said_late += 1
                 if self._waiting.get(name) is word:
                     del self._waiting[name]
             else:
@@ -102,7 +102,7 @@ class StreamPublisher:
         try:
             return isinstance(await self._l3.call(self._stream, self._words(word), True), bytes)
         except TierError:
-            self._figures.failures += 1
+            self._stats.failures += 1
             return False
 
     def _words(self, word: Invalidation | None) -> tuple[bytes | str | int, ...]:
@@ -139,9 +139,9 @@ class StreamConsumer:
         carry_out: Callable[[Sequence[Invalidation]], Awaitable[None]],
         sweep: Callable[[], Awaitable[None]],
         random: Random,
-        figures: StreamStats,
+        stats: StreamStats,
     ) -> None:
-        self.figures = figures
+        self.stats = stats
         self.trusted_until = 0.0
         """By the loop's time: until then, what L2 holds is at most `region_horizon` behind the other regions."""
         self._region = region
@@ -193,9 +193,9 @@ class StreamConsumer:
                 if answer == b"OK":
                     await self._read()
             except TierError:
-                self.figures.failures += 1
+                self.stats.failures += 1
             finally:
-                self.figures.reading = False
+                self.stats.reading = False
             await asyncio.sleep(RENEW_S * (0.5 + self._random.random()))
 
     async def _read(self) -> None:
@@ -203,8 +203,8 @@ class StreamConsumer:
         place = await self._l2.call(self._place_key, ("GET", self._place_key), False)
         reader = StreamCursor(place if isinstance(place, bytes) else b"")
         renewed_at = self._loop.time()
-        self.figures.reading = True
-        self.figures.told("reading")
+        self.stats.reading = True
+        self.stats.told("reading")
         while True:
             now = self._loop.time()
             if now - renewed_at >= RENEW_S:
@@ -223,8 +223,8 @@ class StreamConsumer:
         before = reader.place
         gap, new = reader.take([(entry[0], entry[1]) for entry in entries])
         if gap or not await self._carry(new):
-            self.figures.gaps += 1
-            self.figures.told("gap")
+            self.stats.gaps += 1
+            self.stats.told("gap")
             await self._l2.call(self._alive_key, ("DEL", self._alive_key), True)
             await asyncio.sleep(SETTLE_S)
             await self._sweep()
@@ -232,7 +232,7 @@ class StreamConsumer:
                 reader.place = await self._speaker.stand()
         if reader.place != before:
             await self._l2.call(self._place_key, ("SET", self._place_key, reader.place), True)
-            self.figures.place = reader.place.decode("ascii", "replace")
+            self.stats.place = reader.place.decode("ascii", "replace")
         left_ms = round((self._horizon_s - (self._loop.time() - asked_at)) * 1000)
         if left_ms > 0 and len(entries) < BATCH:
             await self._l2.call(self._alive_key, ("SET", self._alive_key, "1", "PX", left_ms), True)
@@ -249,7 +249,7 @@ class StreamConsumer:
                 continue  # of a newer agent, or somebody else's
             if word is None or region == self._region:
                 continue
-            self.figures.heard += 1
+            self.stats.heard += 1
             if word.version is None and not word.stamp:
                 return False
             name = (word.namespace, word.key, word.tag)
@@ -258,5 +258,5 @@ class StreamConsumer:
                 latest[name] = word
         if latest:
             await self._carry_out(list(latest.values()))
-            self.figures.carried_out += len(latest)
+            self.stats.carried_out += len(latest)
         return True

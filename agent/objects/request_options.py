@@ -92,12 +92,12 @@ def parse_get(service: ObjectService, plan: Plan) -> RequestOptions:
     return asked
 
 
-def version_of(name: str, octets: bytes) -> Version:
+def version_of(name: str, data: bytes) -> Version:
     """Raises ApiError (400)."""
     try:
-        return versions.parse(octets.decode("ascii"))
+        return versions.parse(data.decode("ascii"))
     except (VersionError, UnicodeDecodeError):
-        raise bad(name, octets.decode("latin-1"), "a version from a Pilotfish-Version header") from None
+        raise bad(name, data.decode("latin-1"), "a version from a Pilotfish-Version header") from None
 
 
 def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
@@ -105,28 +105,28 @@ def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
     plan = call.plan
     head = plan.sender.head
     kind = (head.get(b"content-type") or b"").partition(b";")[0].strip().lower()
-    wish = PutRequest(checked_value(call.body, value_bytes_max), KINDS.get(kind, 0))
+    put_request = PutRequest(checked_value(call.body, value_bytes_max), KINDS.get(kind, 0))
     if plan.parameters:
         if plan.flag("negative"):
-            wish.flags, wish.payload = NEGATIVE, b""
+            put_request.flags, put_request.payload = NEGATIVE, b""
         if "ttl" in plan.parameters:
-            wish.ttl_s = plan.seconds("ttl", 0.0, TTL_S_MAX)
+            put_request.ttl_s = plan.seconds("ttl", 0.0, TTL_S_MAX)
         if "stale" in plan.parameters:
-            wish.stale_s = plan.seconds("stale", 0.0, TTL_S_MAX)
+            put_request.stale_s = plan.seconds("stale", 0.0, TTL_S_MAX)
         if "tags" in plan.parameters:
-            wish.tags = checked_tags([tag for tag in plan.parameters["tags"].split(b",") if tag])
-        wish.data_type = checked_type(plan.text("type"))
+            put_request.tags = checked_tags([tag for tag in plan.parameters["tags"].split(b",") if tag])
+        put_request.data_type = checked_type(plan.text("type"))
         if "affinity" in plan.parameters:
-            wish.affinity = checked_affinity(plan.text("affinity"))
-        wish.cost_ms = round(plan.seconds("cost", 0.0, 86_400.0) * 1000)
+            put_request.affinity = checked_affinity(plan.text("affinity"))
+        put_request.cost_ms = round(plan.seconds("cost", 0.0, 86_400.0) * 1000)
     token = head.get(b"pilotfish-fill")
     if token is not None:
-        wish.token = checked_token(token)
+        put_request.token = checked_token(token)
     if plan.sender.conditional:
-        wish.expect = _expected(head.get(b"if-match"), head.get(b"if-none-match"))
-        if wish.expect is not None and wish.token:
+        put_request.expect = _expected(head.get(b"if-match"), head.get(b"if-none-match"))
+        if put_request.expect is not None and put_request.token:
             raise bad("Pilotfish-Fill", "If-Match or If-None-Match as well", "one of them")
-    return wish
+    return put_request
 
 
 def checked_value(value: bytes, most: int) -> bytes:
@@ -135,11 +135,11 @@ def checked_value(value: bytes, most: int) -> bytes:
     return value
 
 
-def checked_token(octets: bytes) -> int:
+def checked_token(data: bytes) -> int:
     """Raises ApiError (400)."""
-    if octets.isdigit() and len(octets) <= 20 and 0 < int(octets) <= TOKEN_MAX:
-        return int(octets)
-    raise bad("Pilotfish-Fill", octets.decode("latin-1"), "the number from a Pilotfish-Fill response header")
+    if data.isdigit() and len(data) <= 20 and 0 < int(data) <= TOKEN_MAX:
+        return int(data)
+    raise bad("Pilotfish-Fill", data.decode("latin-1"), "the number from a Pilotfish-Fill response header")
 
 
 def checked_tags(tags: list[bytes]) -> tuple[bytes, ...]:

@@ -62,14 +62,14 @@ class ObjectService:
         self.stores, self.tiers = self.ways.stores, self.ways.tiers
         self.wall_s = wall_s
         self.loop = asyncio.get_running_loop()
-        self.figures = ObjectStats()
+        self.stats = ObjectStats()
         self.store = ObjectStore(config.size, config.policy)
         self.leases = Leases()
         codec = self.codec = Zstd(config.value_bytes_max)
         self.queues = {
             tier.name: WriteBehindQueue(
                 tier,
-                self.figures,
+                self.stats,
                 config.behind_delay,
                 config.behind_entries_max,
                 config.behind_bytes_max,
@@ -78,10 +78,10 @@ class ObjectService:
             )
             for tier in tiers
         }
-        self.reader = Reader(self.store, self.figures, codec, self.tiers, region, wall_s, config.promote_after)
-        self.filler = Filler(self.store, self.reader, self.leases, self.figures, self._peek, config.waiters_max)
+        self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, config.promote_after)
+        self.filler = Filler(self.store, self.reader, self.leases, self.stats, self._peek, config.waiters_max)
         self.writer = Writer(
-            self.store, self.figures, codec, self.stores, self.queues, self.leases, region, origin, wall_s, config.tombstone_ttl
+            self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s, config.tombstone_ttl
         )
         self.writer.wake, self.writer.give_up = self.filler.wake, self.filler.release
         self._linearizable = LinearizableAccess(self.store, self.writer, self.flight, wall_s)
@@ -157,7 +157,7 @@ class ObjectService:
             self._guard(part)
 
     def _waiting(self, key: Key) -> bytes | None:
-        return next((octets for queue in self.queues.values() if (octets := queue.peek(key)) is not None), None)
+        return next((data for queue in self.queues.values() if (data := queue.peek(key)) is not None), None)
 
     def _guard(self, part: Namespace) -> None:
         part.guarded = self.reader.warrants is not None and part.policy.coherence != "ttl" and bool(self.stores(part))
@@ -215,7 +215,7 @@ class ObjectService:
         """One question to the tiers at a time about a key; who comes meanwhile shares the answer, unless it must be newer."""
         name = (part.name, key)
         while (under_way := self._flights.get(name)) is not None:
-            self.figures.joined += 1
+            self.stats.joined += 1
             shared = await asyncio.shield(under_way)
             if shared is not None:
                 if as_new(shared.record, seen):
@@ -270,45 +270,45 @@ class ObjectService:
         return await self.filler.release(part, key, token)
 
     def count(self, part: Namespace, key: bytes, layer: str, record: records.Record | None) -> None:
-        figures = self.figures.space(part.label, part.policy.data_type)
+        stats = self.stats.space(part.label, part.policy.data_type)
         size = 0
         cost = 0
         if record is not None:
             size, cost = len(record.payload), record.cost_ms
-            figures.negative += record.absent
-        figures.read(layer, size)
+            stats.negative += record.absent
+        stats.read(layer, size)
         for observer in self.observers:
             observer(part.name, key, layer, size, cost)
 
     # -- writes
 
-    async def put(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult:
+    async def put(self, part: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         """Raises Refused."""
         oracle = self.version_oracle if part.policy.coherence == "linearizable" and not self.stores(part) else None
-        if oracle is not None and wish.expect is not None:
-            outcome = await self._linearizable.compare_and_set(part, key, wish, oracle)
+        if oracle is not None and put_request.expect is not None:
+            outcome = await self._linearizable.compare_and_set(part, key, put_request, oracle)
         else:
-            outcome = await self.writer.put(part, key, wish)
-        self._wrote(part, wish)
+            outcome = await self.writer.put(part, key, put_request)
+        self._wrote(part, put_request)
         return outcome
 
-    def put_now(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult | None:
+    def put_now(self, part: Namespace, key: bytes, put_request: PutRequest) -> WriteResult | None:
         """`put`, where nobody has to be waited for; None elsewhere. Raises Refused."""
-        if part.policy.write == "aside" or wish.token or not self.writer.simple(part):
+        if part.policy.write == "aside" or put_request.token or not self.writer.simple(part):
             return None
-        outcome = self.writer.put_here(part, key, wish)
-        self._wrote(part, wish)
+        outcome = self.writer.put_here(part, key, put_request)
+        self._wrote(part, put_request)
         return outcome
 
-    def _wrote(self, part: Namespace, wish: PutRequest) -> None:
-        figures = self.figures.space(part.label, part.policy.data_type)
-        figures.writes += 1
-        figures.write_bytes += len(wish.payload)
+    def _wrote(self, part: Namespace, put_request: PutRequest) -> None:
+        stats = self.stats.space(part.label, part.policy.data_type)
+        stats.writes += 1
+        stats.write_bytes += len(put_request.payload)
 
     async def delete(self, part: Namespace, key: bytes) -> WriteResult:
         """Raises Refused."""
         outcome = await self.writer.delete(part, key)
-        self.figures.space(part.label, part.policy.data_type).deletes += 1
+        self.stats.space(part.label, part.policy.data_type).deletes += 1
         return outcome
 
     async def purge(self, part: Namespace, tag: bytes = b"") -> tuple[int, str]:
@@ -346,22 +346,22 @@ class ObjectService:
         item = part.items.get(key) if part is not None and judges else self.peek(part, key, peer=True) if part is not None else None
         return records.encode(item.record) if item is not None else None
 
-    def _flushed(self, key: Key, octets: bytes) -> None:
+    def _flushed(self, key: Key, data: bytes) -> None:
         if self.writer.on_written is not None:
-            record = records.decode(octets)
+            record = records.decode(data)
             waiting = self.writer.on_written(key.namespace, key.key, record.version, record.affinity)
             if waiting is not None:
                 task = asyncio.ensure_future(waiting)
                 self._telling.add(task)
                 task.add_done_callback(self._telling.discard)
 
-    def _overtaken(self, key: Key, octets: bytes) -> None:
+    def _overtaken(self, key: Key, data: bytes) -> None:
         """A write that waited found a newer one of somebody else's."""
-        self.figures.superseded += 1
+        self.stats.superseded += 1
         try:
-            self.invalidate(key.namespace, key.key, records.version_of(octets))
+            self.invalidate(key.namespace, key.key, records.version_of(data))
         except records.RecordError:
-            self.figures.malformed += 1
+            self.stats.malformed += 1
 
     # -- life
 
@@ -400,7 +400,7 @@ class ObjectService:
         for queue in self.queues.values():
             queue.stop()
 
-    def stats(self) -> dict[str, Any]:
+    def status(self) -> dict[str, Any]:
         """For people."""
         tiers = [
             {

@@ -21,11 +21,11 @@ BACKOFF_S_MAX: Final = 5.0
 
 
 class QueuedWrite:
-    __slots__ = ("key", "octets", "since", "tombstone", "ttl_ms", "until")
+    __slots__ = ("data", "key", "since", "tombstone", "ttl_ms", "until")
 
-    def __init__(self, key: Key, octets: bytes, ttl_ms: int, tombstone: bool, since: float) -> None:
+    def __init__(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool, since: float) -> None:
         self.key = key
-        self.octets = octets
+        self.data = data
         self.ttl_ms = ttl_ms
         self.tombstone = tombstone
         self.since = since
@@ -39,7 +39,7 @@ class WriteBehindQueue:
     def __init__(
         self,
         tier: Tier,
-        figures: ObjectStats,
+        stats: ObjectStats,
         delay_s: float,
         entries_max: int,
         bytes_max: int,
@@ -48,7 +48,7 @@ class WriteBehindQueue:
     ) -> None:
         self.tier = tier
         self.bytes = 0
-        self._figures = figures
+        self._stats = stats
         self._delay_s = delay_s
         self._entries_max = entries_max
         self._bytes_max = bytes_max
@@ -75,14 +75,14 @@ class WriteBehindQueue:
         firsts = [next(iter(held.values())).since for held in (self._flying, self._refused, self._waiting) if held]
         return self._loop.time() - min(firsts) if firsts else 0.0
 
-    def add(self, key: Key, octets: bytes, ttl_ms: int, tombstone: bool) -> bool:
+    def add(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool) -> bool:
         """Write it soon, in place of what waits of the key. False: too much waits; nothing is kept."""
         held = self._refused if key in self._refused else self._waiting
         old = held.get(key)
-        size = len(octets) - (len(old.octets) if old is not None else 0)
+        size = len(data) - (len(old.data) if old is not None else 0)
         if (old is None and len(self) >= self._entries_max) or self.bytes + size > self._bytes_max:
             return False
-        made = QueuedWrite(key, octets, ttl_ms, tombstone, self._loop.time())
+        made = QueuedWrite(key, data, ttl_ms, tombstone, self._loop.time())
         if old is not None:
             made.since = old.since
         held[key] = made
@@ -98,25 +98,25 @@ class WriteBehindQueue:
         for held in (self._waiting, self._refused):
             old = held.pop(key, None)
             if old is not None:
-                self.bytes -= len(old.octets)
+                self.bytes -= len(old.data)
 
     def peek(self, key: Key) -> bytes | None:
         """What waits of a key."""
         found = self._waiting.get(key) or self._refused.get(key) or self._flying.get(key)
-        return found.octets if found is not None else None
+        return found.data if found is not None else None
 
     async def write_now(self, key: Key) -> None:
         """What waits of a key, before something is compared with it. Raises TierError."""
         each = self._waiting.get(key) or self._refused.get(key) or self._flying.get(key)
         if each is None:
             return
-        answer = await self.tier.put(key, each.octets, self._left_ms(each))
+        answer = await self.tier.put(key, each.data, self._left_ms(each))
         if each in (self._waiting.get(key), self._refused.get(key)):
             self.forget(key)
         if isinstance(answer, Older):
             self._overtaken(key, answer.record)
         else:
-            self._done(key, each.octets)
+            self._done(key, each.data)
 
     async def _run(self) -> None:
         try:
@@ -153,7 +153,7 @@ class WriteBehindQueue:
             return
         self._flying = {each.key: each for each in due}
         try:
-            answers: Sequence[object] = await self.tier.put_many([(each.key, each.octets, self._left_ms(each)) for each in due])
+            answers: Sequence[object] = await self.tier.put_many([(each.key, each.data, self._left_ms(each)) for each in due])
         except TierError as error:
             answers = [error] * len(due)
         except asyncio.CancelledError:
@@ -166,11 +166,11 @@ class WriteBehindQueue:
             if isinstance(answer, TierError):
                 failed.append(each)
                 continue
-            self.bytes -= len(each.octets)
+            self.bytes -= len(each.data)
             if isinstance(answer, Older):
                 self._overtaken(each.key, answer.record)
             else:
-                self._done(each.key, each.octets)
+                self._done(each.key, each.data)
         if failed:
             self._refuse(failed)
         elif not self._refused:
@@ -184,8 +184,8 @@ class WriteBehindQueue:
                 break
             del self._waiting[each.key]
             if each.until <= now:
-                self.bytes -= len(each.octets)
-                self._figures.writes_lost += 1
+                self.bytes -= len(each.data)
+                self._stats.writes_lost += 1
             else:
                 due.append(each)
         return due
@@ -197,7 +197,7 @@ class WriteBehindQueue:
         """They are tried again later, unless a newer one of the key has come."""
         for each in entries:
             if each.key in self._waiting:
-                self.bytes -= len(each.octets)
+                self.bytes -= len(each.data)
             else:
                 self._refused[each.key] = each
         now = self._loop.time()
@@ -220,6 +220,6 @@ class WriteBehindQueue:
         """What still waits is lost, and counted."""
         if self._task is not None:
             self._task.cancel()
-        self._figures.writes_lost += len(self)
+        self._stats.writes_lost += len(self)
         self._waiting.clear()
         self._refused.clear()

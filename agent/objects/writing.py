@@ -32,7 +32,7 @@ class Writer:
     def __init__(
         self,
         store: ObjectStore,
-        figures: ObjectStats,
+        stats: ObjectStats,
         codec: Zstd,
         tiers: Callable[[Namespace], Sequence[Tier]],
         queues: dict[str, WriteBehindQueue],
@@ -43,7 +43,7 @@ class Writer:
         tombstone_ttl_s: float,
     ) -> None:
         self.store = store
-        self.figures = figures
+        self.stats = stats
         self.codec = codec
         self.tiers = tiers
         self.queues = queues
@@ -76,93 +76,97 @@ class Writer:
         """Whether nobody needs to be waited for: `put_here` will do."""
         return not self.tiers(part) and self.on_written is None
 
-    def put_here(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult:
+    def put_here(self, part: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         """Put into the agent's memory alone. Raises Refused."""
-        if wish.expect is not None:
-            check(wish.expect, self._alive(part, key))
-        seen = self.seen(part, key, wish.token)
-        self._use_lease(part, key, wish)
-        record = self.record(part, wish, self.version(part, wish.tags, seen))
+        if put_request.expect is not None:
+            check(put_request.expect, self._alive(part, key))
+        seen = self.seen(part, key, put_request.token)
+        self._use_lease(part, key, put_request)
+        record = self.record(part, put_request, self.version(part, put_request.tags, seen))
         return self.settled(part, key, record, [], [])
 
-    async def put(self, part: Namespace, key: bytes, wish: PutRequest) -> WriteResult:
+    async def put(self, part: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         """Raises Refused."""
-        lease = self.leases.get(name_of(part.name, key), wish.token, self.loop.time()) if wish.token else None
+        lease = self.leases.get(name_of(part.name, key), put_request.token, self.loop.time()) if put_request.token else None
         if lease is not None:
             began_s = self._wall_s() - (self.loop.time() - lease.begun)
-            if self.store.purged_since(part, wish.tags, make(int(began_s * 1000))):  # it may have been read before what the purge is for
-                await self.give_up(part, key, wish.token)
+            if self.store.purged_since(
+                part, put_request.tags, make(int(began_s * 1000))
+            ):  # it may have been read before what the purge is for
+                await self.give_up(part, key, put_request.token)
                 self._refuse_fill()
-        tiers = self._targets(part, wish.affinity)
-        aside = part.policy.write == "aside" and not wish.token and wish.expect is None
+        tiers = self._targets(part, put_request.affinity)
+        aside = part.policy.write == "aside" and not put_request.token and put_request.expect is None
         if aside:
             return await self.delete(part, key)
         if not tiers:
-            outcome = self.put_here(part, key, wish)
-            await self.tell(part, key, outcome.version, wish.affinity or "")
+            outcome = self.put_here(part, key, put_request)
+            await self.tell(part, key, outcome.version, put_request.affinity or "")
             return outcome
-        seen = await self._above(part, key, self.seen(part, key, wish.token))
+        seen = await self._above(part, key, self.seen(part, key, put_request.token))
         linearizable = part.policy.coherence == "linearizable"
-        if part.policy.write == "behind" and not wish.token and wish.expect is None and not linearizable:
-            return await self._put_behind(part, key, self.record(part, wish, self.version(part, wish.tags, seen)), tiers)
-        return await self._put_through(part, key, wish, tiers, seen)
+        if part.policy.write == "behind" and not put_request.token and put_request.expect is None and not linearizable:
+            return await self._put_behind(part, key, self.record(part, put_request, self.version(part, put_request.tags, seen)), tiers)
+        return await self._put_through(part, key, put_request, tiers, seen)
 
-    async def _put_through(self, part: Namespace, key: bytes, wish: PutRequest, tiers: Sequence[Tier], seen: Version | None) -> WriteResult:
+    async def _put_through(
+        self, part: Namespace, key: bytes, put_request: PutRequest, tiers: Sequence[Tier], seen: Version | None
+    ) -> WriteResult:
         name = Key(part.name, key)
         token = 0
-        if wish.token:
-            lease = self.leases.get(name_of(part.name, key), wish.token, self.loop.time())
+        if put_request.token:
+            lease = self.leases.get(name_of(part.name, key), put_request.token, self.loop.time())
             if lease is None:
                 self._refuse_fill()
             elif lease.shared and tiers[0] is self.tiers(part)[0]:
-                token = wish.token
-        first_of_all = tiers[:1] if token or wish.expect is not None else tiers
-        expect = await self._expected(part, name, tiers, wish)
+                token = put_request.token
+        first_of_all = tiers[:1] if token or put_request.expect is not None else tiers
+        expect = await self._expected(part, name, tiers, put_request)
         for _ in range(STAMPS_MAX):
-            record = self.record(part, wish, self.version(part, wish.tags, seen))
-            writes = WriteProgress(name, self._octets(part, record), self._left_ms(record))
+            record = self.record(part, put_request, self.version(part, put_request.tags, seen))
+            writes = WriteProgress(name, self._data(part, record), self._left_ms(record))
             try:
                 newer = await self._round(part, writes, first_of_all, token, expect)
             except Refused as refused:
                 there = refused.current
-                if there is None or there.version not in wish.tried:
-                    if refused.code == "compare_failed" and expect is wish.expect:
+                if there is None or there.version not in put_request.tried:
+                    if refused.code == "compare_failed" and expect is put_request.expect:
                         expect = await self._instead(part, name, tiers, expect, there, seen)
                         continue
-                    wish.tried.append(record.version)
-                    self.leases.give_up(name_of(part.name, key), wish.token)
+                    put_request.tried.append(record.version)
+                    self.leases.give_up(name_of(part.name, key), put_request.token)
                     raise
                 record, newer = there, None
-                writes = WriteProgress(name, self._octets(part, record), self._left_ms(record))
+                writes = WriteProgress(name, self._data(part, record), self._left_ms(record))
                 writes.stored.append(tiers[0].name)
             if newer is None and len(first_of_all) < len(tiers):
                 newer = await self._round(part, writes, tiers[1:], 0, None)
             if newer is None:
                 break
             seen = newer
-            self.figures.superseded += 1
-        if wish.token:
-            self._use_lease(part, key, wish)
+            self.stats.superseded += 1
+        if put_request.token:
+            self._use_lease(part, key, put_request)
             if not token:
-                await self._release(part, name, wish.token)
+                await self._release(part, name, put_request.token)
         else:
             self.leases.void(name_of(part.name, key))
         return await self._finish(part, writes, record)
 
-    async def _expected(self, part: Namespace, name: Key, tiers: Sequence[Tier], wish: PutRequest) -> Expect:
+    async def _expected(self, part: Namespace, name: Key, tiers: Sequence[Tier], put_request: PutRequest) -> Expect:
         """Before a comparison, which the nearest tier makes: it is to have what waits for it, and not to take for new what only a farther
         one has. Raises Refused."""
-        if wish.expect is None:
+        if put_request.expect is None:
             return None
         try:
             await self.queues[tiers[0].name].write_now(name)
         except TierError as error:
             raise Refused("tier_unavailable", _unavailable(tiers[0], error)) from None
-        if isinstance(wish.expect, Absent) and len(tiers) > 1:
+        if isinstance(put_request.expect, Absent) and len(tiers) > 1:
             there, _ = await self.newest(part, name, tiers)
-            if there is not None and there.version not in wish.tried:
-                check(wish.expect, there)
-        return wish.expect
+            if there is not None and there.version not in put_request.tried:
+                check(put_request.expect, there)
+        return put_request.expect
 
     async def _instead(
         self, part: Namespace, name: Key, tiers: Sequence[Tier], expect: Expect, there: Record | None, seen: Version | None
@@ -187,9 +191,9 @@ class Writer:
         for tier, error in writes.failed:
             if part.policy.coherence == "linearizable":
                 raise Refused("tier_unavailable", _unavailable(tier, error))
-            self.figures.writes_degraded += 1
-            if not self.queues[tier.name].add(writes.name, writes.octets, writes.ttl_ms, record.tombstone):
-                self.figures.writes_lost += 1
+            self.stats.writes_degraded += 1
+            if not self.queues[tier.name].add(writes.name, writes.data, writes.ttl_ms, record.tombstone):
+                self.stats.writes_lost += 1
         degraded = [f"{tier.name} {error.reason}" for tier, error in writes.failed]
         outcome = self.settled(part, writes.name.key, record, writes.stored, degraded)
         await self.tell(part, writes.name.key, record.version, record.affinity)
@@ -197,7 +201,7 @@ class Writer:
 
     async def _round(self, part: Namespace, writes: WriteProgress, tiers: Sequence[Tier], token: int, expect: Expect) -> Version | None:
         """Put into these tiers. The version to rank above, where one of them has a newer record."""
-        puts = [tier.put(writes.name, writes.octets, writes.ttl_ms, token=token, expect=expect) for tier in tiers]
+        puts = [tier.put(writes.name, writes.data, writes.ttl_ms, token=token, expect=expect) for tier in tiers]
         newer: Version | None = None
         for tier, answer in zip(tiers, await asyncio.gather(*puts, return_exceptions=True), strict=True):
             if isinstance(answer, Void):
@@ -206,19 +210,19 @@ class Writer:
                 raise Refused("compare_failed", DIFFERS, self._read(answer.record))
             elif isinstance(answer, TierError) and expect is not None:
                 raise Refused("tier_unavailable", _unavailable(tier, answer))
-            octets = self._note(writes, tier, answer)
-            if octets is not None and token:
-                self._keep_newer(part, writes.name.key, self._read(octets), tier.name)
+            data = self._note(writes, tier, answer)
+            if data is not None and token:
+                self._keep_newer(part, writes.name.key, self._read(data), tier.name)
                 self._refuse_fill()
-            newer = self._newest(newer, octets)
+            newer = self._newest(newer, data)
         return newer
 
-    def _newest(self, newest: Version | None, octets: bytes | None) -> Version | None:
+    def _newest(self, newest: Version | None, data: bytes | None) -> Version | None:
         """The higher of a version and that of a record."""
         try:
-            found = records.version_of(octets) if octets is not None else None
+            found = records.version_of(data) if data is not None else None
         except RecordError:
-            self.figures.malformed += 1
+            self.stats.malformed += 1
             return newest
         return found if found is not None and (newest is None or found.rank > newest.rank) else newest
 
@@ -241,16 +245,16 @@ class Writer:
                 await tier.release(name, token)
 
     async def _put_behind(self, part: Namespace, key: bytes, record: Record, tiers: Sequence[Tier]) -> WriteResult:
-        name, octets, ttl_ms = Key(part.name, key), self._octets(part, record), self._left_ms(record)
+        name, data, ttl_ms = Key(part.name, key), self._data(part, record), self._left_ms(record)
         degraded: list[str] = []
         for tier in tiers:
             queue = self.queues[tier.name]
-            if queue.add(name, octets, ttl_ms, False):
+            if queue.add(name, data, ttl_ms, False):
                 continue
             try:  # as much waits as may: this one waits for its turn itself
-                await tier.put(name, octets, ttl_ms)
+                await tier.put(name, data, ttl_ms)
             except TierError as error:
-                self.figures.writes_lost += 1
+                self.stats.writes_lost += 1
                 degraded.append(f"{tier.name} {error.reason}")
         return self.settled(part, key, record, [], degraded)
 
@@ -264,13 +268,13 @@ class Writer:
             record = tombstone(self.version(part, (), seen), round(self._wall_s() * 1000), self._tombstone_ms)
             writes = WriteProgress(Key(part.name, key), records.encode(record), self._tombstone_ms)
             newer: Version | None = None
-            deletes = [tier.delete(writes.name, writes.octets, writes.ttl_ms) for tier in tiers]
+            deletes = [tier.delete(writes.name, writes.data, writes.ttl_ms) for tier in tiers]
             for tier, answer in zip(tiers, await asyncio.gather(*deletes, return_exceptions=True), strict=True):
                 newer = self._newest(newer, self._note(writes, tier, answer))
             if newer is None:
                 break
             seen = newer
-            self.figures.superseded += 1
+            self.stats.superseded += 1
         self.leases.void(name_of(part.name, key))
         return await self._finish(part, writes, record)
 
@@ -286,15 +290,26 @@ class Writer:
             return tiers
         return [tier for tier in tiers if tier.name != L2] if any(tier.name == L3 for tier in tiers) else tiers
 
-    def record(self, part: Namespace, wish: PutRequest, version: Version) -> Record:
-        policy = typed(part.policy, wish.data_type) if wish.data_type else part.policy
+    def record(self, part: Namespace, put_request: PutRequest, version: Version) -> Record:
+        policy = typed(part.policy, put_request.data_type) if put_request.data_type else part.policy
         now_ms = round(self._wall_s() * 1000)
-        default_s = policy.negative_s if wish.flags & NEGATIVE else policy.ttl_s
-        fresh_ms = now_ms + round((default_s if wish.ttl_s is None else wish.ttl_s) * 1000)
-        grace_s = 0.0 if wish.flags & NEGATIVE else policy.stale_s
-        stale_ms = fresh_ms + round((grace_s if wish.stale_s is None else wish.stale_s) * 1000)
-        place = part.policy.affinity if wish.affinity is None else wish.affinity
-        return Record(version, wish.payload, now_ms, fresh_ms, stale_ms, wish.flags, wish.tags, policy.data_type, place, wish.cost_ms)
+        default_s = policy.negative_s if put_request.flags & NEGATIVE else policy.ttl_s
+        fresh_ms = now_ms + round((default_s if put_request.ttl_s is None else put_request.ttl_s) * 1000)
+        grace_s = 0.0 if put_request.flags & NEGATIVE else policy.stale_s
+        stale_ms = fresh_ms + round((grace_s if put_request.stale_s is None else put_request.stale_s) * 1000)
+        place = part.policy.affinity if put_request.affinity is None else put_request.affinity
+        return Record(
+            version,
+            put_request.payload,
+            now_ms,
+            fresh_ms,
+            stale_ms,
+            put_request.flags,
+            put_request.tags,
+            policy.data_type,
+            place,
+            put_request.cost_ms,
+        )
 
     def version(self, part: Namespace, tags: tuple[bytes, ...], seen: Version | None) -> Version:
         """Above what is known of the key, and of purges of its tags, whatever this agent's clock says."""
@@ -326,33 +341,33 @@ class Writer:
         floor = await self.oracle.floor(part.name, key)
         return floor if floor is not None and (seen is None or floor.rank > seen.rank) else seen
 
-    def _octets(self, part: Namespace, record: Record) -> bytes:
+    def _data(self, part: Namespace, record: Record) -> bytes:
         return records.encode(records.packed(record, part.policy.compress_above, self.codec.compress))
 
     def _left_ms(self, record: Record) -> int:
         return max(record.stale_until_ms - round(self._wall_s() * 1000), 1)
 
-    def _read(self, octets: bytes | None) -> Record | None:
+    def _read(self, data: bytes | None) -> Record | None:
         try:
-            return records.unpacked(records.decode(octets), self.codec.decompress) if octets is not None else None
+            return records.unpacked(records.decode(data), self.codec.decompress) if data is not None else None
         except RecordError:
-            self.figures.malformed += 1
+            self.stats.malformed += 1
             return None
 
     def _keep_newer(self, part: Namespace, key: bytes, record: Record | None, layer: str) -> None:
         if record is not None and not record.absent:
             self.store.put(Item(part, key, record, self.loop.time(), None, layer))
 
-    def _use_lease(self, part: Namespace, key: bytes, wish: PutRequest) -> None:
-        if not wish.token:
+    def _use_lease(self, part: Namespace, key: bytes, put_request: PutRequest) -> None:
+        if not put_request.token:
             self.leases.void(name_of(part.name, key))
-        elif self.leases.use(name_of(part.name, key), wish.token, self.loop.time()):
-            self.figures.fills += 1
+        elif self.leases.use(name_of(part.name, key), put_request.token, self.loop.time()):
+            self.stats.fills += 1
         else:
             self._refuse_fill()
 
     def _refuse_fill(self) -> NoReturn:
-        self.figures.fills_void += 1
+        self.stats.fills_void += 1
         raise Refused("fill_void", "not stored: the fill lease expired or a concurrent write occurred; use the loaded value, or read again")
 
     def settled(self, part: Namespace, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> WriteResult:

@@ -160,12 +160,12 @@ class DataPath:
         """Called with service, host and target of what an unsafe request made stale, where other agents are to know of it."""
         self.visits: LookupObserver | None = None
         """Told of look-ups in the store, where any service fetches ahead (agent.proxy.cache.prefetch)."""
-        self.beyond: SharedCache | None = None
+        self.remote_cache: SharedCache | None = None
         """Where a response may be that is not stored here: other agents and tiers (agent.proxy.remote_cache), where any are configured."""
         self.draining = False
         self.connections: set[OpenConnection] = set()
         """Open client connections, for draining."""
-        self.crowd = ConnectionLimiter()
+        self.limiter = ConnectionLimiter()
         self.response_buffers = ResponseBuffers()
         self.fills: dict[bytes, ResponseSink] = {}
         self.hit_for_pass: dict[bytes, float] = {}
@@ -272,12 +272,12 @@ class DataPath:
             self._date = format_http_date(second)
         return self._date
 
-    def remember(self, story: RequestRecord) -> None:
+    def remember(self, record: RequestRecord) -> None:
         """So that it can be explained later."""
-        self.recent.append(story)
-        head = story.head
+        self.recent.append(record)
+        head = record.head
         if len(head.prefix) > LARGE_BYTES or len(head.fields) > LARGE_FIELDS:
-            self.recent_large.append(story)
+            self.recent_large.append(record)
             if len(self.recent_large) > LARGE_MAX:
                 with suppress(ValueError):  # others have taken its place
                     self.recent.remove(self.recent_large.popleft())
@@ -289,7 +289,7 @@ class DataPath:
             tables.add(self.recent[at].table)
             if len(tables) > TABLES_MAX:
                 self.recent = deque(islice(self.recent, at + 1, None), self.recent.maxlen)
-                self.recent_large = deque(story for story in self.recent_large if story.table in tables)
+                self.recent_large = deque(record for record in self.recent_large if record.table in tables)
                 return
 
     def retry_after_s(self, head: ResponseHead) -> float:

@@ -57,7 +57,7 @@ class Exchange(Reply):
         """The next piece of the source's body to be written."""
         self.entry: Entry | None = None
         self.tunnel = False
-        self.story: RequestRecord | None = None
+        self.record: RequestRecord | None = None
         """Takes note of what is decided; None where nobody could ask."""
         self.why = False
         self.body_copy: Any = None
@@ -87,7 +87,7 @@ class Exchange(Reply):
         self.timer: Any = None
         self.epoch = 0
         """Of the store when the request was sent."""
-        self.keeper: CacheWriter | None = None
+        self.cache_writer: CacheWriter | None = None
         self.priority = 5
         self.hash_key = -1
 
@@ -118,11 +118,11 @@ class Exchange(Reply):
     def last_request_chunk(self) -> bytes:
         """A trailer must not supply a field that the agent interprets, or that a plugin or route sets or removes."""
         trailers = self.connection.request_trailers
-        if trailers and self.gate.authorizer is not None:
+        if trailers and self.listener_context.authorizer is not None:
             trailers = without_identity(trailers)
         if not trailers:
             return LAST_CHUNK
-        if self.gate.authorizer is not None:
+        if self.listener_context.authorizer is not None:
             trailers = without_identity(trailers)
         reserved = {field.name for field in self.extra_request_fields}
         reserved.update(self.removed_request_fields, self.head.named_by_connection())
@@ -165,15 +165,15 @@ class Exchange(Reply):
         if policy is not None and self.passing:
             self.cache_status = cache_status.forwarded(self.fwd, head.status, False, False)
             storage = after_pass(self.path, policy, self.head, head, self.passing)
-            if self.story is not None:
-                self.story.storage_at = self.path.now
-                self.story.storage = storage
+            if self.record is not None:
+                self.record.storage_at = self.path.now
+                self.record.storage = storage
         elif policy is not None and policy.cache.enabled:
-            keeper = keeper_of(self, policy, head, self.epoch, self.started, self.cache_suffix)
+            cache_writer = keeper_of(self, policy, head, self.epoch, self.started, self.cache_suffix)
             after_response(self.path, policy, self.head, head, self.plan.key)
-            if keeper is not None:
-                keeper.epoch = self.path.store.epoch  # what the response itself made stale is not itself
-                self.keeper = keeper
+            if cache_writer is not None:
+                cache_writer.epoch = self.path.store.epoch  # what the response itself made stale is not itself
+                self.cache_writer = cache_writer
         self.send_response(head)
         if self.next_waiter is not None and self.next_waiter.at_head:
             self._tell_waiter()
@@ -184,8 +184,8 @@ class Exchange(Reply):
         if self.tunnel:
             self.connection.transport.write(piece)
         else:
-            if self.keeper is not None:
-                self.keeper.add(piece)
+            if self.cache_writer is not None:
+                self.cache_writer.add(piece)
             self.send_piece(piece)
         if self.connection.must_pause_upstream(len(piece)) and self.forward is not None:
             self.forward.pause()
@@ -202,8 +202,8 @@ class Exchange(Reply):
             if self.tunnel:
                 self.finish(False)
             else:
-                if self.keeper is not None:
-                    self.keeper.end()
+                if self.cache_writer is not None:
+                    self.cache_writer.end()
                 self.send_end(trailers)
 
     def on_abort(self, failure: Failure) -> None:
@@ -336,8 +336,8 @@ class Exchange(Reply):
         self.over = True
         if self.timer is not None:
             self.timer.cancel()
-        if self.keeper is not None:
-            self.keeper.drop()
+        if self.cache_writer is not None:
+            self.cache_writer.drop()
         if self.body_copy is not None:
             self.body_copy.let_go()
         path = self.path
@@ -353,8 +353,8 @@ class Exchange(Reply):
             books.flag(self.flag)
         if path.access_log is not None:
             path.access_log.record(self, elapsed)
-        if self.story is not None:
-            self.tell_story(self.story, elapsed, keep)
+        if self.record is not None:
+            self.describe_record(self.record, elapsed, keep)
         self.forward = None
         source = self.source
         if source is not None:
@@ -375,32 +375,34 @@ class Exchange(Reply):
     def answer_why(self) -> None:
         """The client asked why: it gets the explanation in place of the response, which is read and dropped."""
         self.why = True
-        self.story = RequestRecord(self.head, self.gate.table, self.started)
-        self.story.in_full = True
+        self.record = RequestRecord(self.head, self.listener_context.table, self.started)
+        self.record.in_full = True
         self.transport = Mute()
 
-    def tell_story(self, story: RequestRecord, elapsed: float, keep: bool) -> None:
+    def describe_record(self, record: RequestRecord, elapsed: float, keep: bool) -> None:
         """Remember what an explanation needs, and answer who asked for it."""
         path = self.path
-        story.head = self.head
-        story.request_id = self.request_id
+        record.head = self.head
+        record.request_id = self.request_id
         if self.policy is not None:
-            story.service = self.policy.cluster.name
-        story.status = self.status
-        story.outcome = self.outcome
-        story.flag = self.flag
-        story.detail = self.detail
-        story.cache_status = self.cache_status
-        story.endpoint = self.upstream
-        story.elapsed_s = elapsed
-        path.remember(story)
+            record.service = self.policy.cluster.name
+        record.status = self.status
+        record.outcome = self.outcome
+        record.flag = self.flag
+        record.detail = self.detail
+        record.cache_status = self.cache_status
+        record.endpoint = self.upstream
+        record.elapsed_s = elapsed
+        path.remember(record)
         if path.tracer is not None:
             target = self.plan.target
-            path.tracer.end(story, self.connection.client, self.gate.kind, target.route if target is not None else "", self.bytes_out)
+            path.tracer.end(
+                record, self.connection.client, self.listener_context.kind, target.route if target is not None else "", self.bytes_out
+            )
         if not self.why:
             return
         transport = self.connection.transport
         if not transport.is_closing():
-            body: bytes = path.explain(path.agent_id, story)
+            body: bytes = path.explain(path.agent_id, record)
             fields = [(b"Content-Type", b"application/json"), (b"Cache-Control", b"no-store"), (b"X-Pilotfish-Why", b"1")]
             transport.write(error_responses.plain(200, fields, body, path.date(path.wall()), keep, self.head.method != b"HEAD"))

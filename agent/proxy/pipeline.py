@@ -41,59 +41,59 @@ PLAN_LINE_BYTES_MAX: Final = 512
 _LOOKUP: Final = Lookup()
 
 
-def plan_for(gate: ListenerContext, head: RequestHead) -> Plan:
+def plan_for(listener_context: ListenerContext, head: RequestHead) -> Plan:
     """The plan of a head under the gate's table, worked out once for a remembered head."""
     plan = head.memo
-    if head.memo_of is gate.table and isinstance(plan, Plan):
+    if head.memo_of is listener_context.table and isinstance(plan, Plan):
         return plan
-    table = gate.table
+    table = listener_context.table
     known: Plan | None = None
     # No field but the host affects the plan of a POST, which never reads the cache.
     simple = head.method == b"POST" or (
         not head.flags & _OF_ITS_OWN and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
     )
     if simple and not table.by_fields and len(head.line) <= PLAN_LINE_BYTES_MAX:
-        if gate.plans_of is not table or len(gate.plans) >= PLANS_MAX:
-            gate.plans = {}
-            gate.plans_of = table
-            gate.plans_authority = head.authority
+        if listener_context.plans_of is not table or len(listener_context.plans) >= PLANS_MAX:
+            listener_context.plans = {}
+            listener_context.plans_of = table
+            listener_context.plans_authority = head.authority
         # The parser has already hashed the request line, so the first authority seen uses that alone as its key.
-        key = head.line if head.authority == gate.plans_authority else b"%b %b" % (head.line, head.authority)
+        key = head.line if head.authority == listener_context.plans_authority else b"%b %b" % (head.line, head.authority)
         if head.flags & f.FORWARDED:
             key += site_told(head)
-        known = gate.plans.get(key)
+        known = listener_context.plans.get(key)
         if known is None:
             if head.method == b"CONNECT":
-                return _tunnel_plan(gate, head)
-            known = _plan(gate, head)
-            gate.plans[key] = known
+                return _tunnel_plan(listener_context, head)
+            known = _plan(listener_context, head)
+            listener_context.plans[key] = known
     elif head.method == b"CONNECT":
-        return _tunnel_plan(gate, head)
+        return _tunnel_plan(listener_context, head)
     else:
-        known = _plan(gate, head)
+        known = _plan(listener_context, head)
     head.prefix = b""
     head.memo = known
     head.memo_of = table
     return known
 
 
-def _tunnel_plan(gate: ListenerContext, head: RequestHead) -> Plan:
+def _tunnel_plan(listener_context: ListenerContext, head: RequestHead) -> Plan:
     """The plan of a CONNECT. Never memoised, because it depends on the service's current endpoints."""
-    if gate.kind == INGRESS:
+    if listener_context.kind == INGRESS:
         return Plan(None, None)  # a tunnel would bypass routes, limits and plugins
-    plan = _plan(gate, head)
-    if plan.target is not None and gate.kind == EGRESS and gate.path.unmatched_pass:
-        if is_other_port(head.authority.decode("latin-1"), plan.target, gate.table, gate.path.clusters):
+    plan = _plan(listener_context, head)
+    if plan.target is not None and listener_context.kind == EGRESS and listener_context.path.unmatched_pass:
+        if is_other_port(head.authority.decode("latin-1"), plan.target, listener_context.table, listener_context.path.clusters):
             return Plan(None, None)
     return plan
 
 
-def _plan(gate: ListenerContext, head: RequestHead) -> Plan:
-    return _plan_toward(gate, head, gate.table.match(head))
+def _plan(listener_context: ListenerContext, head: RequestHead) -> Plan:
+    return _plan_toward(listener_context, head, listener_context.table.match(head))
 
 
-def _plan_toward(gate: ListenerContext, head: RequestHead, target: RouteTarget | None) -> Plan:
-    path = gate.path
+def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: RouteTarget | None) -> Plan:
+    path = listener_context.path
     policy: RoutePolicy | None = None
     if target is not None and target.split is None:
         policy = path.policy_for(target, target.service)
@@ -109,7 +109,7 @@ def _plan_toward(gate: ListenerContext, head: RequestHead, target: RouteTarget |
             and head.minor == 1
             and head.keep_alive
             and not head.flags & _NOT_PLAIN
-            and gate.authorizer is None
+            and listener_context.authorizer is None
             and not target.limits
             and target.fault is None
             and target.response_edits is None
@@ -136,14 +136,14 @@ def prepare(exchange: Exchange) -> Exchange:
     started = exchange.started
     path = exchange.path
     peer = connection.peer
-    if peer is not None and connection.gate.authorizer is not None:
+    if peer is not None and connection.listener_context.authorizer is not None:
         head = exchange.head = peer.stamp(head)
-        exchange.plan = plan_for(connection.gate, head)  # routes and cache keys may use the header
+        exchange.plan = plan_for(connection.listener_context, head)  # routes and cache keys may use the header
         exchange.policy = exchange.plan.policy
     if path.tells:
-        exchange.story = RequestRecord(head, connection.gate.table, started)
+        exchange.record = RequestRecord(head, connection.listener_context.table, started)
         if path.tracer is not None:
-            path.tracer.begin(exchange.story)
+            path.tracer.begin(exchange.record)
     if head.flags & f.WHY and path.why.header and not head.upgrade and head.method != b"CONNECT":
         if head.get(b"x-pilotfish-why") == b"1":
             exchange.answer_why()
@@ -154,7 +154,7 @@ def prepare(exchange: Exchange) -> Exchange:
 
 def run(exchange: Exchange) -> None:
     """The layers, in order."""
-    authorizer = exchange.gate.authorizer
+    authorizer = exchange.listener_context.authorizer
     if authorizer is not None:
         peer = exchange.connection.peer
         if peer is None or not authorizer.admits_request(peer, exchange.head):
@@ -172,8 +172,8 @@ def run(exchange: Exchange) -> None:
     if policy is None:
         return
     exchange.policy = policy
-    if exchange.story is not None:
-        exchange.story.settings = policy.settings
+    if exchange.record is not None:
+        exchange.record.settings = policy.settings
     policy.counters.in_flight += 1
     exchange.path.in_flight += 1
     exchange.counted = True
@@ -220,8 +220,8 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             _LOOKUP.run(exchange, policy)
             return
         exchange.outcome = counters.BYPASS
-        if exchange.story is not None:
-            note_look(exchange.story, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
+        if exchange.record is not None:
+            note_look(exchange.record, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
         exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
     start_forward(exchange, policy, [], False)
 
@@ -229,9 +229,9 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
 def _awaits_discovery(exchange: Exchange) -> bool:
     """Route a request that would be passed through to the Kubernetes Service at its destination. The Host of an intercepted request is
     ignored, because a client that dials one pod must reach that pod."""
-    path, gate, head = exchange.path, exchange.gate, exchange.head
+    path, listener_context, head = exchange.path, exchange.listener_context, exchange.head
     discover = path.discover
-    if discover is None or gate.kind == INGRESS or head.method == b"CONNECT":
+    if discover is None or listener_context.kind == INGRESS or head.method == b"CONNECT":
         return False
     address = exchange.connection.original_destination
     if address is None:
@@ -246,10 +246,10 @@ def _awaits_discovery(exchange: Exchange) -> bool:
         return True
     routes = path.table.services.get(destination.service)
     if routes is not None:
-        exchange.plan = _plan_toward(gate, head, routes.match(head))
-        if exchange.story is not None:
-            exchange.story.table = path.table
-            exchange.story.discovered = routes.name
+        exchange.plan = _plan_toward(listener_context, head, routes.match(head))
+        if exchange.record is not None:
+            exchange.record.table = path.table
+            exchange.record.discovered = routes.name
     return False
 
 
@@ -268,7 +268,9 @@ def _plugins_answered(exchange: Exchange) -> bool:
     service = target.service if target is not None else ""
     route = target.route if target is not None else ""
     try:
-        decision = plugins.decide(exchange.head, exchange.connection.client, service, route, KIND_NAMES[exchange.gate.kind], exchange.story)
+        decision = plugins.decide(
+            exchange.head, exchange.connection.client, service, route, KIND_NAMES[exchange.listener_context.kind], exchange.record
+        )
     except RequiredPluginFault as fault:
         exchange.fail(Failure(500, flags.PLUGIN, str(fault)))
         return True
@@ -311,7 +313,7 @@ def _no_route(exchange: Exchange) -> bool:
     if not exchange.over:
         head = exchange.head
         authority = head.authority.decode("latin-1")
-        claimed = exchange.gate.table.service_of(authority)
+        claimed = exchange.listener_context.table.service_of(authority)
         who = f"no route of service {claimed.name}" if claimed is not None else "no service"
         text = f"{who} matches host {authority or '(none)'} with path {head.path.decode('latin-1')}"
         exchange.fail(Failure(404, flags.NO_ROUTE, text))
@@ -321,21 +323,21 @@ def _no_route(exchange: Exchange) -> bool:
 def _pass_target(exchange: Exchange) -> Plan | None:
     """Where an unmatched request goes when configuration lets it: its authority, or the original destination. One that came from
     elsewhere (ingress) is for the application or for nobody: it must not reach what only this host may, such as our admin port."""
-    gate = exchange.gate
+    listener_context = exchange.listener_context
     path = exchange.path
     original = exchange.connection.original_destination
     if original is not None:
-        if original in gate.own_addresses:
+        if original in listener_context.own_addresses:
             exchange.fail(Failure(508, flags.LOOP, "the connection was made to the agent's own listener"))
             return None
         host, port = original
-    elif path.unmatched_pass and gate.kind != INGRESS and exchange.head.authority:
+    elif path.unmatched_pass and listener_context.kind != INGRESS and exchange.head.authority:
         try:
             host, port = read_port(exchange.head.authority, 80)
         except BadMessage as error:
             exchange.fail(Failure(error.status, flags.DOWNSTREAM_PROTOCOL_ERROR, error.reason))
             return None
-        if (host, port) in gate.own_addresses:
+        if (host, port) in listener_context.own_addresses:
             exchange.fail(Failure(508, flags.LOOP, "the request names the agent's own listener as its destination"))
             return None
         if port in path.local_ports and not is_local(exchange.connection.client):
@@ -343,7 +345,7 @@ def _pass_target(exchange: Exchange) -> Plan | None:
             return None
     else:
         return None
-    policy = path.passthrough.policy(host, port, exchange.connection.client, gate.kind == INGRESS)
+    policy = path.passthrough.policy(host, port, exchange.connection.client, listener_context.kind == INGRESS)
     exchange.plan = Plan(policy.target, policy)
     return exchange.plan
 
@@ -369,8 +371,8 @@ def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | No
     drawn = _hash_key(exchange, target.split_on) if target.split_on else -1
     # The lower half: a ring goes by the upper one, and would else give all callers of a part to a few of its endpoints.
     chosen = target.pick_service(drawn & 0xFFFFFFFF if drawn >= 0 else path.random_u32())
-    if exchange.story is not None:
-        exchange.story.note("split", chosen)
+    if exchange.record is not None:
+        exchange.record.note("split", chosen)
     return path.policy_for(target, chosen, path.table.destination(target, chosen, exchange.head))
 
 
@@ -390,8 +392,8 @@ def _rate_limited(exchange: Exchange, target: RouteTarget) -> bool:
     for limiter in target.limits:
         key = limiter.key_of(exchange.head, exchange.connection.client)
         wait_s = limiter.take(key, exchange.path.now)
-        if exchange.story is not None:
-            exchange.story.note("rate limit", limiter.text, wait_s <= 0.0, limiter.level(key))
+        if exchange.record is not None:
+            exchange.record.note("rate limit", limiter.text, wait_s <= 0.0, limiter.level(key))
         if wait_s > 0.0:
             exchange.fail(Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s))
             return True
@@ -407,8 +409,8 @@ def _faulted(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> bo
         return False
     abort = fault.abort(path.random_u32())
     delay_s = fault.delay(path.random_u32())
-    if exchange.story is not None and (abort or delay_s > 0.0):
-        exchange.story.note("fault", abort, delay_s)
+    if exchange.record is not None and (abort or delay_s > 0.0):
+        exchange.record.note("fault", abort, delay_s)
     if delay_s > 0.0:
         path.loop.call_later(delay_s, _after_fault, exchange, target, policy, abort)
         return True

@@ -25,9 +25,9 @@ _NO_DATE: Final = b""
 class Downstream:
     """What an exchange needs of its client's connection."""
 
-    def __init__(self, gate: ListenerContext) -> None:
-        self.gate = gate
-        self.path = gate.path
+    def __init__(self, listener_context: ListenerContext) -> None:
+        self.listener_context = listener_context
+        self.path = listener_context.path
         self.transport: Any = None
         self.client = b""
         """The client's address as X-Forwarded-For has it; empty for a Unix socket."""
@@ -111,8 +111,8 @@ class Reply(ResponseSink):
 
     def __init__(self, connection: Downstream, head: RequestHead, plan: Plan) -> None:
         self.connection = connection
-        self.gate = connection.gate
-        self.path = connection.gate.path
+        self.listener_context = connection.listener_context
+        self.path = connection.listener_context.path
         self.head = head
         self.plan = plan
         self.policy: RoutePolicy | None = plan.policy
@@ -179,7 +179,7 @@ class Reply(ResponseSink):
         target = self.plan.target
         service = self.policy.cluster.name if self.policy is not None else ""
         route = target.route if target is not None else ""
-        view = RequestView(self.head, self.connection.client.decode("latin-1"), service, route, KIND_NAMES[self.gate.kind])
+        view = RequestView(self.head, self.connection.client.decode("latin-1"), service, route, KIND_NAMES[self.listener_context.kind])
         cached = self.outcome in (counters.HIT, counters.STALE, counters.REVALIDATED, counters.SHARED)
         try:
             added, dropped = self.path.plugins.on_response(view, fields, self.status, cached)

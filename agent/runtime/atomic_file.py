@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import BinaryIO
 
 
-def write(path: Path, octets: bytes) -> None:
+def write(path: Path, data: bytes) -> None:
     """Put the file in place of the one there was, readable for this user alone. It is on disk when this returns. Raises OSError."""
     with replacing(path) as file:
-        file.write(octets)
+        file.write(data)
 
 
 @contextmanager

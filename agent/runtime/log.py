@@ -64,14 +64,14 @@ class Logger:
         except (OSError, ValueError):  # in place of a file
             sys.stderr.write(line)
             return
-        octets = self._torn + line.encode("utf-8", "backslashreplace")
+        data = self._torn + line.encode("utf-8", "backslashreplace")
         taker = select.poll()
         taker.register(out, select.POLLOUT)
         at = 0
-        while at < len(octets) and taker.poll(0):
-            at += os.write(out, octets[at : at + PIECE])
+        while at < len(data) and taker.poll(0):
+            at += os.write(out, data[at : at + PIECE])
         if at > len(self._torn):
-            self._torn = octets[at:]
+            self._torn = data[at:]
         else:
             self._torn = self._torn[at:]
             self.dropped += 1

@@ -46,7 +46,7 @@ class Result(Struct, frozen=True, kw_only=True):
     misses: int
     waited_ms: float
     demand_bytes: int
-    figures: PrefetchStats
+    stats: PrefetchStats
     samples: Reservoir
 
 
@@ -120,13 +120,13 @@ class Browsing:
             if follows is None:
                 visitor, fresh, follows = fresh, fresh + 1, self.world.entrance(random)
             heappush(queue, (at + random.expovariate(1.0 / pause_s), visitor, follows))
-        made, missed, octets = self.counts
+        made, missed, data = self.counts
         return Result(
             visits=made,
             misses=missed,
             waited_ms=self.waited_ms,
-            demand_bytes=octets,
-            figures=self.planner.figures,
+            demand_bytes=data,
+            stats=self.planner.stats,
             samples=self.planner.samples,
         )
 

@@ -87,8 +87,8 @@ class Group:
         network = replace(plan.network, loss=plan.loss, duplication=0.02, reordering=0.1)
         self.network = Network(network, [(0, 0)] * (plan.nodes + 1), engine.random)
         self.keys = fast_keys.Keys(plan.seed)
-        octets = Machine(b"\x92\x01\xc4\x00").octets()
-        beginning = SnapshotMeta(1, 1, self.members, 0, len(octets), b"")
+        data = Machine(b"\x92\x01\xc4\x00").to_bytes()
+        beginning = SnapshotMeta(1, 1, self.members, 0, len(data), b"")
         self.correct = tuple(one for one in ids if not (plan.liar and one == 1))
         self.decided: dict[int, tuple[Entry, int]] = {}
         self.where: dict[bytes, int] = {}
@@ -99,7 +99,7 @@ class Group:
         self.ticket = 0
         self.epochs_seen = [EpochState(members=self.members)]
         self.liars: dict[int, Adversary] = {}
-        self.nodes = {me: Node(engine, me, self.make, self.send, beginning, octets) for me in ids}
+        self.nodes = {me: Node(engine, me, self.make, self.send, beginning, data) for me in ids}
         for node in self.nodes.values():
             node.snapshot_every = 30
             node.on_entry, node.on_answer = self.on_entry, self.on_answer

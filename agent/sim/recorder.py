@@ -42,7 +42,7 @@ class Recorder:
         self.convergence_s: list[float | None] = []
         self.series: list[tuple[float, float, float, int]] = []
         """Each second: time, octets and packets a member, false positives so far."""
-        self._octets = 0
+        self._data = 0
         self._packets = 0
         swarm.on_event = self._on_event
         swarm.engine.after(1.0, self._sample)
@@ -126,12 +126,12 @@ class Recorder:
 
     def _sample(self) -> None:
         hosts = self._swarm.hosts
-        octets = sum([host.bytes_out + host.stream_bytes for host in hosts])
+        data = sum([host.bytes_out + host.stream_bytes for host in hosts])
         packets = sum([host.packets_out for host in hosts])
         count = len(hosts)
         engine = self._swarm.engine
-        self.series.append((engine.now, (octets - self._octets) / count, (packets - self._packets) / count, self.false_positives))
-        self._octets, self._packets = octets, packets
+        self.series.append((engine.now, (data - self._data) / count, (packets - self._packets) / count, self.false_positives))
+        self._data, self._packets = data, packets
         engine.after(1.0, self._sample)
 
 

@@ -51,7 +51,7 @@ class Result(Struct, frozen=True, kw_only=True):
     late: int
     waited_ms: float
     demand_bytes: int
-    figures: PrefetchStats
+    stats: PrefetchStats
 
 
 class Sessions:
@@ -106,7 +106,7 @@ class Sessions:
             late=self.late,
             waited_ms=self.waited_ms,
             demand_bytes=self.demand_bytes,
-            figures=self.planner.figures,
+            stats=self.planner.stats,
         )
 
     def _user(self) -> bytes:

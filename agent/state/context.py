@@ -22,9 +22,9 @@ class StateContext:
         self.agent_id = agent_id
         self.loop = asyncio.get_running_loop()
         self.wheel = server.wheel
-        self.figures = StateStats()
+        self.stats = StateStats()
         self.questions = RemoteReads(service, server.router)
         self.reads = Reads(service, self.questions)
-        self.writes = Writes(service, self.figures)
-        self.hub = WatchHub(service, self.config, self.figures, self.wheel)
+        self.writes = Writes(service, self.stats)
+        self.hub = WatchHub(service, self.config, self.stats, self.wheel)
         self.waits = Waits(self.loop)

@@ -76,8 +76,8 @@ class LockRequest:
             self._give_up()
         elif self.wait_s <= 0.0:
             # Only candidates stay without waiting.
-            seat = self._known_seat()
-            document = {"queued": True, "position": position, "lease": lease, "leader": holder_json(seat)}
+            lock = self._known_seat()
+            document = {"queued": True, "position": position, "lease": lease, "leader": holder_json(lock)}
             answer_outcome(call, document, outcome, 202)
         elif self.api.waits.full:
             self._give_up()
@@ -181,12 +181,12 @@ class LockRequest:
             self.call.answer(document)
 
     def _look(self, machine: Machine) -> bool:
-        seat = self._seats(machine).table.get(self.call.plan.name)
+        lock = self._seats(machine).table.get(self.call.plan.name)
         who = (self.lease, self.body.owner)
-        if seat is not None and seat.holder == who:
-            self._came(seat.token, seat.value, None)
+        if lock is not None and lock.holder == who:
+            self._came(lock.token, lock.value, None)
             return True
-        if seat is not None and who in seat.waiting:
+        if lock is not None and who in lock.waiting:
             self._seen = True
             return False
         if self._seen:
@@ -296,23 +296,23 @@ def proclaim(api: StateContext, call: Call) -> None:
     api.writes.submit(call, c.Proclaim(call.plan.name, lease, body.owner, value), done)
 
 
-def holder_json(seat: LockState | None) -> dict[str, Any] | None:
-    if seat is None:
+def holder_json(lock: LockState | None) -> dict[str, Any] | None:
+    if lock is None:
         return None
-    lease, owner = seat.holder
-    return {"lease": lease, "owner": owner, "token": seat.token, **octets_json("value", seat.value)}
+    lease, owner = lock.holder
+    return {"lease": lease, "owner": owner, "token": lock.token, **octets_json("value", lock.value)}
 
 
 def lock_json(machine: Machine, name: bytes) -> dict[str, Any]:
-    seat = machine.locks.table.get(name)
-    waiting = list(seat.waiting)[:WAITERS_TOLD_MAX] if seat is not None else []
+    lock = machine.locks.table.get(name)
+    waiting = list(lock.waiting)[:WAITERS_TOLD_MAX] if lock is not None else []
     waiters = [{"lease": lease, "owner": owner} for lease, owner in waiting]
-    return {**octets_json("name", name), "holder": holder_json(seat), "waiters": waiters, "waiting": len(seat.waiting) if seat else 0}
+    return {**octets_json("name", name), "holder": holder_json(lock), "waiters": waiters, "waiting": len(lock.waiting) if lock else 0}
 
 
 def election_json(machine: Machine, name: bytes) -> dict[str, Any]:
-    seat = machine.elections.table.get(name)
-    return {**octets_json("name", name), "leader": holder_json(seat), "candidates": len(seat.waiting) if seat else 0}
+    lock = machine.elections.table.get(name)
+    return {**octets_json("name", name), "leader": holder_json(lock), "candidates": len(lock.waiting) if lock else 0}
 
 
 def one_lock(api: StateContext, call: Call) -> None:

@@ -75,9 +75,9 @@ class RemoteReads:
     def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, heard: Heard) -> None:
         """Ask; `heard` is called once, later, with why there is no answer or with it."""
 
-        def told(reason: str, octets: bytes) -> None:
+        def told(reason: str, data: bytes) -> None:
             try:
-                found = _told.decode(octets) if not reason else None
+                found = _told.decode(data) if not reason else None
             except (msgspec.MsgspecError, ValueError):
                 reason, found = "timeout", None
             heard(reason, found)
@@ -91,13 +91,13 @@ class RemoteReads:
             raise ApiError(503, "not_ready", "this agent has no copy of the state: ask one that has (`consensus.role` voter or learner)")
         question = _encoder.encode(ReadRequest(plan.route.label, plan.name, plan.parameters, plan.sender.json))
 
-        def told(reason: str, octets: bytes) -> None:
+        def told(reason: str, data: bytes) -> None:
             if call.answered:
                 return
             try:
                 if reason:
                     raise of_reason(reason, False)
-                heard(call, _told.decode(octets))
+                heard(call, _told.decode(data))
             except ApiError as error:
                 call.fail(error)
             except (msgspec.MsgspecError, ValueError):
@@ -105,11 +105,11 @@ class RemoteReads:
 
         self._service.ask(question, plan.consistency == "lease", told, plan.timeout_s)
 
-    def answer(self, octets: bytes) -> bytes:
+    def answer(self, data: bytes) -> bytes:
         """The answer to another agent's question, from the state as it is now. Raises ValueError where it is no question."""
         machine = self._service.machine
         try:
-            question = _questions.decode(octets)
+            question = _questions.decode(data)
         except msgspec.MsgspecError as found:
             raise ValueError(str(found)) from None
         route = self._routes.get(question.operation)

@@ -117,11 +117,11 @@ def stream(api: StateContext, call: Call, after: int) -> None:
                     parts.append(b"id: %d\n" % event["revision"])
                 kind = event.pop("type")
                 parts.append(b"event: %b\ndata: %b\n\n" % (kind.encode("ascii"), to_json(event)))
-            api.figures.events += len(events)
+            api.stats.events += len(events)
             stream.write(b"".join(parts))
 
         def gone(document: dict[str, Any]) -> None:
-            api.figures.compacted += 1
+            api.stats.compacted += 1
             stream.say("compacted", {"oldest": document["oldest"], "revision": document["revision"]})
             stream.finish()
 

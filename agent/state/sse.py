@@ -34,7 +34,7 @@ class EventStream:
         self.watch: Watch | None = None
         self.on_ready: Callable[[], None] | None = None
         """Called when the reader takes again what is written, where there is no watch."""
-        api.figures.watches += 1
+        api.stats.watches += 1
 
     @property
     def ready(self) -> bool:
@@ -75,13 +75,13 @@ class EventStream:
     def _end(self) -> None:
         if not self.over:
             self.over = True
-            self.api.figures.watches -= 1
+            self.api.stats.watches -= 1
             self.api.wheel.drop(self.alarm)
             self._on_end()
 
     def on_deadline(self, now: float) -> None:
         if self.over or self._stalled:
-            self.api.figures.slow += not self.over
+            self.api.stats.slow += not self.over
             self.transport.abort()
         else:
             self.write(BEAT)

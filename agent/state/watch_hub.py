@@ -67,9 +67,9 @@ def page(events: list[Event], limit: int, bytes_max: int, values: bool) -> int:
 
 
 class WatchHub:
-    def __init__(self, service: Service, config: ApiConfig, figures: StateStats, wheel: TimerWheel) -> None:
+    def __init__(self, service: Service, config: ApiConfig, stats: StateStats, wheel: TimerWheel) -> None:
         self.config = config
-        self.figures = figures
+        self.stats = stats
         self.wheel = wheel
         self.loop = asyncio.get_running_loop()
         self._service = service
@@ -86,7 +86,7 @@ class WatchHub:
 
     @property
     def full(self) -> bool:
-        return self.figures.watches >= self.config.watches_max
+        return self.stats.watches >= self.config.watches_max
 
     @property
     def position(self) -> int:
@@ -126,7 +126,7 @@ class WatchHub:
             rest = len(told) < len(mine)
             watch.cursor = told[-1].revision if rest else events[-1].revision
             if told:
-                self.figures.events += len(told)
+                self.stats.events += len(told)
                 watch.sink.tell(watch, told)
             if rest or len(events) >= BATCH_MAX:
                 self.loop.call_soon(self.resume, watch)
@@ -160,7 +160,7 @@ class WatchHub:
 
     def _compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         self.drop(watch)
-        self.figures.compacted += 1
+        self.stats.compacted += 1
         watch.sink.compacted(watch, oldest, revision)
 
     def _all_behind(self, machine: Machine) -> None:
@@ -211,6 +211,6 @@ class WatchHub:
                 mine = [event for event in mine if event.revision > watch.cursor]
                 if not mine:
                     continue
-            self.figures.events += len(mine)
+            self.stats.events += len(mine)
             watch.cursor = max(watch.cursor, events[-1].revision)
             watch.sink.tell(watch, mine)

@@ -121,7 +121,7 @@ class Poll:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
-            self.api.figures.watches -= 1
+            self.api.stats.watches -= 1
         self.api.hub.drop(watch)
 
 
@@ -175,7 +175,7 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
     poll = Poll(api, call)
     watch.sink = poll
     watch.cursor = max(cursor, after)
-    api.figures.watches += 1
+    api.stats.watches += 1
     poll.timer = api.loop.call_later(wait_s, poll.late, watch, watch.cursor)
     call.on_gone = lambda: poll.stop(watch)
     api.hub.add(watch)

@@ -99,7 +99,7 @@ class WatchSocket(WebSocket):
         start, end, after, values = query
         watch = Watch(self, id, start, end, after, values)
         self.watches[id] = watch
-        self.api.figures.watches += 1
+        self.api.stats.watches += 1
 
         def ready(reason: str, index: int) -> None:
             if self.watches.get(id) is not watch:
@@ -120,7 +120,7 @@ class WatchSocket(WebSocket):
 
     def _drop(self, watch: Watch) -> None:
         self.api.hub.drop(watch)
-        self.api.figures.watches -= 1
+        self.api.stats.watches -= 1
 
     def tell(self, watch: Watch, events: list[Event]) -> None:
         told = [event_json(event, watch.values, True) for event in events]
@@ -128,7 +128,7 @@ class WatchSocket(WebSocket):
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         if self.watches.pop(watch.id, None) is not None:
-            self.api.figures.watches -= 1
+            self.api.stats.watches -= 1
         self._say({"id": watch.id, "compacted": {"oldest": oldest, "revision": revision}})
 
     # -- Stream, further
@@ -158,7 +158,7 @@ class WatchSocket(WebSocket):
 
     def on_deadline(self, now: float) -> None:
         if self.over or self._stalled:
-            self.api.figures.slow += not self.over
+            self.api.stats.slow += not self.over
             self.transport.abort()
             return
         revision = self.api.hub.position

@@ -34,11 +34,11 @@ Heard = Callable[[str, Outcome | None], None]
 class Write:
     """A command under the agent's own session."""
 
-    __slots__ = ("deadline", "heard", "octets", "request", "session", "tried", "writes")
+    __slots__ = ("data", "deadline", "heard", "request", "session", "tried", "writes")
 
-    def __init__(self, writes: "Writes", octets: bytes, heard: Heard, deadline: float) -> None:
+    def __init__(self, writes: "Writes", data: bytes, heard: Heard, deadline: float) -> None:
         self.writes = writes
-        self.octets = octets
+        self.data = data
         self.heard = heard
         self.deadline = deadline
         self.session = 0
@@ -52,17 +52,17 @@ class Write:
 class Caller:
     """Answers a call from what became of its command."""
 
-    __slots__ = ("answer", "call", "figures")
+    __slots__ = ("answer", "call", "stats")
 
-    def __init__(self, call: Call, answer: Answer, figures: StateStats) -> None:
+    def __init__(self, call: Call, answer: Answer, stats: StateStats) -> None:
         self.call = call
         self.answer = answer
-        self.figures = figures
+        self.stats = stats
 
     def heard(self, reason: str, outcome: Outcome | None) -> None:
         call = self.call
         if outcome is not None and outcome.replayed:
-            self.figures.replayed += 1
+            self.stats.replayed += 1
         if call.connection.gone and call.on_gone is None:
             return
         try:
@@ -76,9 +76,9 @@ class Caller:
 
 
 class Writes:
-    def __init__(self, service: Service, figures: StateStats) -> None:
+    def __init__(self, service: Service, stats: StateStats) -> None:
         self._service = service
-        self._figures = figures
+        self._stats = stats
         self._loop = asyncio.get_running_loop()
         self._session = 0
         self._opening = False
@@ -96,19 +96,19 @@ class Writes:
         """Answer the call when the command has its outcome. Raises ApiError."""
         plan = call.plan
         sender = plan.sender
-        octets = encode_command(command)
+        data = encode_command(command)
         if sender.idempotency:
-            octets = encode_command(Once(sender.idempotency, sender.idempotency_ttl_ms, Raw(octets)))
-        heard = Caller(call, answer, self._figures).heard
+            data = encode_command(Once(sender.idempotency, sender.idempotency_ttl_ms, Raw(data)))
+        heard = Caller(call, answer, self._stats).heard
         if sender.session:
-            self._service.submit(octets, heard, plan.timeout_s, sender.session, sender.request, sender.acked)
+            self._service.submit(data, heard, plan.timeout_s, sender.session, sender.request, sender.acked)
         else:
-            self.say(octets, heard, plan.timeout_s)
+            self.say(data, heard, plan.timeout_s)
 
-    def say(self, octets: bytes, heard: Heard, timeout_s: float) -> None:
+    def say(self, data: bytes, heard: Heard, timeout_s: float) -> None:
         """A command under the agent's own session. `heard` is called later, once. Raises ApiError where too many wait."""
         now = self._loop.time()
-        write = Write(self, octets, heard, now + timeout_s)
+        write = Write(self, data, heard, now + timeout_s)
         if self._session and self._last - self._low < WINDOW and not self._parked:
             self._send(write, now)
             return
@@ -122,7 +122,7 @@ class Writes:
         self._used_at = now
         write.request = self._last
         write.session = self._session
-        self._service.submit(write.octets, write.done, write.deadline - now, self._session, self._last, self._low)
+        self._service.submit(write.data, write.done, write.deadline - now, self._session, self._last, self._low)
 
     def on_done(self, write: Write, reason: str, outcome: Outcome | None) -> None:
         if write.session == self._session:
@@ -162,8 +162,8 @@ class Writes:
         if self._session or self._opening or self._closed:
             return
         self._opening = True
-        octets = encode_command(SessionOpen(int(TTL_S * 1000), WINDOW))
-        self._service.submit(octets, self._opened, OPEN_S, safe=True)
+        data = encode_command(SessionOpen(int(TTL_S * 1000), WINDOW))
+        self._service.submit(data, self._opened, OPEN_S, safe=True)
 
     def _opened(self, reason: str, outcome: Outcome | None) -> None:
         self._opening = False
@@ -173,7 +173,7 @@ class Writes:
                 # Nothing of these was ever said to anybody.
                 write.heard("not_leader" if reason in ("timeout", "unknown") else reason, outcome)
             return
-        self._figures.own_sessions += 1
+        self._stats.own_sessions += 1
         self._session = outcome.value
         self._last = self._low = 0
         self._done.clear()
@@ -186,13 +186,13 @@ class Writes:
         self._keeping = self._loop.call_later(TTL_S / 5, self._keep)
         if self._session and self._loop.time() - self._used_at >= TTL_S / 5:
             session = self._session
-            octets = encode_command(SessionKeep(session, self._low))
+            data = encode_command(SessionKeep(session, self._low))
 
             def kept(reason: str, outcome: Outcome | None) -> None:
                 if outcome is not None and outcome.error and self._session == session:
                     self._session = 0
 
-            self._service.submit(octets, kept, OPEN_S, safe=True)
+            self._service.submit(data, kept, OPEN_S, safe=True)
 
     def stop(self) -> None:
         """Give the session up, as far as that still works."""

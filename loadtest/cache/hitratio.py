@@ -88,19 +88,19 @@ def sized(policies: tuple[str, ...]) -> Iterator[dict[str, object]]:
             saved: dict[str, tuple[float, float, float]] = {}
             for name in policies:
                 policy, held = make(name, int(sum(sizes) * share)), dict[int, Node]()
-                hits, octets, waits = 0, 0, 0.0
+                hits, data, waits = 0, 0, 0.0
                 for key in keys:
                     ident = idents[key]
                     node = held.get(ident)
                     if node is not None:
                         policy.hit(node)
-                        hits, octets, waits = hits + 1, octets + sizes[key], waits + fetch[key]
+                        hits, data, waits = hits + 1, data + sizes[key], waits + fetch[key]
                         continue
                     node = held[ident] = Node(ident, sizes[key])
                     node.cost = worth(fetch[key])
                     for gone in policy.insert(node):
                         del held[gone.ident]
-                saved[name] = (hits / REQUESTS, octets / sum(sizes[key] for key in keys), waits / sum(fetch[key] for key in keys))
+                saved[name] = (hits / REQUESTS, data / sum(sizes[key] for key in keys), waits / sum(fetch[key] for key in keys))
             yield {"kind": "sized", "trace": f"Zipf {exponent}", "share": share, "saved": saved}
 
 

@@ -69,7 +69,7 @@ def measured(fleet: Fleet) -> Assumptions:
     time.sleep(PHASE_S)
     passed = time.monotonic() - began
     idle, lead = (_cpu_s(fleet) - used) / passed, (cpu_s(head.pid) - lead) / passed
-    first, octets = time.monotonic(), head.metric(OCTETS)
+    first, size_bytes = time.monotonic(), head.metric(OCTETS)
     costs = {}
     for service, keys in ((PAGES, 5), (PLAIN, KEYS), (EXCLUSIVE, KEYS)):
         with Clients(fleet.entrances, 2, 0.005, Mix((service,), keys, 0.0, 0.0, 100, 0.0)) as clients:
@@ -78,10 +78,10 @@ def measured(fleet: Fleet) -> Assumptions:
             time.sleep(PHASE_S)
             spent, log = _cpu_s(fleet) - used - idle * (time.monotonic() - began), clients.log[before:]
         costs[service] = (max(spent, 0.0) / len(log) * 1000, statistics.median(one.took_s for one in log) * 1000)
-    octets = head.metric(OCTETS) - octets
+    size_bytes = head.metric(OCTETS) - size_bytes
     return Assumptions(
         coordinator_idle_cpu=max(lead - count * Assumptions().coordinator_cpu_ms / 1000, 0.0),
-        coordinator_bytes=octets / (time.monotonic() - first) / count,
+        coordinator_bytes=size_bytes / (time.monotonic() - first) / count,
         hit_cpu_ms=costs[PAGES][0],
         hit_ms=costs[PAGES][1],
         forward_cpu_ms=costs[PLAIN][0],
@@ -102,7 +102,7 @@ def real(fleet: Fleet, asked: Workload) -> Found:
         agent.post("/cache/purge", {"all": True, "cluster": False})
     mix = Mix((PAGES, PLAIN, EXCLUSIVE), asked.keys, asked.skew, 0.0, 10**9, 0.0)
     before = {name: cpu_s(fleet.agents[name].pid) for name in fleet.wanted}
-    lead, octets = cpu_s(head.pid), head.metric(OCTETS)
+    lead, size_bytes = cpu_s(head.pid), head.metric(OCTETS)
     began = time.monotonic()
     with Clients(fleet.entrances, asked.users, asked.think_s, mix) as clients:
         time.sleep(asked.seconds / 3)
@@ -114,9 +114,9 @@ def real(fleet: Fleet, asked: Workload) -> Found:
         time.sleep(max(began + asked.seconds - time.monotonic(), 0.0))
         passed = time.monotonic() - began
         spent, lead = spent + _cpu_s(fleet) - sum(before.values()), cpu_s(head.pid) - lead
-        octets = head.metric(OCTETS) - octets
+        size_bytes = head.metric(OCTETS) - size_bytes
         log = list(clients.log)
-    return _found(log, asked, passed, killed, spent / passed, memory_gib, lead / passed, octets / passed / 1000)
+    return _found(log, asked, passed, killed, spent / passed, memory_gib, lead / passed, size_bytes / passed / 1000)
 
 
 def _found(

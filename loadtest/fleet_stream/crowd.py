@@ -31,8 +31,8 @@ class Figures:
         self._latency = {name: [0] * 19 for name in SERVICES}
 
     def vitals(self) -> Vitals:
-        chance = self._random.random
-        return Vitals(cpu=round(chance(), 2), memory=round(0.5 + chance() / 20, 2), loop_lag_ms=round(chance(), 1), connections=40)
+        rng = self._random.random
+        return Vitals(cpu=round(rng(), 2), memory=round(0.5 + rng() / 20, 2), loop_lag_ms=round(rng(), 1), connections=40)
 
     def services(self) -> dict[str, ServiceReport]:
         return {name: self._service(name) for name in SERVICES}
@@ -72,11 +72,11 @@ class Crowd:
     def _agent(self, number: int, place: tuple[str, int], log: Logger) -> ControlClient:
         identity = Identity(f"agent-{number:05}", "eu", "abc"[number % 3], "0.1.0", 1_700_000_000.0 + number)
         control = ControlClient(identity, lambda: (place,), lambda: 5.0 * self._slow, log, lambda: self._keys)
-        figures = Figures(number)
+        stats = Figures(number)
         config, state = Configuration(hash="0123456789ab"), State()
-        control.report("vitals", figures.vitals)
-        control.report("services", figures.services)
-        control.report("cache", figures.cache)
+        control.report("vitals", stats.vitals)
+        control.report("services", stats.services)
+        control.report("cache", stats.cache)
         control.report("config", lambda: config)
         control.report("state", lambda: state)
         control.follow(TOPIC, lambda document: None)

@@ -211,5 +211,5 @@ def main(rounds: int, seconds: int, compiled: bool, python: str | None, as_json:
 
 def _middle(samples: list[Sample]) -> Sample:
     rows = [asdict(sample) for sample in samples]
-    figures: Any = {name: median([row[name] for row in rows]) for name in rows[0]}
-    return Sample(**figures)
+    stats: Any = {name: median([row[name] for row in rows]) for name in rows[0]}
+    return Sample(**stats)

@@ -50,16 +50,16 @@ def making_us(count: int = 20_000) -> float:
     from agent.proxy.telemetry.spans import SpanMaker
     from agent.proxy.telemetry.tracer import Tracer
 
-    story = RequestRecord(parse_request_head(b"GET /plain/1k HTTP/1.1\r\nHost: bench.test\r\n\r\n"), RouteTable({}), 1.0)
-    Tracer(1.0, True, lambda _: None).begin(story)
-    story.status, story.service, story.tried_at, story.tried = 200, "web", 1.0, "127.0.0.1:9000"
-    story.request_id, story.answered_at, story.answered_by, story.answered_try = b"0123456789abcdef-00000000", 1.1, story.tried, 1
+    record = RequestRecord(parse_request_head(b"GET /plain/1k HTTP/1.1\r\nHost: bench.test\r\n\r\n"), RouteTable({}), 1.0)
+    Tracer(1.0, True, lambda _: None).begin(record)
+    record.status, record.service, record.tried_at, record.tried = 200, "web", 1.0, "127.0.0.1:9000"
+    record.request_id, record.answered_at, record.answered_by, record.answered_try = b"0123456789abcdef-00000000", 1.1, record.tried, 1
     make = SpanMaker(lambda: 1.7e9, False).spans
     best = float("inf")
     for _ in range(5):
         began = process_time()
         for _ in range(count // 5):
-            make(story)
+            make(record)
         best = min(best, process_time() - began)
     return best / (count // 5) * 1e6
 

@@ -120,7 +120,7 @@ class Cluster:
             node.prevote = step.get("prevote") == "true"
             node.checkquorum = step.get("checkquorum") == "true"
             # A start counts as having heard a leader; etcd's does not.
-            raft._desk.heard_at = -10.0
+            raft._context.heard_at = -10.0
             self.nodes[one] = node
 
     # -- inputs
@@ -130,10 +130,10 @@ class Cluster:
 
     def on_campaign(self, step: Step) -> None:
         node = self.node(step)
-        node.raft._desk.now = node.now
-        if node.raft._desk.role != LEADER:
+        node.raft._context.now = node.now
+        if node.raft._context.role != LEADER:
             node.raft._elections.stand(not node.prevote)
-            node.ready.extend(node.raft._desk.finish())
+            node.ready.extend(node.raft._context.finish())
 
     def on_propose(self, step: Step) -> None:
         self.node(step).step(io.Propose(((1, step.words[1].encode()),)))
@@ -253,7 +253,7 @@ class Cluster:
         lines = []
         for one, node in self.nodes.items():
             raft = node.raft
-            role = ROLES.get(raft.role) or ("StatePreCandidate" if raft._desk.role == 1 else "StateCandidate")
+            role = ROLES.get(raft.role) or ("StatePreCandidate" if raft._context.role == 1 else "StateCandidate")
             voter = "Voter" if one in raft.members.voters + raft.members.outgoing else "Non-Voter"
             lines.append(f"{one}: {role} ({voter}) Term:{raft.term} Lead:{raft.leader}")
         return "\n".join(lines)
@@ -284,7 +284,7 @@ class Cluster:
             line = f"{one}: {STATES[progress.state]} match={progress.match} next={progress.next}"
             if one in members.learners:
                 line += " learner"
-            full = progress.state == REPLICATE and len(progress.inflight) >= raft._desk.config.max_inflight
+            full = progress.state == REPLICATE and len(progress.inflight) >= raft._context.config.max_inflight
             if (progress.state == PROBE and progress.paused) or full or progress.meta is not None:
                 line += " paused"
             if progress.meta is not None:

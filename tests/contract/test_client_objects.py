@@ -181,7 +181,7 @@ def test_a_loader_that_fails_lets_the_next_try(sidecar: Sidecar, api: ObjectsThr
     with pytest.raises(KeyError):
         space.get_or_load("fails", fails)
     assert space.get_or_load("fails", lambda: "then", wait_s=0.1) == "then"
-    assert api.service.figures.fills > 0
+    assert api.service.stats.fills > 0
 
 
 def test_what_cannot_be_kept_is_returned_and_nobody_waits_for_it(sidecar: Sidecar, api: ObjectsThread) -> None:

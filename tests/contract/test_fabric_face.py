@@ -36,15 +36,15 @@ class Real:
 @asynccontextmanager
 async def pair(net: Any, prepare: Callable[[Any, str], None] = lambda fabric, name: None) -> AsyncIterator[tuple[Any, Any]]:
     async with AsyncExitStack() as stack:
-        fabrics = []
+        nodes = []
         for name in "ab":
             fabric = net.make(name)
             prepare(fabric, name)
             await fabric.start()
             stack.push_async_callback(fabric.stop)
-            fabrics.append(fabric)
-        await until(lambda: all(len([row for row in fabric.members() if row.state == "alive"]) == 2 for fabric in fabrics))
-        yield fabrics[0], fabrics[1]
+            nodes.append(fabric)
+        await until(lambda: all(len([row for row in fabric.members() if row.state == "alive"]) == 2 for fabric in nodes))
+        yield nodes[0], nodes[1]
 
 
 @pytest.fixture(params=[Real, FakeNet])

@@ -198,7 +198,7 @@ def test_a_lease_whose_time_is_up_goes_to_who_waits(monkeypatch):
             second = await fleets.fleets["a"].fill(SPACE, key, 5.0)
             assert second.kind == LEASED
             fleets.fleets["b"].offer(first, SPACE, key, b"late")
-            await until(lambda: fleets.fleets["b"].figures.asks.get((OFFER, "void")), "the old lease to be worth nothing")
+            await until(lambda: fleets.fleets["b"].stats.asks.get((OFFER, "void")), "the old lease to be worth nothing")
             assert fleets.shelves["a"].things == {}
 
     run(scene())

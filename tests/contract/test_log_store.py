@@ -117,7 +117,7 @@ def test_a_snapshot_that_is_not_what_was_announced_is_thrown_away(open_store: Op
             await heard.until(lambda done=done: done, "the verdict")
             assert done == [(announced, fits)]
         assert store.read_chunk(SnapshotMeta(15, 1, MEMBERS, 0, 5, good), 0, 1) is None
-        assert store.figures.snapshots_failed == 2
+        assert store.stats.snapshots_failed == 2
 
     run(test, open_store()[0])
 

@@ -22,15 +22,15 @@ async def _memory() -> Tier:
     return MemoryTier()
 
 
-async def _raw_memory(tier: Tier, key: Key, octets: bytes) -> None:
+async def _raw_memory(tier: Tier, key: Key, data: bytes) -> None:
     assert isinstance(tier, MemoryTier)
-    tier.set_raw(key, octets)
+    tier.set_raw(key, data)
 
 
-async def _raw_redis(tier: Tier, key: Key, octets: bytes) -> None:
+async def _raw_redis(tier: Tier, key: Key, data: bytes) -> None:
     assert isinstance(tier, RedisTier)
     name = tier.names.record(*key)
-    await tier.client.call(name, ("SET", name, octets), True)
+    await tier.client.call(name, ("SET", name, data), True)
 
 
 @pytest.fixture(scope="module", params=["memory", "standalone", "sentinel", "cluster"])

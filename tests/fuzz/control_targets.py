@@ -23,17 +23,17 @@ def control_agent(data: bytes) -> None:
     """An agent says anything: the coordinator can still tell of it, and hears the others."""
     told: list[tuple[str, FromCoordinator]] = []
 
-    def say(name: str, octets: bytes) -> bool:
-        told.append((name, from_coordinator(octets)))
+    def say(name: str, payload: bytes) -> bool:
+        told.append((name, from_coordinator(payload)))
         return True
 
     fleet = Fleet(now=lambda: 100.0, name="head")
     fleet.say = fleet.topics.say = say
     fleet.lead(3)
     fleet.publish("shards", b"document")
-    for octets in pieces(data):
+    for payload in pieces(data):
         try:
-            fleet.on_message("odd", from_agent(octets), len(octets))
+            fleet.on_message("odd", from_agent(payload), len(payload))
         except Unreadable:
             continue
     fleet.look()
@@ -66,9 +66,9 @@ def control_coordinator(data: bytes) -> None:
         control: ControlClient = agent("one")
         control._line = _Line()  # type: ignore[assignment]
         control.follow("shards", lambda document: document.decode())
-        for octets in pieces(data):
+        for payload in pieces(data):
             try:
-                message = from_coordinator(octets)
+                message = from_coordinator(payload)
             except Unreadable:
                 continue
             control._on_message(message)
@@ -88,4 +88,4 @@ CONTROL_TARGETS: Final[dict[str, Callable[[bytes], None]]] = {
 
 def joined(*messages: Any) -> bytes:
     """A case of the corpus."""
-    return b"".join(len(octets).to_bytes(2, "big") + octets for octets in map(encode, messages))
+    return b"".join(len(data).to_bytes(2, "big") + data for data in map(encode, messages))

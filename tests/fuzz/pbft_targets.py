@@ -48,10 +48,10 @@ def pbft_peer(data: bytes) -> None:
         except WireError:
             continue
         number, now = play(core, sender, message, number, now)
-        board = core.board
+        replica_state = core.replica_state
         assert core.commit == 0
-        assert len(board.slots) <= CONFIG.window and len(board.pending) <= 4 * CONFIG.pending_max
-        assert len(board.checkpoints) <= 4 * 4 and len(core.views.changes) <= 4 and len(board.wants) <= CONFIG.window
+        assert len(replica_state.slots) <= CONFIG.window and len(replica_state.pending) <= 4 * CONFIG.pending_max
+        assert len(replica_state.checkpoints) <= 4 * 4 and len(core.views.changes) <= 4 and len(replica_state.wants) <= CONFIG.window
 
 
 def play(core: Pbft, sender: int, message: m.Message, number: int, now: float) -> tuple[int, float]:

@@ -110,7 +110,7 @@ class Rig:
         cluster.update([EndpointSpec("upstream", 80)], 1000.0)
         self.cluster = cluster
         self.path.install(RouteTable({"web": config}), {"web": cluster}, {})
-        self.gate = ListenerContext(self.path, EGRESS, self.path.table, ListenerCounters("egress"))
+        self.listener_context = ListenerContext(self.path, EGRESS, self.path.table, ListenerCounters("egress"))
         self.new_pool()
 
     def new_pool(self) -> DirectPool:
@@ -122,7 +122,7 @@ class Rig:
 
     def connect(self) -> tuple[ClientConnection, RecordingTransport]:
         """A new client connection."""
-        connection = ClientConnection(self.gate)
+        connection = ClientConnection(self.listener_context)
         transport = RecordingTransport()
         connection.connection_made(transport)
         return connection, transport

@@ -49,10 +49,10 @@ def swim_sealed(data: bytes) -> None:
     """Nothing that did not have the key is ever opened, and what is opened of our own is whole."""
     counter = itertools.count()
     envelope = Envelope("blue", KeyRing([bytes(range(32))], lambda size: next(counter).to_bytes(size, "big")))
-    for octets in (data, envelope.prefix + data):
+    for payload in (data, envelope.prefix + data):
         for read in (envelope.open_packet, StreamReader(envelope, True).feed):
             try:
-                assert read(octets) is None
+                assert read(payload) is None
             except WireError as error:
                 assert error.reason in REASONS, error.reason  # noqa: PT017
     assert envelope.open_packet(envelope.close_packet(data)) == data

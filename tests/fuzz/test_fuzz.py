@@ -35,19 +35,19 @@ def kept(name: str) -> list[bytes]:
     return [path.read_bytes() for path in sorted((CORPUS / name).iterdir())]
 
 
-def mutated(seed: bytes, chance: random.Random) -> bytes:
+def mutated(seed: bytes, rng: random.Random) -> bytes:
     data = bytearray(seed)
-    for _ in range(chance.randint(1, 4)):
-        at = chance.randint(0, len(data))
-        kind = chance.randrange(4)
+    for _ in range(rng.randint(1, 4)):
+        at = rng.randint(0, len(data))
+        kind = rng.randrange(4)
         if kind == 0:
-            data[at:at] = chance.choice(SPLICES)
+            data[at:at] = rng.choice(SPLICES)
         elif kind == 1:
-            del data[at : at + chance.randint(1, 8)]
+            del data[at : at + rng.randint(1, 8)]
         elif kind == 2 and at < len(data):
-            data[at] = chance.randrange(256)
+            data[at] = rng.randrange(256)
         else:
-            start = chance.randint(0, len(data))
+            start = rng.randint(0, len(data))
             data[at:at] = data[start : start + 40]
     return bytes(data)
 
@@ -62,10 +62,10 @@ def test_the_kept_corpus_passes(name: str) -> None:
 
 @pytest.mark.parametrize("name", sorted(TARGETS))
 def test_seeded_mutations_pass(name: str) -> None:
-    chance = random.Random(f"pilotfish {name}")
+    rng = random.Random(f"pilotfish {name}")
     cases = kept(name)
     for _ in range(MUTATIONS):
-        case = mutated(chance.choice(cases), chance)
+        case = mutated(rng.choice(cases), rng)
         try:
             TARGETS[name](case)
         except Exception as error:

@@ -41,14 +41,14 @@ def wal_segment(data: bytes) -> None:
 
 def wal_records(data: bytes) -> None:
     """Payloads, each with a first octet for its kind and two for its length, in records whose checksums are right."""
-    octets, crc = FIRST
+    raw, crc = FIRST
     salt = crc
     while data:
         kind, length, payload = data[0] & frame.KINDS_MAX, int.from_bytes(data[1:3], "big"), data[3:]
         data = payload[length:]
-        record, crc = frame.encode(kind, payload[:length], len(octets), crc, 0, salt)
-        octets += record
-    wal_segment(octets)
+        record, crc = frame.encode(kind, payload[:length], len(raw), crc, 0, salt)
+        raw += record
+    wal_segment(raw)
 
 
 WAL_TARGETS: Final[dict[str, Callable[[bytes], None]]] = {"wal_segment": wal_segment, "wal_records": wal_records}

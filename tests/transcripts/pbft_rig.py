@@ -128,7 +128,9 @@ class Dialogue:
             words = words[3:]
         certs = []
         while words:
-            backups = [who for who in range(1, self.voters + 1) if who != 1 + int(words[1]) % self.voters][: self.rig.core.desk.quorum - 1]
+            backups = [who for who in range(1, self.voters + 1) if who != 1 + int(words[1]) % self.voters][
+                : self.rig.core.context.quorum - 1
+            ]
             certs.append(prepared(self.batch(int(words[1]), int(words[2]), words[3].split(",")), *backups))
             words = words[4:]
         return signed(by, m.ViewChange(view, stable, proof, tuple(certs), by))
@@ -218,13 +220,13 @@ class Dialogue:
                 return ""
 
     def state(self) -> None:
-        board = self.rig.core.board
-        view = f"view {board.view}{'' if board.active else ' (to come)'}"
-        low, high = board.slots.low, board.slots.low + board.config.window
-        self.said.append(f"{view} executed {board.executed.seq} stable {board.stable.seq} h {low} H {high}")
+        replica_state = self.rig.core.replica_state
+        view = f"view {replica_state.view}{'' if replica_state.active else ' (to come)'}"
+        low, high = replica_state.slots.low, replica_state.slots.low + replica_state.config.window
+        self.said.append(f"{view} executed {replica_state.executed.seq} stable {replica_state.stable.seq} h {low} H {high}")
 
     def slots(self) -> None:
-        for slot in self.rig.core.board.slots.in_order():
+        for slot in self.rig.core.replica_state.slots.in_order():
             cert = f" prepared in {slot.cert.view}" if slot.cert else ""
             decided = " committed" if slot.decided else ""
             self.said.append(f"{slot.seq} {self.name(slot.proposal.digest) if slot.proposal else '-'}{cert}{decided}")

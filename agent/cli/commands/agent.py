@@ -89,9 +89,9 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
 
     agent = Agent(settings, log)
     files = open_files()
-    agent.path.crowd.clients_max = files // 2  # a client's request may take a connection to an upstream
-    if agent.path.crowd.clients_max < settings.http.connections_max:
-        log.warning("few open files", files_max=files, clients_max=agent.path.crowd.clients_max, wanted=settings.http.connections_max)
+    agent.path.limiter.clients_max = files // 2  # a client's request may take a connection to an upstream
+    if agent.path.limiter.clients_max < settings.http.connections_max:
+        log.warning("few open files", files_max=files, clients_max=agent.path.limiter.clients_max, wanted=settings.http.connections_max)
     reloader = Reloader(path, agent, log)
     admin = AdminServer(agent, agent.features, reloader.reload)
     probe_server = ProbeServer(probes) if probes is not None else None

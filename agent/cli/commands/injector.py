@@ -114,12 +114,12 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                 watching = state.run(Path(config.certificate).with_name("ca.crt"), lambda files: _apply_config_map(webhook, files, log))
                 cleanup.callback(tasks.create_task(watching).cancel)
                 if config.discovery is not None:
-                    discovery = webhook.figures.discovery = DiscoveryServer(api, log)
+                    discovery = webhook.stats.discovery = DiscoveryServer(api, log)
                     cleanup.push_async_callback(discovery.stop)
                     cleanup.callback(tasks.create_task(discovery.run()).cancel)
                     addresses["discovery"] = await discovery.listen(config.discovery.listen)
                 if config.issuer is not None:
-                    issuer = webhook.figures.issuer = Issuer(config.issuer, api, log)
+                    issuer = webhook.stats.issuer = Issuer(config.issuer, api, log)
                     cleanup.push_async_callback(issuer.stop)
                     if config.discovery is not None:
                         discovery.mount(issuer.app)

@@ -68,10 +68,8 @@ def _all(found: list[dict[str, Any]]) -> RenderableType:
         return Text("no service is autoscaled: start with `pilotfish scaling set SERVICE max_replicas=10`")
     table = text.columns("service", "replicas", "recommended", "load", "prepared for", "enabled", "price per hour")
     for row in found:
-        figures = (row["current"], row["replicas"], _number(row["load"]), _number(row["load_ahead"]))
-        table.add_row(
-            Text(text.plain(row["service"])), *map(str, figures), "yes" if row["apply"] else "dry run", _number(row["price_hour"])
-        )
+        stats = (row["current"], row["replicas"], _number(row["load"]), _number(row["load_ahead"]))
+        table.add_row(Text(text.plain(row["service"])), *map(str, stats), "yes" if row["apply"] else "dry run", _number(row["price_hour"]))
     return table
 
 

@@ -94,8 +94,8 @@ def _set(found: dict[str, Any]) -> RenderableType:
     owners = text.columns("owner", "state", "zone", "address", "slices", "keys", "load", "requests/s")
     for one in found["members"]:
         state = one["state"] if one["up"] else f"{one['state']}, application down"
-        figures = (str(one["slices"]), f"{one['keys']:.1%}", f"{one['load']:.1%}", f"{one['requests_per_s']:.1f}")
-        owners.add_row(Text(text.plain(one["id"])), state, text.plain(one["zone"]), text.plain(one["address"]), *figures)
+        stats = (str(one["slices"]), f"{one['keys']:.1%}", f"{one['load']:.1%}", f"{one['requests_per_s']:.1f}")
+        owners.add_row(Text(text.plain(one["id"])), state, text.plain(one["zone"]), text.plain(one["address"]), *stats)
     slices = text.columns("slots", "owner", "moving to", "generation", "load")
     hot = sorted(found["slices"], key=lambda one: (not one["to"], -one["load"]))[:ROWS_MAX]
     for one in sorted(hot, key=lambda one: int(one["start"])):

@@ -50,7 +50,7 @@ def _plain(report: Report) -> Any:
         recovered = found["recovery"]["recovered"]
         # The entries themselves are the application's.
         recovered["entries"] = len(recovered["entries"])
-    return json.loads(json.dumps(found, default=lambda octets: octets.hex()))
+    return json.loads(json.dumps(found, default=lambda data: data.hex()))
 
 
 def _print(folder: Path, report: Report) -> None:

@@ -63,7 +63,7 @@ class MemoryReplica:
         self._core = Raft(self._ids[name], RaftConfig(), random, Recovered(HardState(term=1, commit=1), beginning), now())
         self._me = self._ids[name]
         self._snapshot = beginning
-        self._octets = b""
+        self._data = b""
         self._incoming = bytearray()
         self._inputs: deque[Input] = deque()
         self._stepping = False
@@ -171,7 +171,7 @@ class MemoryReplica:
         if last.index - self._snapshot.index >= SNAPSHOT_ENTRIES:
             data = b"".join(self.machine.snapshot())
             meta = SnapshotMeta(last.index, last.term, self._members, 0, len(data), sha256(data).digest())
-            self._snapshot, self._octets = meta, data
+            self._snapshot, self._data = meta, data
             self._inputs.append(SnapshotTaken(meta))
 
     def _read_ready(self, effect: ReadReady) -> None:
@@ -189,7 +189,7 @@ class MemoryReplica:
     # -- snapshots
 
     def _read_chunk(self, effect: ReadChunk) -> None:
-        data = self._octets[effect.offset : effect.offset + effect.size] if effect.meta == self._snapshot else None
+        data = self._data[effect.offset : effect.offset + effect.size] if effect.meta == self._snapshot else None
         self._inputs.append(Chunk(effect.to, effect.meta, effect.offset, data))
 
     def _store_chunk(self, effect: StoreChunk) -> None:
@@ -202,7 +202,7 @@ class MemoryReplica:
         good = sha256(data).digest() == meta.digest
         if good:
             self.machine.restore([data])
-            self._snapshot, self._octets = meta, data
+            self._snapshot, self._data = meta, data
             # What became of commands that the snapshot jumped over cannot be told: they are never answered.
             self._places = {index: place for index, place in self._places.items() if index > meta.index}
         self._inputs.append(SnapshotStored(meta, good))

@@ -197,9 +197,9 @@ def _added(host: Host, seen: dict[str, ObservedMember], name: str) -> Members:
     if any(peer.name == name and peer.id in members.voters for peer in members.peers):
         raise AdminCommandError(f"{name!r} is a voter already")
     row = seen.get(name)
-    if row is None or not row.alive or not row.seat.member or row.seat.wants != VOTER:
+    if row is None or not row.alive or not row.info.member or row.info.wants != VOTER:
         raise AdminCommandError(f"{name!r} is not a live agent that is eligible to vote (consensus.role: voter)")
-    member = row.seat.member
+    member = row.info.member
     peers = {peer.id: peer for peer in members.peers}
     peers[member] = peer_of(row, peers.get(member))
     return replace(

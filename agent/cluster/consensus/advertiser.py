@@ -32,11 +32,11 @@ class Advertiser:
             service.tell("consensus", f"found {len(groups)} groups named {service.config.group}")
         self.groups = len(groups)
         group_id = life.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
-        service.leader_seat = leader_of(seen, group_id) if group_id else ""
+        service.leader_info = leader_of(seen, group_id) if group_id else ""
         if host is not None:
             for one in seen.values():
-                if one.seat.group_id == life.group_id and one.seat.member:
-                    service.post.meet(one.seat.member, one.name)
+                if one.info.group_id == life.group_id and one.info.member:
+                    service.post.meet(one.info.member, one.name)
         self._connect(seen, group_id)
         self.publish()
 
@@ -45,15 +45,15 @@ class Advertiser:
         wanted: dict[str, Place] = {}
         host = self._service.host()
         named = {peer.name for peer in host.members.peers} if host is not None else set()
-        rows = [one for one in seen.values() if one.seat.port and one.alive]
-        rows.sort(key=lambda one: (one.name not in named, -one.seat.role if one.seat.role != CLIENT else 1, one.name))
+        rows = [one for one in seen.values() if one.info.port and one.alive]
+        rows.sort(key=lambda one: (one.name not in named, -one.info.role if one.info.role != CLIENT else 1, one.name))
         for one in rows:
-            of_ours = one.seat.group_id == group_id and one.seat.role in (LEARNER, VOTER, LEADER)
+            of_ours = one.info.group_id == group_id and one.info.role in (LEARNER, VOTER, LEADER)
             if (one.name in named or (of_ours and group_id)) and len(wanted) < CONNECTIONS_MAX:
-                wanted[one.name] = (one.seat.address, one.seat.port)
+                wanted[one.name] = (one.info.address, one.info.port)
         self._service.transport.want(wanted)
 
-    def own_seat(self) -> MemberInfo:
+    def own_info(self) -> MemberInfo:
         """What the others are told of this agent."""
         service = self._service
         life, host, config = service.life, service.host(), service.config
@@ -85,8 +85,8 @@ class Advertiser:
 
     def own_seen(self) -> ObservedMember:
         """Ourselves as the others see us."""
-        zone, region = self._service.board.own_zone()
-        return ObservedMember(self._service.name, self.own_seat(), True, 0.0, zone, region)
+        zone, region = self._service.directory.own_zone()
+        return ObservedMember(self._service.name, self.own_info(), True, 0.0, zone, region)
 
     def publish(self) -> None:
-        self._service.board.tell(self._service.config.group, self.own_seat())
+        self._service.directory.tell(self._service.config.group, self.own_info())

@@ -31,7 +31,7 @@ def account(error: Exception) -> str:
 class Applier:
     """`applied(index)` is called at the end of each slice, `failed(why)` where the state machine raises."""
 
-    def __init__(self, machine: Machine, figures: HostStats, applied: Callable[[int], None], failed: Callable[[str], None]) -> None:
+    def __init__(self, machine: Machine, stats: HostStats, applied: Callable[[int], None], failed: Callable[[str], None]) -> None:
         self.machine = machine
         self.index = 0
         """Everything up to here is in the state machine,"""
@@ -46,7 +46,7 @@ class Applier:
         """Octets of entries applied since the last snapshot."""
         self.watchers: list[Callable[[int], None]] = []
         """Called at the end of each slice, with the index. They must not raise or block."""
-        self._figures = figures
+        self._stats = stats
         self._applied = applied
         self._failed = failed
         self._loop = asyncio.get_running_loop()
@@ -161,7 +161,7 @@ class Applier:
             if waiting is not None:
                 term, job = waiting
                 if term == entry.term and outcome is not None:
-                    self._figures.commit_s.add(now - job.asked)
+                    self._stats.commit_s.add(now - job.asked)
                     self.fresh_at = job.asked  # all that was committed before it was proposed stands before it
                     try:
                         job.finish(outcome)
@@ -170,7 +170,7 @@ class Applier:
                 else:
                     job.fail("lost", 0)
         self.term = entries[-1].term
-        self._figures.applied += len(entries)
+        self._stats.applied += len(entries)
 
     def tell(self) -> None:
         """Say how far it is, to everybody who waits."""

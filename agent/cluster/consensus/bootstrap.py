@@ -73,10 +73,10 @@ class Bootstrap:
     def look(self, now: float, seats: Mapping[str, MemberInfo]) -> Step:
         """`seats`: of the other agents that are alive. After `promise`: write `voters` and `floor` down, then
         `keep`. `withdraw`: take a new id."""
-        others = {name: seat for name, seat in seats.items() if name != self._name}
+        others = {name: info for name, info in seats.items() if name != self._name}
         if self.promised:
             return self._collect(now, others)
-        if any(seat.group_id for seat in others.values()):
+        if any(info.group_id for info in others.values()):
             self.ballot = 0
             self.why = "there is a group already"
             return "wait"
@@ -99,7 +99,7 @@ class Bootstrap:
         return "promise"
 
     def _choose(self, others: Mapping[str, MemberInfo]) -> Set:
-        able = {name: seat.member for name, seat in others.items() if seat.expect == self._expect and seat.member}
+        able = {name: info.member for name, info in others.items() if info.expect == self._expect and info.member}
         able[self._name] = self._member
         if self._names:
             missing = [name for name in self._names if name not in able]
@@ -120,12 +120,12 @@ class Bootstrap:
     def _collect(self, now: float, others: Mapping[str, MemberInfo]) -> Step:
         missing = []
         for name, member in self.voters:
-            seat = others.get(name)
-            if name == self._name or (seat is not None and seat.member == member and self.ballot in (seat.group_id, seat.promised)):
+            info = others.get(name)
+            if name == self._name or (info is not None and info.member == member and self.ballot in (info.group_id, info.promised)):
                 continue
             missing.append(name)
         if not missing:
             return "found"
         self.why = f"{', '.join(missing)} have not promised yet"
-        elsewhere = any(seat.group_id not in (0, self.ballot) for seat in others.values())
+        elsewhere = any(info.group_id not in (0, self.ballot) for info in others.values())
         return "withdraw" if elsewhere or now - self._since > PROMISE_S else "wait"

@@ -13,7 +13,7 @@ class ObservedMember(Struct, frozen=True):
     """An agent with a seat, as this one sees it now. alive: membership says that it is there. failed_s: how long it has been gone."""
 
     name: str
-    seat: MemberInfo
+    info: MemberInfo
     alive: bool
     failed_s: float = 0.0
     zone: str = ""
@@ -23,7 +23,7 @@ class ObservedMember(Struct, frozen=True):
 class MemberDirectory(Protocol):
     """Where seats are told and read: the cluster fabric (`agent.cluster.directory`)."""
 
-    def tell(self, group: str, seat: MemberInfo) -> None:
+    def tell(self, group: str, info: MemberInfo) -> None:
         """What this agent says of itself from now on."""
 
     def seen(self, group: str) -> dict[str, ObservedMember]:
@@ -38,7 +38,7 @@ class MemberDirectory(Protocol):
 
 def leader_of(seen: dict[str, ObservedMember], group_id: int) -> str:
     """Who says that it leads this group, the latest term first; empty for nobody."""
-    found = [(one.seat.term, one.name) for one in seen.values() if one.alive and one.seat.role == LEADER and one.seat.group_id == group_id]
+    found = [(one.info.term, one.name) for one in seen.values() if one.alive and one.info.role == LEADER and one.info.group_id == group_id]
     return max(found)[1] if found else ""
 
 
@@ -46,6 +46,6 @@ def groups_of(seen: dict[str, ObservedMember]) -> dict[int, list[str]]:
     """Groups that are there under the one name, by id, with their members' names. More than one must never be."""
     groups: dict[int, list[str]] = {}
     for one in seen.values():
-        if one.seat.group_id and one.alive and one.seat.role in MEMBER_ROLES:
-            groups.setdefault(one.seat.group_id, []).append(one.name)
+        if one.info.group_id and one.alive and one.info.role in MEMBER_ROLES:
+            groups.setdefault(one.info.group_id, []).append(one.name)
     return groups

@@ -30,7 +30,7 @@ class GroupState:
         config: ConsensusConfig,
         cluster: str,
         name: str,
-        board: MemberDirectory,
+        directory: MemberDirectory,
         log: Logger,
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None",
@@ -40,21 +40,21 @@ class GroupState:
         self.config = config
         self.name = name
         self.log = log
-        self.board = board
+        self.directory = directory
         self.life = Lifecycle(config, cluster, name, log, registry)
         self.off = ""
         """Why this agent takes no part; empty: it does, or is on its way."""
         self.tell = tell
         self.place: Place = ("", 0)
-        chance = Random(SystemRandom().getrandbits(64))
-        self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, chance, keys, tls)
+        rng = Random(SystemRandom().getrandbits(64))
+        self.transport = PeerTransport(cluster, name, self._on_frames, self._on_unreachable, log, rng, keys, tls)
         self.post = Messenger(config.group, self.transport, wire.encode, wire.decode)
         self.client_only = config.role == "client"
         self.leaving = False
         """It is about to stop, and says so."""
         self.seen: dict[str, ObservedMember] = {}
         """The membership that other agents advertised at the last poll."""
-        self.leader_seat = ""
+        self.leader_info = ""
         """The agent that advertises itself as leader."""
 
     def host(self) -> Host | None:
@@ -82,7 +82,7 @@ class GroupState:
         if host is not None and host.leader:
             if name := self.post.name_of(host.leader):
                 return name if name != self.name else ""
-        return self.leader_seat
+        return self.leader_info
 
     def say(self, name: str, message: messages.Message) -> bool:
         return self.post.say(name, message)

@@ -48,8 +48,8 @@ class Host:
         self.time = machine_time or MachineTime(machine)
         self.store = log_store
         self.log = log
-        self.figures = HostStats()
-        self.applier = Applier(machine, self.figures, self._applied, self.fail)
+        self.stats = HostStats()
+        self.applier = Applier(machine, self.stats, self._applied, self.fail)
         self.applier.on_fault = self._on_fault
         self.send: Callable[[int, object], None] = lambda to, message: None
         self.flush: Callable[[], None] = lambda: None
@@ -133,7 +133,7 @@ class Host:
         """Propose a command. It ends in the job's `finish` or `fail`, never within this call."""
         if len(self._jobs) + self.applier.waiting >= TICKETS_MAX or self.broken or self._proposal_bytes > PROPOSE_BYTES_MAX:
             reason = "stopped" if self.broken else "busy"
-            self.figures.refuse(reason)
+            self.stats.refuse(reason)
             self._loop.call_soon(job.fail, reason, 0)
             return
         data = seal(self.machine_ms(), job.session, job.request, job.acked, job.command)
@@ -251,8 +251,8 @@ class Host:
         if self._proposals and (self.mode != BYZANTINE or self.roomy()):
             items, self._proposals = tuple(self._proposals), []
             self._proposal_bytes = 0
-            self.figures.proposed += len(items)
-            self.figures.batch.add(len(items))
+            self.stats.proposed += len(items)
+            self.stats.batch.add(len(items))
             keys, self._proposal_keys = self._proposal_keys, []
             for effect in step(now, Propose(items, keys=tuple(keys) if len(keys) == len(items) else ())):
                 carry[type(effect)](effect)
@@ -309,7 +309,7 @@ class Host:
         self._fast_tickets.discard(effect.ticket)
         job = self._jobs.pop(effect.ticket, None)
         if job is not None:
-            self.figures.fast_s.add(self._clock() - job.asked)
+            self.stats.fast_s.add(self._clock() - job.asked)
             job.finish(Outcome())
 
     def _on_fast_undecided(self, effect: io.FastUndecided) -> None:
@@ -336,7 +336,7 @@ class Host:
             if effect.ticket in self._fast_tickets and reason != "unknown":
                 reason = "not_leader"  # too much for the fast path, perhaps; the ordered one may take it
             else:
-                self.figures.refuse(reason)
+                self.stats.refuse(reason)
             self._fast_tickets.discard(effect.ticket)
             self._loop.call_soon(job.fail, reason, effect.leader)
             return
@@ -352,14 +352,14 @@ class Host:
     def _on_read_ready(self, effect: io.ReadReady) -> None:
         reads = self._reads.take(effect.ticket)
         if reads is not None:
-            self.figures.reads += len(reads)
+            self.stats.reads += len(reads)
             self.applier.when(effect.index, reads)
 
     def _on_changed_effect(self, effect: io.Changed) -> None:
         if self.mode == BYZANTINE or (effect.role == "leader" and self.role != "leader"):
             self.time.begin()
         if effect.role == "candidate" and self.role != "candidate":
-            self.figures.elections += 1
+            self.stats.elections += 1
         self.role, self.term, self.members = effect.role, effect.term, effect.members
         self.on_changed(effect)
 
@@ -375,7 +375,7 @@ class Host:
     # -- the end
 
     def _on_fault(self, text: str) -> None:
-        self.figures.faults += 1
+        self.stats.faults += 1
         self.log.error("consensus_fault", text=text)
 
     def fail(self, why: str) -> None:

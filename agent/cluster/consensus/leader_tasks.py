@@ -26,17 +26,17 @@ OTHERS_MS: Final = 1_000
 class _Tick(Job):
     """A housekeeping command. Like any command, it advances machine time."""
 
-    __slots__ = ("_steward",)
+    __slots__ = ("_leader_tasks",)
 
-    def __init__(self, steward: "LeaderTasks", now: float, command: bytes = TICK) -> None:
+    def __init__(self, leader_tasks: "LeaderTasks", now: float, command: bytes = TICK) -> None:
         super().__init__(command, 0, 0, 0, False, now)
-        self._steward = steward
+        self._leader_tasks = leader_tasks
 
     def finish(self, outcome: Outcome) -> None:
-        self._steward.ticking = False
+        self._leader_tasks.ticking = False
 
     def fail(self, reason: str, leader: int) -> None:
-        self._steward.ticking = False
+        self._leader_tasks.ticking = False
 
 
 class LeaderTasks:
@@ -45,7 +45,7 @@ class LeaderTasks:
     def __init__(
         self, config: ConsensusConfig, host: Host, machine: Machine, group_id: int, log: Logger, tell: Callable[[str], None]
     ) -> None:
-        self._wish = VoterPolicy(config.voters, config.learners, config.timing.replace_after)
+        self._voter_policy = VoterPolicy(config.voters, config.learners, config.timing.replace_after)
         self._settle_s = config.timing.settle
         self._history_size = config.history_size
         self._host = host
@@ -89,14 +89,16 @@ class LeaderTasks:
             self._view, self._pending = (), False
             return
         self._note_missing(seen, now)
-        stable = tuple(sorted((one.name, one.alive, one.seat.member, one.seat.wants) for one in seen.values())), host.term, host.members
+        stable = tuple(sorted((one.name, one.alive, one.info.member, one.info.wants) for one in seen.values())), host.term, host.members
         if stable != self._view:
             self._view, self._view_since = stable, now
-        someone_leaves = any(one.seat.leaving and one.alive for one in seen.values())
+        someone_leaves = any(one.info.leaving and one.alive for one in seen.values())
         pause_s = 0.0 if someone_leaves else self._settle_s
         if self._pending or now - self._view_since < pause_s or now - self._changed_at < pause_s:
             return
-        found = plan(View(host.members, host.me, self._group_id, seen, lambda member: now - self._missing.get(member, now)), self._wish)
+        found = plan(
+            View(host.members, host.me, self._group_id, seen, lambda member: now - self._missing.get(member, now)), self._voter_policy
+        )
         if found is not None:
             self._change(found, now)
 
@@ -105,7 +107,7 @@ class LeaderTasks:
         missing = set()
         for peer in self._host.members.peers:
             row = seen.get(peer.name)
-            if peer.id != self._host.me and (row is None or (row.alive and row.seat.member != peer.id)):
+            if peer.id != self._host.me and (row is None or (row.alive and row.info.member != peer.id)):
                 missing.add(peer.id)
         self._missing = {member: self._missing.get(member, now) for member in missing}
 

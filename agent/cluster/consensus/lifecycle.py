@@ -178,7 +178,7 @@ class Lifecycle:
             if self.standing.state == "promised":
                 self._founding.keep(self.standing.voters, self.standing.floor, now)
         founding = self._founding
-        step = founding.look(now, {name: one.seat for name, one in seen.items() if one.alive})
+        step = founding.look(now, {name: one.info for name, one in seen.items() if one.alive})
         self.why = founding.why
         if step == "promise":
             await self._keep(replace(self.standing, state="promised", voters=founding.voters, floor=founding.floor))

@@ -60,13 +60,13 @@ class MachineTime:
             own_ms = decided_ms if now < self._settled_at else min(decided_ms, self._ms + int(took_ms * (1.0 + DRIFT)))
         self._ms, self._since = own_ms, now
 
-    def allows(self, octets: bytes) -> bool:
+    def allows(self, data: bytes) -> bool:
         """May a command say the time that this one says? What is no envelope says none, and changes nothing."""
         now = self._clock()
         if now < self._settled_at:
             return True
         try:
-            said_ms = unseal(octets).time_ms
+            said_ms = unseal(data).time_ms
         except UNREADABLE:
             return True
         return said_ms <= self._ms + (now - self._since) * 1000.0 + SLACK_MS

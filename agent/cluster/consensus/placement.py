@@ -58,17 +58,17 @@ class View:
             return max(self._gone_s(member), 1e-9)
         if not row.alive:
             return max(row.failed_s, 1e-9)
-        if row.seat.member == member:
+        if row.info.member == member:
             return 0.0
         # It is there with another log; or (0) it takes no part at present, and may again.
-        return FOR_GOOD_S if row.seat.member else max(self._gone_s(member), 1e-9)
+        return FOR_GOOD_S if row.info.member else max(self._gone_s(member), 1e-9)
 
     def alive(self, members: Iterable[int]) -> set[int]:
         return {member for member in members if self.gone_s(member) == 0.0}
 
     def leaving(self, member: int) -> bool:
         row = self.seen.get(self.peers[member].name)
-        return member != self.me and row is not None and row.seat.member == member and row.seat.leaving
+        return member != self.me and row is not None and row.info.member == member and row.info.leaving
 
     def able(self, wants: int) -> list[ObservedMember]:
         """Agents that may be taken in, or are learners already, and want at least this much."""
@@ -77,16 +77,16 @@ class View:
             row
             for name, row in sorted(self.seen.items())
             if row.alive
-            and row.seat.member
-            and not row.seat.leaving
-            and wants <= row.seat.wants <= VOTER
-            and row.seat.group_id in (0, self.group_id)
-            and row.seat.promised in (0, self.group_id)
+            and row.info.member
+            and not row.info.leaving
+            and wants <= row.info.wants <= VOTER
+            and row.info.group_id in (0, self.group_id)
+            and row.info.promised in (0, self.group_id)
             and name not in voters
         ]
 
 
-def plan(view: View, wish: VoterPolicy) -> Plan | None:
+def plan(view: View, voter_policy: VoterPolicy) -> Plan | None:
     """The next change; None where all is well, or nothing can be done now."""
     members = view.members
     if members.outgoing:
@@ -94,37 +94,37 @@ def plan(view: View, wish: VoterPolicy) -> Plan | None:
     if len(view.alive(members.voters)) <= len(members.voters) // 2:
         return None  # nothing could be committed
     if members.target:
-        return _given_up(view, wish)
+        return _given_up(view, voter_policy)
     for step in (_gone_learners, _gone_voters, _leaving, _told_otherwise, _too_few, _too_many, _zones, _learners):
-        found = step(view, wish)
+        found = step(view, voter_policy)
         if found is not None:
             return found
     return None
 
 
-def _given_up(view: View, wish: VoterPolicy) -> Plan | None:
+def _given_up(view: View, voter_policy: VoterPolicy) -> Plan | None:
     """A change waits for a learner to catch up that is not there any more."""
     for member in view.members.target:
-        if member in view.members.learners and (view.gone_s(member) > wish.replace_after_s or view.leaving(member)):
+        if member in view.members.learners and (view.gone_s(member) > voter_policy.replace_after_s or view.leaving(member)):
             return _plan(
                 view, set(view.members.voters), drop={member}, why=f"{_name(view, member)} disappeared before its promotion to voter"
             )
     return None
 
 
-def _gone_learners(view: View, wish: VoterPolicy) -> Plan | None:
+def _gone_learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
     for learner in view.members.learners:
         row = view.seen.get(view.peers[learner].name)
         gone_s = view.gone_s(learner)
-        unwanted = row is not None and row.alive and row.seat.member == learner and row.seat.wants not in (LEARNER, VOTER)
-        if gone_s == FOR_GOOD_S or gone_s > wish.replace_after_s or view.leaving(learner) or unwanted:
+        unwanted = row is not None and row.alive and row.info.member == learner and row.info.wants not in (LEARNER, VOTER)
+        if gone_s == FOR_GOOD_S or gone_s > voter_policy.replace_after_s or view.leaving(learner) or unwanted:
             return _plan(view, set(view.members.voters), drop={learner}, why=f"{_name(view, learner)} no longer replicates the state")
     return None
 
 
-def _gone_voters(view: View, wish: VoterPolicy) -> Plan | None:
+def _gone_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
     gone = [(view.gone_s(voter), voter) for voter in view.members.voters]
-    gone = sorted(((s, voter) for s, voter in gone if s > wish.replace_after_s), reverse=True)
+    gone = sorted(((s, voter) for s, voter in gone if s > voter_policy.replace_after_s), reverse=True)
     for gone_s, voter in gone:
         why = (
             f"{_name(view, voter)} is back without its log"
@@ -137,7 +137,7 @@ def _gone_voters(view: View, wish: VoterPolicy) -> Plan | None:
     return None
 
 
-def _leaving(view: View, wish: VoterPolicy) -> Plan | None:
+def _leaving(view: View, voter_policy: VoterPolicy) -> Plan | None:
     for voter in view.members.voters:
         if view.leaving(voter):
             why = f"{_name(view, voter)} leaves"
@@ -153,7 +153,7 @@ def _swap(view: View, voter: int, why: str) -> Plan | None:
     """Another in its place."""
     rest = set(view.members.voters) - {voter}
     spare = _best(view, rest)
-    return _checked(view, rest | {spare.seat.member}, f"{why}; {spare.name} takes its place", spare) if spare is not None else None
+    return _checked(view, rest | {spare.info.member}, f"{why}; {spare.name} takes its place", spare) if spare is not None else None
 
 
 def _give_up(view: View, voter: int, gone: int, why: str) -> Plan | None:
@@ -164,32 +164,34 @@ def _give_up(view: View, voter: int, gone: int, why: str) -> Plan | None:
     return _checked(view, rest, why)
 
 
-def _too_few(view: View, wish: VoterPolicy) -> Plan | None:
+def _too_few(view: View, voter_policy: VoterPolicy) -> Plan | None:
     """By two where it is an odd number now: an even number of voters survives no more than one less does."""
     voters = set(view.members.voters)
-    missing = wish.voters - len(voters)
+    missing = voter_policy.voters - len(voters)
     if missing <= 0:
         return None
     coming: list[ObservedMember] = []
     for _ in range(min(missing, 2 if len(voters) % 2 else 1)):
-        spare = _best(view, voters | {row.seat.member for row in coming}, coming)
+        spare = _best(view, voters | {row.info.member for row in coming}, coming)
         if spare is None:
             return None
         coming.append(spare)
     names = " and ".join(row.name for row in coming)
-    return _checked(view, voters | {row.seat.member for row in coming}, f"{len(voters)} of {wish.voters} voters; {names} joins", *coming)
+    return _checked(
+        view, voters | {row.info.member for row in coming}, f"{len(voters)} of {voter_policy.voters} voters; {names} joins", *coming
+    )
 
 
-def _too_many(view: View, wish: VoterPolicy) -> Plan | None:
+def _too_many(view: View, voter_policy: VoterPolicy) -> Plan | None:
     voters = set(view.members.voters)
-    if len(voters) <= wish.voters:
+    if len(voters) <= voter_policy.voters:
         return None
     zones = Counter(view.peers[voter].zone for voter in voters)
     going = max(voters - {view.me}, key=lambda voter: (zones[view.peers[voter].zone], -view.peers[voter].priority, _name(view, voter)))
-    return _checked(view, voters - {going}, f"{len(voters)} voters, {wish.voters} wanted: {_name(view, going)} is demoted")
+    return _checked(view, voters - {going}, f"{len(voters)} voters, {voter_policy.voters} wanted: {_name(view, going)} is demoted")
 
 
-def _zones(view: View, wish: VoterPolicy) -> Plan | None:
+def _zones(view: View, voter_policy: VoterPolicy) -> Plan | None:
     """A zone that has none in place of one that has two; while everybody is well."""
     voters = set(view.members.voters)
     if len(view.alive(voters)) < len(voters):
@@ -201,27 +203,27 @@ def _zones(view: View, wish: VoterPolicy) -> Plan | None:
         return None
     going = min(crowded, key=lambda voter: (-zones[view.peers[voter].zone], view.peers[voter].priority, _name(view, voter)))
     why = f"zone {spare.zone} has no voter, {view.peers[going].zone} has {zones[view.peers[going].zone]}"
-    return _checked(view, voters - {going} | {spare.seat.member}, why, spare)
+    return _checked(view, voters - {going} | {spare.info.member}, why, spare)
 
 
-def _learners(view: View, wish: VoterPolicy) -> Plan | None:
+def _learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
     members = view.members
     held = {view.peers[learner].name for learner in members.learners}
     if len(held) >= LEARNERS_MAX:
         return None
     for row in view.able(LEARNER):
-        wanted = row.seat.wants == LEARNER or len(held) < wish.learners
+        wanted = row.info.wants == LEARNER or len(held) < voter_policy.learners
         if wanted and row.name not in held:
             return _plan(view, set(members.voters), add=(row,), why=f"{row.name} holds the state")
     return None
 
 
-def _told_otherwise(view: View, wish: VoterPolicy) -> Plan | None:
+def _told_otherwise(view: View, voter_policy: VoterPolicy) -> Plan | None:
     """Zones, regions and priorities as their agents say them now."""
     others = []
     for peer in view.members.peers:
         row = view.seen.get(peer.name)
-        if row is not None and row.alive and row.seat.member == peer.id and peer_of(row, peer) != peer:
+        if row is not None and row.alive and row.info.member == peer.id and peer_of(row, peer) != peer:
             others.append(row)
     if not others:
         return None
@@ -235,17 +237,17 @@ def _best(view: View, voters: set[int], besides: Iterable[ObservedMember] = ()) 
     zones = Counter(view.peers[voter].zone for voter in voters if voter in view.peers)
     zones.update(row.zone for row in besides)
     held = set(view.members.learners)
-    spares = [row for row in view.able(VOTER) if row.name not in taken and row.seat.member not in voters]
+    spares = [row for row in view.able(VOTER) if row.name not in taken and row.info.member not in voters]
     return min(
         spares,
-        key=lambda row: (zones[row.zone], row.seat.member not in held, not row.seat.durable, -row.seat.priority, row.name),
+        key=lambda row: (zones[row.zone], row.info.member not in held, not row.info.durable, -row.info.priority, row.name),
         default=None,
     )
 
 
 def _checked(view: View, voters: set[int], why: str, *coming: ObservedMember) -> Plan | None:
     """None where a majority of those voters is not there."""
-    there = view.alive(voter for voter in voters if voter in view.peers) | {row.seat.member for row in coming}
+    there = view.alive(voter for voter in voters if voter in view.peers) | {row.info.member for row in coming}
     return _plan(view, voters, add=coming, why=why) if len(there) > len(voters) // 2 else None
 
 
@@ -256,9 +258,9 @@ def _plan(
     peers = dict(view.peers)
     learners = set(members.learners) - set(drop) - voters
     for row in add:
-        peers[row.seat.member] = peer_of(row, peers.get(row.seat.member))
-        if row.seat.member not in voters and not (keep_learners and row.seat.member in members.learners):
-            learners.add(row.seat.member)
+        peers[row.info.member] = peer_of(row, peers.get(row.info.member))
+        if row.info.member not in voters and not (keep_learners and row.info.member in members.learners):
+            learners.add(row.info.member)
     named = voters | learners
     return Plan(
         replace(
@@ -275,8 +277,8 @@ def _plan(
 
 def peer_of(row: ObservedMember, known: Peer | None) -> Peer:
     """A member as its agent says it now. Its key is taken once, and never replaced: who could replace it could speak for it."""
-    key = known.key if known is not None and known.key else row.seat.key
-    return Peer(row.seat.member, row.name, row.zone, row.region, row.seat.priority, key)
+    key = known.key if known is not None and known.key else row.info.key
+    return Peer(row.info.member, row.name, row.zone, row.region, row.info.priority, key)
 
 
 def _name(view: View, member: int) -> str:

@@ -61,10 +61,10 @@ class RemoteReader:
         if self._timer is None:
             self._timer = self._loop.call_later(LOOK_S, self._look)
 
-    def _end(self, ticket: int, reason: str, octets: bytes) -> None:
+    def _end(self, ticket: int, reason: str, data: bytes) -> None:
         asked = self._asked.pop(ticket, None)
         if asked is not None:
-            asked.answer(reason, octets)
+            asked.answer(reason, data)
 
     def _look(self) -> None:
         self._timer = None
@@ -87,15 +87,15 @@ class RemoteReader:
         self.served += 1
 
         def ready(reason: str, index: int) -> None:
-            octets = b""
+            data = b""
             if not reason:
                 try:
-                    octets = self.on_question(item.question)
+                    data = self.on_question(item.question)
                 except ValueError:
                     reason = "invalid"
-            if len(octets) > ANSWER_BYTES_MAX:
-                reason, octets = "too_large", b""
-            self._service.say(name, Answers((CommandResult(item.ticket, reason, octets),)))
+            if len(data) > ANSWER_BYTES_MAX:
+                reason, data = "too_large", b""
+            self._service.say(name, Answers((CommandResult(item.ticket, reason, data),)))
 
         self._service.read("lease" if item.lease else "linearizable", ready)
 

@@ -42,9 +42,9 @@ def members(service: GroupState) -> list[dict[str, Any]]:
                     "zone": peer.zone,
                     "region": peer.region,
                     "priority": peer.priority,
-                    "alive": own or (seen is not None and seen.alive and seen.seat.member == peer.id),
-                    "address": _address(*service.place) if own else _address(seen.seat.address, seen.seat.port) if seen is not None else "",
-                    "durable": seen.seat.durable if seen is not None else bool(service.config.data) if own else False,
+                    "alive": own or (seen is not None and seen.alive and seen.info.member == peer.id),
+                    "address": _address(*service.place) if own else _address(seen.info.address, seen.info.port) if seen is not None else "",
+                    "durable": seen.info.durable if seen is not None else bool(service.config.data) if own else False,
                     "match": _match(local, peer.id),
                 }
             )
@@ -53,15 +53,15 @@ def members(service: GroupState) -> list[dict[str, Any]]:
             rows.append(
                 {
                     "name": one.name,
-                    "id": one.seat.member,
-                    "role": "client" if one.seat.wants == CLIENT else SEAT_ROLES[one.seat.role if local is None else ABSENT],
+                    "id": one.info.member,
+                    "role": "client" if one.info.wants == CLIENT else SEAT_ROLES[one.info.role if local is None else ABSENT],
                     "becomes": "",
                     "zone": one.zone,
                     "region": one.region,
-                    "priority": one.seat.priority,
+                    "priority": one.info.priority,
                     "alive": True,
-                    "address": _address(one.seat.address, one.seat.port),
-                    "durable": one.seat.durable,
+                    "address": _address(one.info.address, one.info.port),
+                    "durable": one.info.durable,
                     "match": None,
                 }
             )

@@ -66,7 +66,7 @@ class Consensus(GroupState):
         config: ConsensusConfig,
         cluster: str,
         name: str,
-        board: MemberDirectory,
+        directory: MemberDirectory,
         log: Logger,
         own_place: Callable[[int], Place],
         keys: Callable[[], tuple[bytes, ...]],
@@ -74,7 +74,7 @@ class Consensus(GroupState):
         registry: Registry | None = None,
         tell: Callable[[str, str], None] = lambda kind, text: None,
     ) -> None:
-        super().__init__(config, cluster, name, board, log, keys, tls, registry, tell)
+        super().__init__(config, cluster, name, directory, log, keys, tls, registry, tell)
         self._own_place = own_place
         self._loop = asyncio.get_running_loop()
         self.post.on_service = self._on_service
@@ -84,7 +84,7 @@ class Consensus(GroupState):
         self.asking = RemoteReader(self)
         self.modes = ModeSwitcher(self)
         self.orders = AdminCommands(self, self.modes)
-        self.steward: LeaderTasks | None = None
+        self.leader_tasks: LeaderTasks | None = None
         self.presence = Advertiser(self)
         self._leader = 0
         self.watchers: list[Callable[[int], None]] = []
@@ -180,7 +180,7 @@ class Consensus(GroupState):
             self._adopt()
         while True:
             try:
-                self.seen = self.board.seen(self.config.group)
+                self.seen = self.directory.seen(self.config.group)
                 if not self.off and not self.client_only and self.life.member is None:
                     await self._guarded(self.life.look(self.seen))
                     self._adopt()
@@ -206,7 +206,7 @@ class Consensus(GroupState):
     def _adopt(self) -> None:
         """A member has been made: connect it."""
         member = self.life.member
-        if member is None or self.steward is not None:
+        if member is None or self.leader_tasks is not None:
             return
         host = member.host
         self.post.attach(host, self.life.group_id)
@@ -214,7 +214,7 @@ class Consensus(GroupState):
         host.on_changed = self._on_changed
         self.modes.adopt(member)
         host.applier.watchers.append(self._on_applied)
-        self.steward = LeaderTasks(
+        self.leader_tasks = LeaderTasks(
             self.config, host, member.machine, self.life.group_id, self.log, lambda text: self.tell("consensus", text)
         )
         member.store.start(member)
@@ -245,11 +245,11 @@ class Consensus(GroupState):
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._tick)
-        member, steward = self.life.member, self.steward
-        if member is None or steward is None or member.host.broken:
+        member, leader_tasks = self.life.member, self.leader_tasks
+        if member is None or leader_tasks is None or member.host.broken:
             return
         try:
-            steward.tick()
+            leader_tasks.tick()
             member.snapshots.look()
             slow_s = member.store.slow_s
             if slow_s > SLOW_S:
@@ -267,8 +267,8 @@ class Consensus(GroupState):
         self.presence.look(self.seen)
         self.transport.recheck()
         host = self.host()
-        if self.steward is not None and host is not None:
-            self.steward.look({**self.seen, self.name: self.presence.own_seen()})
+        if self.leader_tasks is not None and host is not None:
+            self.leader_tasks.look({**self.seen, self.name: self.presence.own_seen()})
         self.modes.look()
         self.forwarder.leader_changed()
 
@@ -278,7 +278,7 @@ class Consensus(GroupState):
         self.log.info("consensus_removed", member=member.host.me)
         self.post.detach()
         self.modes.detach()
-        self.steward = None
+        self.leader_tasks = None
         await member.stop()
         await self._guarded(self.life.forget())
 
@@ -349,7 +349,7 @@ class Consensus(GroupState):
             "state": report.state(self),
             "ready": not self.off and bool(self.leads or self.leader_name()),
             "reason": self.off or (life.why if not self.client_only and (host is None or not host.leader) else ""),
-            "role": SEAT_ROLES[self.presence.own_seat().role],
+            "role": SEAT_ROLES[self.presence.own_info().role],
             "leader": host.leader if host is not None else 0,
             "leader_name": self.name if self.leads else self.leader_name(),
             "term": host.term if host is not None else 0,
@@ -362,11 +362,11 @@ class Consensus(GroupState):
             "machine_time_ms": self.machine_ms(),
             "revision": member.machine.revision if member is not None else 0,
             "fresh_s": None if self.reader.age_s() == inf else round(self.reader.age_s(), 3),
-            "log_bytes": member.store.figures.log_bytes if member is not None else 0,
+            "log_bytes": member.store.stats.log_bytes if member is not None else 0,
             "snapshot_index": member.snapshots.last if member is not None else 0,
-            "snapshot_bytes": member.store.figures.snapshot_bytes if member is not None else 0,
+            "snapshot_bytes": member.store.stats.snapshot_bytes if member is not None else 0,
             "under_way": self.forwarder.under_way,
-            "last_change": self.steward.last_change if self.steward is not None else "",
+            "last_change": self.leader_tasks.last_change if self.leader_tasks is not None else "",
             "groups_seen": self.presence.groups,
             "members": report.members(self),
             "peers": self.transport.peers(),

@@ -135,7 +135,7 @@ class Snapshots:
         if ok:
             self.newest = meta
             self.taken_at = time.monotonic()
-            self._host.figures.snapshots += 1
+            self._host.stats.snapshots += 1
             self._host.feed(SnapshotTaken(meta))
         waiters, self.waiters = self.waiters, []
         for done in waiters:
@@ -143,9 +143,9 @@ class Snapshots:
 
     # -- giving and taking over
 
-    def read_chunk(self, wish: ReadChunk) -> None:
-        data = self._store.read_chunk(wish.meta, wish.offset, wish.size)
-        self._host.feed(Chunk(wish.to, wish.meta, wish.offset, data))
+    def read_chunk(self, chunk_request: ReadChunk) -> None:
+        data = self._store.read_chunk(chunk_request.meta, chunk_request.offset, chunk_request.size)
+        self._host.feed(Chunk(chunk_request.to, chunk_request.meta, chunk_request.offset, data))
 
     def store_chunk(self, chunk: StoreChunk) -> None:
         meta = chunk.meta
@@ -191,7 +191,7 @@ class Snapshots:
         if host.broken:
             return
         self.newest = meta
-        host.figures.snapshots_installed += 1
+        host.stats.snapshots_installed += 1
         host.applier.halted = False
         host.applier.stand_on(meta)
         self._store.install(meta)

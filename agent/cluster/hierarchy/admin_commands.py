@@ -70,9 +70,9 @@ class RegionCommands:
 
     def _pass_on(self, order: Order, answer: Answer) -> int:
         """Obey, or hand it to the next on the way; the ticket of what is waited for."""
-        seat = self._shared.seat
-        if seat is not None and seat.leads:
-            self._obey(seat, order, answer)
+        replica = self._shared.replica
+        if replica is not None and replica.leads:
+            self._obey(replica, order, answer)
             return 0
         to = self._words.leader_name()
         if len(self._waiting) >= RELAYS_MAX:
@@ -94,8 +94,8 @@ class RegionCommands:
         ticket = message.ticket
         told: Answer = lambda problem: self._tell(source, ticket, problem)  # noqa: E731
         if message.hops >= HOPS_MAX:
-            seat = self._shared.seat
-            if seat is None or not seat.leads:
+            replica = self._shared.replica
+            if replica is None or not replica.leads:
                 told(CHANGED)
                 return
         self._pass_on(Order(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), told)
@@ -103,11 +103,11 @@ class RegionCommands:
     def _tell(self, source: str, ticket: int, problem: str) -> None:
         self._words.send(source, Ordered(ticket, problem[:512]))
 
-    def _obey(self, seat: "RegionReplica", order: Order, answer: Answer) -> None:
-        members = seat.members
+    def _obey(self, replica: "RegionReplica", order: Order, answer: Answer) -> None:
+        members = replica.members
         try:
             if order.what == "transfer":
-                seat.transfer(_id(members, order.region) if order.region else 0, lambda reason: answer(_refused(reason)))
+                replica.transfer(_id(members, order.region) if order.region else 0, lambda reason: answer(_refused(reason)))
                 return
             if order.what == "add":
                 wanted = self._added(members, order.region)
@@ -118,18 +118,18 @@ class RegionCommands:
         except RegionCommandError as error:
             answer(str(error))
             return
-        seat.change(wanted, lambda reason: answer(_refused(reason)))
+        replica.change(wanted, lambda reason: answer(_refused(reason)))
 
     def _added(self, members: Members, region: str) -> Members:
         shared = self._shared
         if region == shared.region:
             raise RegionCommandError(f"{region!r} is a member already")
-        doors = shared.doors.get(region, {})
-        member = member_of(doors)
+        endpoints = shared.endpoints.get(region, {})
+        member = member_of(endpoints)
         if not member:
             raise RegionCommandError(f"no agents of region {region!r} are visible, or they disagree: is consensus.hierarchy set there?")
         part = shared.part
-        groups = {door.group_id for door in doors.values() if door.group_id}
+        groups = {endpoint.group_id for endpoint in endpoints.values() if endpoint.group_id}
         if part is None or groups - {part.group}:
             raise RegionCommandError(f"{region!r} belongs to another global group: give its agents empty data directories to join this one")
         return added(members, region, member)

@@ -27,15 +27,17 @@ def id_of(cluster: str, group: str, members: Members) -> int:
     return int.from_bytes(hashlib.sha256(_HASH + text).digest()[:8], "big") % (2**53 - 1) + 1
 
 
-def member_of(doors: Mapping[str, RegionEndpoint]) -> int:
+def member_of(endpoints: Mapping[str, RegionEndpoint]) -> int:
     """Of the region with these doors; 0 where they do not agree (yet)."""
-    told = {door.member for door in doors.values() if door.leads and door.member} or {door.member for door in doors.values() if door.member}
+    told = {endpoint.member for endpoint in endpoints.values() if endpoint.leads and endpoint.member} or {
+        endpoint.member for endpoint in endpoints.values() if endpoint.member
+    }
     return told.pop() if len(told) == 1 else 0
 
 
 def groups_of(regions: Regions) -> set[int]:
     """The global groups that other regions are of."""
-    return {door.group_id for doors in regions.values() for door in doors.values() if door.group_id}
+    return {endpoint.group_id for endpoints in regions.values() for endpoint in endpoints.values() if endpoint.group_id}
 
 
 class GlobalBootstrap:
@@ -47,7 +49,7 @@ class GlobalBootstrap:
         self._region = region
         self._regions = tuple(sorted(regions))
         self._settle_s = settle_s
-        self._wish: Found | None = None
+        self._found_command: Found | None = None
         self._since = 0.0
         self.why = "the region has no leader yet"
         """For people: what it waits for."""
@@ -65,12 +67,12 @@ class GlobalBootstrap:
             # Its log was begun anew from what was left of the old one, and may lack what the member had promised.
             self.why = "the region's group was recovered and counts as a new member: add it (`pilotfish consensus regions add`)"
             return Found(home, Members(), part.group, home, True)
-        wish = self._wished(home, regions)
-        if wish is None or self._wish is None or wish != self._wish:
-            self._wish, self._since = wish, now
-        if wish is None or now - self._since < self._settle_s:
+        found_command = self._wished(home, regions)
+        if found_command is None or self._found_command is None or found_command != self._found_command:
+            self._found_command, self._since = found_command, now
+        if found_command is None or now - self._since < self._settle_s:
             return None
-        return wish
+        return found_command
 
     def _wished(self, home: int, regions: Regions) -> Found | None:
         groups = groups_of(regions)

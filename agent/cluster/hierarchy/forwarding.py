@@ -59,10 +59,10 @@ class _Bridge:
 class GlobalForwarder(Forwarder):
     """One agent's."""
 
-    def __init__(self, ways: GlobalRouting, figures: GlobalStats) -> None:
+    def __init__(self, ways: GlobalRouting, stats: GlobalStats) -> None:
         super().__init__(_Bridge(ways))
         self._to = ways
-        self._figures = figures
+        self._stats = stats
         self._relays: dict[int, _Relay] = {}
         self._swept_at = 0.0
 
@@ -86,7 +86,7 @@ class GlobalForwarder(Forwarder):
             self._last_ticket += 1
             self._relays[self._last_ticket] = _Relay(source, item.ticket, to, now)
             passed.append(Ask(self._last_ticket, item.session, item.request, item.acked, item.command))
-        self._figures.relayed += len(items)
+        self._stats.relayed += len(items)
         if not self._to.send(to, messages.Commands(hops + 1, tuple(passed))):
             for ask in passed:
                 self._relayed(ask.ticket, "not_leader", b"")

@@ -37,12 +37,12 @@ class GlobalState:
         self.region = region
         self.name = consensus.name
         self.log = consensus.log
-        self.figures = GlobalStats()
-        self.crossing = RegionTransport(cluster, consensus.name, region, consensus.log, keys, tls)
+        self.stats = GlobalStats()
+        self.region_transport = RegionTransport(cluster, consensus.name, region, consensus.log, keys, tls)
         self.standing = StatusCache()
         self.founding = GlobalBootstrap(cluster, group, region, config.regions, consensus.config.timing.settle)
-        self.seat: RegionReplica | None = None
-        self.doors: EndpointsByRegion = {}
+        self.replica: RegionReplica | None = None
+        self.endpoints: EndpointsByRegion = {}
         """Other regions', as far as they were ever told: what is cut off is to be found again."""
 
     @property
@@ -58,4 +58,4 @@ class GlobalState:
 
     def without_s(self) -> float:
         """For how long no leading region has been known here; 0 while one is."""
-        return self.seat.without_s() if self.seat is not None else self.standing.without_s(time.monotonic())
+        return self.replica.without_s() if self.replica is not None else self.standing.without_s(time.monotonic())

@@ -26,21 +26,21 @@ class GlobalMessenger:
     def __init__(self, shared: GlobalState, read: Callable[[str, Callable[[str, int], None]], None]) -> None:
         self._read = read
         self._shared = shared
-        self._crossing = shared.crossing
+        self._region_transport = shared.region_transport
         self._told: dict[int, float] = {}
 
     # -- who is where
 
     def host(self) -> "RegionReplica | None":
-        return self._shared.seat
+        return self._shared.replica
 
     def leader_name(self) -> str:
         shared = self._shared
-        seat = shared.seat
-        if seat is None:
+        replica = shared.replica
+        if replica is None:
             return shared.consensus.leader_name() if shared.standing.leader(time.monotonic()) else ""
-        region = self.region_of(seat.leader) if seat.leader and not seat.leads else ""
-        return f">{region}" if region and self._crossing.way_to(region) else ""
+        region = self.region_of(replica.leader) if replica.leader and not replica.leads else ""
+        return f">{region}" if region and self._region_transport.way_to(region) else ""
 
     def region_of(self, member: int) -> str:
         """The region that is this member of the global group; empty where nobody has said so."""
@@ -48,7 +48,9 @@ class GlobalMessenger:
         for peer in part.members.peers if part is not None else ():
             if peer.id == member:
                 return peer.name
-        return next((name for name, doors in self._shared.doors.items() for door in doors.values() if door.member == member), "")
+        return next(
+            (name for name, endpoints in self._shared.endpoints.items() for endpoint in endpoints.values() if endpoint.member == member), ""
+        )
 
     # -- out
 
@@ -56,23 +58,23 @@ class GlobalMessenger:
         """Whether something leads there."""
         payload = messages.encode(message)
         if address.startswith(">"):
-            return self._crossing.say(self._crossing.way_to(address[1:]), payload)
+            return self._region_transport.say(self._region_transport.way_to(address[1:]), payload)
         if address.startswith("@"):
-            return self._crossing.say(address[1:], payload)
+            return self._region_transport.say(address[1:], payload)
         return self._shared.consensus.say(address, Carried(payload))
 
     def across(self, member: int, message: object) -> None:
         """A message of the protocol, for whoever acts for that region."""
-        seat = self._shared.seat
-        if seat is None:
+        replica = self._shared.replica
+        if replica is None:
             return
         region = self.region_of(member)
-        if region and self._crossing.send(region, seat.member, member, raft_wire.encode(cast(RaftMessage, message))):
+        if region and self._region_transport.send(region, replica.member, member, raft_wire.encode(cast(RaftMessage, message))):
             return
         now = time.monotonic()
         if now - self._told.get(member, -inf) >= UNREACHABLE_S:
             self._told[member] = now
-            seat.feed(Unreachable(member))
+            replica.feed(Unreachable(member))
 
     def say(self, name: str, message: Questions | Answers) -> bool:
         """Reads of agents without a copy, which the region's leader answers."""

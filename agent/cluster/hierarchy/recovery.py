@@ -58,7 +58,7 @@ async def regroup(shared: GlobalState, what: str) -> None:
         members = Members(voters=(me,), peers=(Peer(me, shared.region, "", shared.region),))
         group = shared.founding.id_of(members)
     else:
-        groups = groups_of(shared.doors) - {part.group}
+        groups = groups_of(shared.endpoints) - {part.group}
         if len(groups) != 1:
             raise RegionCommandError(f"found {len(groups)} other global groups, expected one: run `recover` in another region first")
         group = groups.pop()

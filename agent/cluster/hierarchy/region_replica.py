@@ -55,19 +55,19 @@ def global_config(timing: HierarchyTiming) -> RaftConfig:
 class _Kept(Job):
     """What the core wants kept, on its way into the region's log."""
 
-    __slots__ = ("_seat",)
+    __slots__ = ("_replica",)
 
-    def __init__(self, seat: "RegionReplica", command: bytes, now: float) -> None:
+    def __init__(self, replica: "RegionReplica", command: bytes, now: float) -> None:
         super().__init__(command, 0, 0, 0, False, now)
-        self._seat = seat
+        self._replica = replica
 
     def finish(self, outcome: Outcome) -> None:
         """`progress` sees it in the state machine."""
-        self._seat.under_way -= 1
+        self._replica.under_way -= 1
 
     def fail(self, reason: str, leader: int) -> None:
-        self._seat.under_way -= 1
-        self._seat.refused(self.command, reason)
+        self._replica.under_way -= 1
+        self._replica.refused(self.command, reason)
 
 
 class RegionReplica:
@@ -79,7 +79,7 @@ class RegionReplica:
         host: Host,
         part: GlobalPart,
         timing: HierarchyTiming,
-        figures: GlobalStats,
+        stats: GlobalStats,
         send: Callable[[int, object], None],
         on_changed: Callable[[Changed], None],
         fail: Callable[[str], None],
@@ -100,7 +100,7 @@ class RegionReplica:
         self.term = 0
         self.without_since = now
         """Since when no region is known to lead; infinite while one does."""
-        self._figures = figures
+        self._stats = stats
         self._send = send
         self._on_changed = on_changed
         self._fail = fail
@@ -158,7 +158,7 @@ class RegionReplica:
         self._ticket += 1
         self._jobs[self._ticket] = job
         self._proposals.append((self._ticket, seal(self.machine_ms(), job.session, job.request, job.acked, job.command)))
-        self._figures.proposed += 1
+        self._stats.proposed += 1
         self._schedule()
 
     def submit_fast(self, job: Job) -> bool:
@@ -259,14 +259,14 @@ class RegionReplica:
 
     def _propose(self, wanted: bytes) -> None:
         if not self.over:
-            self._figures.kept += 1
+            self._stats.kept += 1
             self.under_way += 1
             self.host.submit(_Kept(self, wanted, time.monotonic()))
 
     def refused(self, command: bytes, reason: str) -> None:
         """What was to be kept is not, or nobody knows: while this agent leads on it is offered again, and counts once."""
         if not self.over:
-            self._figures.kept_again += 1
+            self._stats.kept_again += 1
             self._loop.call_later(BUSY_S if reason in ("read_only", "busy") else RETRY_S, self._again, command)
 
     def _again(self, command: bytes) -> None:
@@ -297,13 +297,13 @@ class RegionReplica:
         if effect.outcome is None:
             self._loop.call_soon(job.fail, "unknown", self.leader)
         else:
-            self._figures.commit_s.add(time.monotonic() - job.asked)
+            self._stats.commit_s.add(time.monotonic() - job.asked)
             self._loop.call_soon(job.finish, effect.outcome)
 
     def _on_refused(self, effect: Refused) -> None:
         job = self._jobs.pop(effect.ticket, None)
         if job is not None:
-            self._figures.refuse(effect.reason)
+            self._stats.refuse(effect.reason)
             self._loop.call_soon(job.fail, effect.reason, effect.leader)
             return
         answer = self._wishes.pop(effect.ticket, None)
@@ -315,7 +315,7 @@ class RegionReplica:
         if effect.role == "leader" and self.role != "leader":
             self._lead_since, self._lead_ms = now, self.part.machine.time_ms
         if effect.role == "candidate" and self.role != "candidate":
-            self._figures.elections += 1
+            self._stats.elections += 1
         self.role, self.term = effect.role, effect.term
         if effect.leader:
             self.without_since = inf

@@ -7,17 +7,17 @@ from agent.cluster.hierarchy.group_state import GlobalState
 
 def state(shared: GlobalState) -> str:
     """off, client (no copy here), founding (of no global group yet), joining (not let in yet), member, or removed."""
-    part, seat = shared.part, shared.seat
+    part, replica = shared.part, shared.replica
     if shared.consensus.off:
         return "off"
     if shared.client_only:
         return "client"
     if part is None or not part.me:
         return "founding"
-    members = seat.members if seat is not None else part.members
+    members = replica.members if replica is not None else part.members
     if part.me in (*members.voters, *members.learners, *members.outgoing):
         return "member"
-    return "removed" if seat is not None and seat.role == "removed" else "joining"
+    return "removed" if replica is not None and replica.role == "removed" else "joining"
 
 
 def reason(shared: GlobalState, leader: int) -> str:
@@ -36,24 +36,24 @@ def reason(shared: GlobalState, leader: int) -> str:
 
 def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
     """Who belongs to the global group, and which other regions are seen."""
-    part, seat = shared.part, shared.seat
+    part, replica = shared.part, shared.replica
     rows = []
     named = set()
-    members = seat.members if seat is not None else part.members if part is not None else None
-    progress = seat.core.progress if seat is not None and seat.leads else {}
+    members = replica.members if replica is not None else part.members if part is not None else None
+    progress = replica.core.progress if replica is not None and replica.leads else {}
     for peer in members.peers if members is not None else ():
         named.add(peer.name)
         own = part is not None and peer.id == part.me
         found = progress.get(peer.id)
-        doors = shared.doors.get(peer.name, {})
-        there = [door for door in doors.values() if door.member == peer.id]
-        match = (seat.core.commit if seat is not None else None) if own else found.match if found is not None else None
+        endpoints = shared.endpoints.get(peer.name, {})
+        there = [endpoint for endpoint in endpoints.values() if endpoint.member == peer.id]
+        match = (replica.core.commit if replica is not None else None) if own else found.match if found is not None else None
         role = "leader" if peer.id == leader else "voter" if members is not None and peer.id in members.voters else "learner"
-        rows.append(_row(peer.name, peer.id, role, own or bool(there), own or bool(shared.crossing.way_to(peer.name)), match))
-    for name, doors in sorted(shared.doors.items()):
+        rows.append(_row(peer.name, peer.id, role, own or bool(there), own or bool(shared.region_transport.way_to(peer.name)), match))
+    for name, endpoints in sorted(shared.endpoints.items()):
         if name not in named:
-            member = next((door.member for door in doors.values()), 0)
-            rows.append(_row(name, member, "absent", bool(doors), bool(shared.crossing.way_to(name)), None))
+            member = next((endpoint.member for endpoint in endpoints.values()), 0)
+            rows.append(_row(name, member, "absent", bool(endpoints), bool(shared.region_transport.way_to(name)), None))
     return rows
 
 

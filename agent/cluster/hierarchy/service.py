@@ -54,8 +54,8 @@ HAND_OVER_S: Final = 2.0
 class RegionDirectory(Protocol):
     """Where doors are told and read: the cluster fabric (`agent.cluster.directory`)."""
 
-    def tell_door(self, group: str, door: RegionEndpoint) -> None: ...
-    def doors(self, group: str) -> "EndpointsByRegion": ...
+    def advertise_endpoint(self, group: str, endpoint: RegionEndpoint) -> None: ...
+    def endpoints(self, group: str) -> "EndpointsByRegion": ...
 
 
 class _Founds(Job):
@@ -84,18 +84,18 @@ class Hierarchy(GlobalState):
         group: str,
         cluster: str,
         region: str,
-        board: RegionDirectory,
+        directory: RegionDirectory,
         own_place: Callable[[int], Place],
         keys: Callable[[], tuple[bytes, ...]],
         tls: "MutualTls | None" = None,
     ) -> None:
         super().__init__(consensus, config, group, cluster, region, keys, tls)
-        self.board = board
-        self.crossing.on_replica = self._on_replica
-        self.crossing.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
-        self.crossing.on_lost = self._on_lost
+        self.directory = directory
+        self.region_transport.on_replica = self._on_replica
+        self.region_transport.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
+        self.region_transport.on_lost = self._on_lost
         self.words = GlobalMessenger(self, self.read)
-        self.forwarder = GlobalForwarder(self.words, self.figures)
+        self.forwarder = GlobalForwarder(self.words, self.stats)
         self.reader = GlobalReader(self)
         self.orders = RegionCommands(self, self.words)
         self.asking = RemoteReader(self.words)
@@ -139,7 +139,7 @@ class Hierarchy(GlobalState):
     @property
     def leads(self) -> bool:
         """Does this agent act for the region that leads?"""
-        return self.seat is not None and self.seat.leads
+        return self.replica is not None and self.replica.leads
 
     def submit(
         self, command: bytes, done: Done, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
@@ -169,57 +169,59 @@ class Hierarchy(GlobalState):
 
     async def start(self, place: Place) -> None:
         """Listen for other regions. Raises OSError where the place is taken."""
-        await self.crossing.transport.start(place)
-        self.place = self._own_place(self.crossing.transport.place[1])
+        await self.region_transport.transport.start(place)
+        self.place = self._own_place(self.region_transport.transport.place[1])
         self._look()
 
     def _look(self) -> None:
         """Four times a second."""
         self._timer = self._loop.call_later(LOOK_S, self._look)
-        for work in (self._see_doors, self._see_seat, self._found, self._ask, self._mark, self.forwarder.leader_changed):
+        for work in (self._on_endpoints, self._see_seat, self._found, self._ask, self._mark, self.forwarder.leader_changed):
             try:
                 work()
             except Exception:
                 self.log.error("global_fault", text=traceback.format_exc(limit=-5))
 
-    def _see_doors(self) -> None:
+    def _on_endpoints(self) -> None:
         part = self.part
-        told = self.board.doors(self.group)
-        for region, doors in told.items():
-            self.doors[region] = doors
-        if len(self.doors) > REGIONS_MAX:
-            self.doors = dict(list(told.items())[:REGIONS_MAX])
-        self.crossing.wire_group = f"global/{part.group:x}" if part is not None and part.group else ""
-        self.crossing.look(self.doors, dial=self.seat is not None)
+        told = self.directory.endpoints(self.group)
+        for region, endpoints in told.items():
+            self.endpoints[region] = endpoints
+        if len(self.endpoints) > REGIONS_MAX:
+            self.endpoints = dict(list(told.items())[:REGIONS_MAX])
+        self.region_transport.wire_group = f"global/{part.group:x}" if part is not None and part.group else ""
+        self.region_transport.look(self.endpoints, dial=self.replica is not None)
         home = self.consensus.life.group_id
         if part is not None and home:
-            door = RegionEndpoint(part.me or home, part.group, self.place[0], self.place[1], self.consensus.leads)
-            self.board.tell_door(self.group, door)
+            endpoint = RegionEndpoint(part.me or home, part.group, self.place[0], self.place[1], self.consensus.leads)
+            self.directory.advertise_endpoint(self.group, endpoint)
 
     def _see_seat(self) -> None:
         """Act for the region, once what earlier leaders were told is kept is here, for as long as this agent leads it in this term."""
-        host, part, seat = self.consensus.host(), self.part, self.seat
+        host, part, replica = self.consensus.host(), self.part, self.replica
         acts = host is not None and host.leads and part is not None and part.me != 0 and part.home == self.consensus.life.group_id
-        if seat is not None and (not acts or host is None or host.term != seat.life or part is not seat.part or part.me != seat.member):
+        if replica is not None and (
+            not acts or host is None or host.term != replica.life or part is not replica.part or part.me != replica.member
+        ):
             self._end_seat()
-            seat = None
+            replica = None
         if self._before is not None and (not self._before.under_way or host is None or host.term != self._before.life):
             self._before = None
         settled = host is not None and host.applier.term == host.term and self._before is None
-        if seat is None and acts and host is not None and part is not None and settled:
-            self.seat = RegionReplica(
-                host, part, self.config.timing, self.figures, self.words.across, self._on_global_changed, self._on_broken
+        if replica is None and acts and host is not None and part is not None and settled:
+            self.replica = RegionReplica(
+                host, part, self.config.timing, self.stats, self.words.across, self._on_global_changed, self._on_broken
             )
-            self.figures.acted += 1
+            self.stats.acted += 1
             self.log.info("global_acts", region=self.region, term=host.term)
-            self.seat.start()
-            self.crossing.look(self.doors, dial=True)
+            self.replica.start()
+            self.region_transport.look(self.endpoints, dial=True)
 
     def _end_seat(self) -> None:
-        seat, self.seat = self.seat, None
-        if seat is not None:
-            seat.end()
-            self._before = seat
+        replica, self.replica = self.replica, None
+        if replica is not None:
+            replica.end()
+            self._before = replica
             self._loop.call_soon(self.forwarder.leader_changed)
 
     def _on_broken(self, why: str) -> None:
@@ -235,16 +237,16 @@ class Hierarchy(GlobalState):
         host, part = self.consensus.host(), self.part
         if host is None or part is None or not host.leads or host.applier.term != host.term or self.founding_now:
             return
-        wish = self.founding.look(time.monotonic(), part, self.consensus.life.group_id, self.doors)
-        if wish is not None:
+        found_command = self.founding.look(time.monotonic(), part, self.consensus.life.group_id, self.endpoints)
+        if found_command is not None:
             self.founding_now = True
-            self.log.info("global_founding", group=f"{wish.group:x}", regions=[peer.name for peer in wish.members.peers])
-            host.submit(_Founds(self, encode_command(wish)))
+            self.log.info("global_founding", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers])
+            host.submit(_Founds(self, encode_command(found_command)))
 
     def _ask(self) -> None:
         """Who does not act asks the one that does; of agents without a copy there may be many."""
         now = time.monotonic()
-        leader = self.consensus.leader_name() if self.seat is None else ""
+        leader = self.consensus.leader_name() if self.replica is None else ""
         if leader and (not self.client_only or self.forwarder.under_way or now - self.standing.asked_at >= SELDOM_S):
             self.words.send(leader, self.standing.ask(now, self.reader.wanted_until > now))
 
@@ -253,7 +255,7 @@ class Hierarchy(GlobalState):
         now = time.monotonic()
         wanted = now < max(self._wanted_until, self.reader.wanted_until)
         pause_s = self.config.timing.sync * (1.0 if wanted else IDLE_SYNCS)
-        if self.seat is None or self._marking or now - self._marked_at < pause_s - LOOK_S / 2:
+        if self.replica is None or self._marking or now - self._marked_at < pause_s - LOOK_S / 2:
             return
         self._marking, self._marked_at = True, now
 
@@ -265,11 +267,11 @@ class Hierarchy(GlobalState):
     # -- what the region's group tells
 
     def _on_applied(self, index: int) -> None:
-        if self.seat is not None and self.part is not None and self.part.me != self.seat.member:
+        if self.replica is not None and self.part is not None and self.part.me != self.replica.member:
             self._see_seat()  # the region has left its global group: that core is over
-        if self.seat is not None:
-            self.seat.progress()
-        if self.seat is None:
+        if self.replica is not None:
+            self.replica.progress()
+        if self.replica is None:
             self._see_seat()
         applied = self.applied()
         if applied != self._applied:
@@ -288,7 +290,7 @@ class Hierarchy(GlobalState):
         try:
             message = messages.decode(payload)
         except messages.UNREADABLE:
-            self.figures.undecodable += 1
+            self.stats.undecodable += 1
             return
         if isinstance(message, messages.Commands):
             self.forwarder.take(source, message.hops, message.items)
@@ -297,7 +299,7 @@ class Hierarchy(GlobalState):
         elif isinstance(message, messages.Order | messages.Ordered):
             self.orders.take(source, message)
         elif source.startswith("@"):
-            self.crossing.strangers += 1  # the rest is said within a region
+            self.region_transport.strangers += 1  # the rest is said within a region
         elif isinstance(message, messages.Across):
             self._receive(message.sender, message.payload)
         elif isinstance(message, messages.StatusRequest):
@@ -312,27 +314,27 @@ class Hierarchy(GlobalState):
     def _on_replica(self, region: str, frame: Frame) -> None:
         part = self.part
         if part is None or frame.to != part.me or self.words.region_of(frame.sender) != region:
-            self.crossing.strangers += 1
-        elif self.seat is not None:
+            self.region_transport.strangers += 1
+        elif self.replica is not None:
             self._receive(frame.sender, frame.payload)
         else:
             leader = self.consensus.leader_name()
             if leader and self.words.send(leader, messages.Across(frame.sender, frame.payload)):
-                self.figures.handed_on += 1
+                self.stats.handed_on += 1
             else:
-                self.figures.lost += 1
+                self.stats.lost += 1
 
     def _receive(self, sender: int, payload: bytes) -> None:
-        seat = self.seat
-        if seat is None:
-            self.figures.lost += 1
+        replica = self.replica
+        if replica is None:
+            self.stats.lost += 1
             return
         try:
             message = raft_wire.decode(payload)
         except ValueError:
-            self.figures.undecodable += 1
+            self.stats.undecodable += 1
             return
-        seat.feed(Receive(sender, message))
+        replica.feed(Receive(sender, message))
 
     def _on_lost(self, region: str, peer: str) -> None:
         self.forwarder.lost(f">{region}")
@@ -343,11 +345,13 @@ class Hierarchy(GlobalState):
     def status(self) -> dict[str, Any]:
         """All that `GET /consensus/regions` says. `leader_region` empty: no region leads, as far as is known here."""
         now = time.monotonic()
-        part, seat, last = self.part, self.seat, self.standing.last
-        leader = seat.leader if seat is not None else self.standing.leader(now)
+        part, replica, last = self.part, self.replica, self.standing.last
+        leader = replica.leader if replica is not None else self.standing.leader(now)
         heard = last if last is not None and self.standing.leader(now) else None
-        term = seat.term if seat is not None else heard.term if heard is not None else part.hard.term if part is not None else 0
-        commit = seat.core.commit if seat is not None else heard.commit if heard is not None else part.applied if part is not None else 0
+        term = replica.term if replica is not None else heard.term if heard is not None else part.hard.term if part is not None else 0
+        commit = (
+            replica.core.commit if replica is not None else heard.commit if heard is not None else part.applied if part is not None else 0
+        )
         applied = self.applied()
         age_s = self.reader.age_s()
         region = self.words.region_of(leader) if leader else ""
@@ -363,7 +367,7 @@ class Hierarchy(GlobalState):
             "state": report.state(self),
             "ready": bool(leader) and not self.consensus.off,
             "reason": report.reason(self, leader),
-            "acts": self.consensus.name if seat is not None else self.consensus.leader_name(),
+            "acts": self.consensus.name if replica is not None else self.consensus.leader_name(),
             "leader": leader,
             "leader_region": region,
             "term": term,
@@ -377,21 +381,23 @@ class Hierarchy(GlobalState):
             "under_way": self.forwarder.under_way,
             "address": report.address(*self.place),
             "regions": rows,
-            "peers": self.crossing.transport.peers(),
+            "peers": self.region_transport.transport.peers(),
         }
 
     def looked(self, look: messages.StatusRequest) -> messages.StatusResponse:
         """How it stands, for who asks."""
-        seat, ticket = self.seat, look.ticket
+        replica, ticket = self.replica, look.ticket
         if look.wanted:
             self._wanted_until = time.monotonic() + WANTED_S
-        if seat is None:
+        if replica is None:
             return messages.StatusResponse(ticket, False)
         age_s = self.reader.age_s()
         fresh_s = age_s if age_s < inf else -1.0
-        region = self.words.region_of(seat.leader) if seat.leader else ""
-        commit = seat.core.commit
-        return messages.StatusResponse(ticket, True, seat.term, seat.leader, seat.without_s(), commit, seat.part.applied, fresh_s, region)
+        region = self.words.region_of(replica.leader) if replica.leader else ""
+        commit = replica.core.commit
+        return messages.StatusResponse(
+            ticket, True, replica.term, replica.leader, replica.without_s(), commit, replica.part.applied, fresh_s, region
+        )
 
     def hear(self, message: messages.StatusResponse) -> None:
         """The region's leader says how it stands."""
@@ -410,12 +416,12 @@ class Hierarchy(GlobalState):
     async def hand_over(self) -> None:
         """Let another region lead, if this agent acts for the one that does; within a bound. Its own region's next leader would begin as
         one that had crashed, and the others wait for an election's time."""
-        seat = self.seat
-        if seat is None or not seat.leads or len(seat.members.voters) < 2:
+        replica = self.replica
+        if replica is None or not replica.leads or len(replica.members.voters) < 2:
             return
-        seat.transfer(0, lambda reason: None)
+        replica.transfer(0, lambda reason: None)
         end_at = time.monotonic() + HAND_OVER_S
-        while seat.leads and time.monotonic() < end_at:  # noqa: ASYNC110 - what is waited for has no event
+        while replica.leads and time.monotonic() < end_at:  # noqa: ASYNC110 - what is waited for has no event
             await asyncio.sleep(0.02)
 
     async def stop(self) -> None:
@@ -426,4 +432,4 @@ class Hierarchy(GlobalState):
         self.reader.stop()
         self.asking.stop()
         self.orders.stop()
-        await self.crossing.transport.stop()
+        await self.region_transport.transport.stop()

@@ -58,7 +58,7 @@ class RegionTransport:
             f"{cluster}.global", peer_name(name, region), self._on_frames, self._on_unreachable, log, random, keys, tls
         )
         self._loop = asyncio.get_running_loop()
-        self._doors: Regions = {}
+        self._endpoints: Regions = {}
         self._heard: dict[str, str] = {}
         """Region → the agent there that spoke last."""
         self.strangers = 0
@@ -68,15 +68,15 @@ class RegionTransport:
 
     # -- who is connected
 
-    def look(self, doors: Regions, *, dial: bool) -> None:
+    def look(self, endpoints: Regions, *, dial: bool) -> None:
         """These are the other regions' doors; keep connections to some of each, if this agent is to."""
-        self._doors = doors
+        self._endpoints = endpoints
         wanted: dict[str, Place] = {}
         if dial:
-            for region, there in doors.items():
-                rows = sorted(there.values(), key=lambda door: (not door.leads, door.name))
-                for door in [row for row in rows if row.port][:DIALLED_MAX]:
-                    wanted[peer_name(door.name, region)] = (door.address, door.port)
+            for region, there in endpoints.items():
+                rows = sorted(there.values(), key=lambda endpoint: (not endpoint.leads, endpoint.name))
+                for endpoint in [row for row in rows if row.port][:DIALLED_MAX]:
+                    wanted[peer_name(endpoint.name, region)] = (endpoint.address, endpoint.port)
         self.transport.want(wanted)
         self.transport.recheck()
 
@@ -86,7 +86,7 @@ class RegionTransport:
         heard = self._heard.get(region, "")
         if heard and connected(heard):
             return heard
-        rows = sorted(self._doors.get(region, {}).values(), key=lambda door: (not door.leads, door.name))
+        rows = sorted(self._endpoints.get(region, {}).values(), key=lambda endpoint: (not endpoint.leads, endpoint.name))
         return next((name for name in (peer_name(row.name, region) for row in rows) if connected(name)), "")
 
     # -- out

@@ -31,26 +31,26 @@ TASKS_MAX: Final = 4_096
 class PeerCache:
     """Made where `cluster.peers` is configured. `spaces`: what is shared, filled before `start` or changed with `share`."""
 
-    def __init__(self, config: "ClusterPeers", fabric: "ClusterNode", own_place: Callable[[int], Place], random: Random) -> None:
+    def __init__(self, config: "ClusterPeers", node: "ClusterNode", own_place: Callable[[int], Place], random: Random) -> None:
         self.config = config
-        self.name = fabric.name
-        self._fabric = fabric
+        self.name = node.name
+        self._node = node
         self._own_place = own_place
         self._loop = asyncio.get_running_loop()
         self.spaces: dict[str, Space] = {}
-        self.figures = PeerCacheStats()
+        self.stats = PeerCacheStats()
         self.home = KeyOwner(self.spaces, self._mine, self._owner_of, config.lease, lambda: random.getrandbits(52) | 1)
-        cluster = fabric.config.name
-        keys = fabric.keys
+        cluster = node.config.name
+        keys = node.keys
         self.channel = Channel(
             cluster,
             self.name,
             self.home.serve,
             self.home.gone,
-            fabric.log,
+            node.log,
             random,
             lambda: keys.ring.keys if keys.ring is not None else (),
-            fabric.tls,
+            node.tls,
         )
         self.places: dict[str, Place] = {}
         """Agents of our region that share anything, without us."""
@@ -104,7 +104,7 @@ class PeerCache:
     def _tell(self) -> None:
         host, port = self._own_place(self.channel.transport.place[1])
         names = () if self._withdrawn else tuple(sorted(self.spaces)[:64])
-        self._fabric.publisher.tell_shares(encode(Shares(host, port, names)))
+        self._node.publisher.tell_shares(encode(Shares(host, port, names)))
 
     async def _watch(self) -> None:
         while True:
@@ -112,11 +112,11 @@ class PeerCache:
             self._look()
 
     def _look(self) -> None:
-        peers = self._fabric.peers
+        peers = self._node.peers
         if peers.version == self._seen:
             return
         self._seen = peers.version
-        region = self._fabric.region
+        region = self._node.region
         places: dict[str, Place] = {}
         members: dict[str, set[str]] = {space: set() if self._withdrawn else {self.name} for space in self.spaces}
         for name, profile in peers.live.items():
@@ -177,7 +177,7 @@ class PeerCache:
         try:
             return await self._fill_there(owner, space, key, wait_s, stand_in=False)
         except PeerRequestError as error:
-            self.figures.asked(FILL, error.reason)
+            self.stats.asked(FILL, error.reason)
             if error.reason not in ("unreachable", "open"):
                 return Outcome(UNHEARD)
         second = ring.second(home)
@@ -186,7 +186,7 @@ class PeerCache:
         try:
             return await self._fill_there(second, space, key, wait_s, stand_in=True)
         except PeerRequestError as error:
-            self.figures.asked(FILL, error.reason)
+            self.stats.asked(FILL, error.reason)
             return Outcome(UNHEARD)
 
     async def _fill_here(self, space: str, key: bytes, wait_s: float) -> Outcome:
@@ -213,7 +213,7 @@ class PeerCache:
         ask = Ask(0, FILL, space, key, wait_ms=int(wait_s * 1000), stand_in=stand_in)
         asked_at, began = time.time(), time.monotonic()
         answer = await self.channel.ask(peer, ask, self.config.timeout, wait_s + self.config.timeout)
-        self.figures.answered(FILL, answer, time.monotonic() - began)
+        self.stats.answered(FILL, answer, time.monotonic() - began)
         return _outcome(peer, answer, asked_at)
 
     async def ask_home(self, space: str, key: bytes) -> Outcome:
@@ -229,9 +229,9 @@ class PeerCache:
         try:
             answer = await self.channel.ask(peer, Ask(0, LOOK, space, key), self.config.timeout)
         except PeerRequestError as error:
-            self.figures.asked(LOOK, error.reason)
+            self.stats.asked(LOOK, error.reason)
             return Outcome(UNHEARD)
-        self.figures.answered(LOOK, answer, time.monotonic() - began)
+        self.stats.answered(LOOK, answer, time.monotonic() - began)
         return _outcome(peer, answer, asked_at)
 
     async def hottest(self, peer: str, space: str, start: bytes) -> tuple[list[tuple[bytes, bytes]], bytes, float]:
@@ -239,7 +239,7 @@ class PeerCache:
         Raises AskError."""
         asked_at, began = time.time(), time.monotonic()
         answer = await self.channel.ask(peer, Ask(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
-        self.figures.answered(HOTTEST, answer, time.monotonic() - began)
+        self.stats.answered(HOTTEST, answer, time.monotonic() - began)
         if answer.outcome != FOUND:
             return [], b"", 0.0
         try:
@@ -275,7 +275,7 @@ class PeerCache:
 
     def _later(self, peer: str, ask: Ask) -> None:
         if len(self._tasks) >= TASKS_MAX:
-            self.figures.asked(ask.kind, "busy")
+            self.stats.asked(ask.kind, "busy")
             return
         task = self._loop.create_task(self._say(peer, ask))
         self._tasks.add(task)
@@ -286,11 +286,11 @@ class PeerCache:
         try:
             answer = await self.channel.ask(peer, ask, max(self.config.timeout, 1.0))
         except PeerRequestError as error:
-            self.figures.asked(ask.kind, error.reason)
+            self.stats.asked(ask.kind, error.reason)
         else:
-            self.figures.answered(ask.kind, answer, time.monotonic() - began)
+            self.stats.answered(ask.kind, answer, time.monotonic() - began)
             if answer.outcome == STORED:
-                self.figures.bytes_out += len(ask.body)
+                self.stats.bytes_out += len(ask.body)
 
 
 def _shift_s(answer: Answer, asked_at: float) -> float:

@@ -27,7 +27,7 @@ class Api:
         self,
         routes: Iterable[Route],
         hosts: tuple[str, ...],
-        door: AccessControl,
+        access_control: AccessControl,
         forwarder: Forwarder,
         audit: Audit,
         log: Logger,
@@ -35,7 +35,7 @@ class Api:
         leader: Callable[[], Replica | None],
     ) -> None:
         self._hosts = hosts
-        self._door = door
+        self._access_control = access_control
         self._forwarder = forwarder
         self._audit = audit
         self._log = log
@@ -74,8 +74,8 @@ class Api:
     def _guarded(self, route: Route) -> Handler:
         async def handle(request: web.Request) -> web.StreamResponse:
             vouched = await self._forwarder.vouched(request)
-            who = vouched or self._door.identify(request)
-            self._door.admit(who, route.role)
+            who = vouched or self._access_control.identify(request)
+            self._access_control.admit(who, route.role)
             request[CALLER] = who
             if not route.anywhere and not self._leads():
                 if vouched is not None:

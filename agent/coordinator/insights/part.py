@@ -93,5 +93,5 @@ class InsightsPart(Part):
     async def _show(self, request: web.Request) -> web.Response:
         return web.json_response(body=msgspec.json.encode(view(self._analyzer, self._observations)))
 
-    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         return gauges(self._analyzer, self._observations)

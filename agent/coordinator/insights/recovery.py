@@ -177,5 +177,5 @@ class RecoveryPart(Part):
     async def _list(self, request: web.Request) -> web.Response:
         return web.json_response(body=msgspec.json.encode(sorted(self._recoveries.values(), key=lambda one: -one.started_at)[:KEEP]))
 
-    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+    def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         return [("recoveries", (phase,), count) for phase, count in self._counts.items()]

@@ -56,9 +56,9 @@ class CanaryAnalysis:
             return sum(bound <= rollout.plan.slow for bound in self._bounds_s)
         sums, answered = [0] * (len(self._bounds_s) + 1), 0
         for record in fleet.agents.values():
-            figures = _figures(record, rollout.service)
-            answered += not_sent(figures)
-            for place, count in enumerate(figures.get("latency") or ()):
+            stats = _figures(record, rollout.service)
+            answered += not_sent(stats)
+            for place, count in enumerate(stats.get("latency") or ()):
                 sums[place] += count
         if sum(sums) - answered < BEGIN_REQUESTS:
             return -1
@@ -99,8 +99,8 @@ class CanaryAnalysis:
     def _came(self, meter: Meter, record: AgentRecord, service: str) -> Window:
         """An agent that a new leader knows by name alone has said nothing yet, which is not that it had no requests: all that it ever
         counted would come with its first report."""
-        figures = _figures(record, service)
-        return meter.take(record.id, record.instance, totals(figures, self._slow())) if figures else Window()
+        stats = _figures(record, service)
+        return meter.take(record.id, record.instance, totals(stats, self._slow())) if stats else Window()
 
     def _weigh(self, rollout: Rollout, new: Window, old: Window, warm: bool) -> None:
         """The requests of a window."""

@@ -77,7 +77,7 @@ class ScalingRoutes:
         )
 
     async def all(self, request: web.Request) -> web.Response:
-        return web.json_response([_shown(keeper) for _, keeper in sorted(self._keepers().items())])
+        return web.json_response([_shown(autoscaler) for _, autoscaler in sorted(self._keepers().items())])
 
     async def show(self, request: web.Request) -> web.Response:
         return web.json_response(_shown(self._found(request)))
@@ -103,16 +103,16 @@ class ScalingRoutes:
         return web.json_response({"removed": name})
 
     async def plan(self, request: web.Request) -> web.Response:
-        keeper = self._found(request)
-        hours = msgspec.to_builtins(keeper.plan())
+        autoscaler = self._found(request)
+        hours = msgspec.to_builtins(autoscaler.plan())
         why = "" if hours else "less than a day of its load is known"
-        return web.json_response({"service": keeper.name, "hours": hours, "why": why})
+        return web.json_response({"service": autoscaler.name, "hours": hours, "why": why})
 
     async def wake(self, request: web.Request) -> web.Response:
-        keeper = self._found(request)
-        await self._part.context.audit.record(caller(request).name, "scaling.wake", keeper.name, term=self._part.fence())
-        keeper.woken = True
-        return web.json_response(_shown(keeper))
+        autoscaler = self._found(request)
+        await self._part.context.audit.record(caller(request).name, "scaling.wake", autoscaler.name, term=self._part.fence())
+        autoscaler.woken = True
+        return web.json_response(_shown(autoscaler))
 
     def _keepers(self) -> dict[str, Autoscaler]:
         term, keepers = self._part.fence(), self._part.keepers
@@ -126,7 +126,7 @@ class ScalingRoutes:
         return keepers[name]
 
 
-def _shown(keeper: Autoscaler) -> dict[str, Any]:
-    policy = msgspec.to_builtins(keeper.policy)
-    own = {"service": keeper.name, "apply": keeper.policy.apply, "trouble": keeper.trouble, "policy": policy}
-    return {**own, **msgspec.to_builtins(keeper.standing)}
+def _shown(autoscaler: Autoscaler) -> dict[str, Any]:
+    policy = msgspec.to_builtins(autoscaler.policy)
+    own = {"service": autoscaler.name, "apply": autoscaler.policy.apply, "trouble": autoscaler.trouble, "policy": policy}
+    return {**own, **msgspec.to_builtins(autoscaler.standing)}

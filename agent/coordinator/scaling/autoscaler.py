@@ -34,16 +34,16 @@ class Hour(Struct, frozen=True):
 class _Taught(Forecaster):
     """Tells each minute to all who learn from it."""
 
-    def __init__(self, keeper: "Autoscaler", model: Forecaster, lifecycle: Lifecycle | None = None) -> None:
+    def __init__(self, autoscaler: "Autoscaler", model: Forecaster, lifecycle: Lifecycle | None = None) -> None:
         self.lifecycle = lifecycle
-        self._keeper = keeper
+        self._autoscaler = autoscaler
         self._model = model
 
     def learn(self, minute: int, value: float) -> None:
         self._model.learn(minute, value)
-        self._keeper.day.learn(minute, value)
-        self._keeper.minutes[minute] = round(value, 3)
-        self._keeper.news += 1
+        self._autoscaler.day.learn(minute, value)
+        self._autoscaler.minutes[minute] = round(value, 3)
+        self._autoscaler.news += 1
 
     def ahead(self, quantile: float) -> float | None:
         return self._model.ahead(quantile)
@@ -122,15 +122,15 @@ class Autoscaler:
         return not same
 
     def decide(
-        self, now: float, wall: float, sight: Observations, current: int | None, each: float = 1.0, floor: Floor = NO_FLOOR
+        self, now: float, wall: float, observations: Observations, current: int | None, each: float = 1.0, floor: Floor = NO_FLOOR
     ) -> Decision:
         """current: replicas that there should be, as the place where they run has it. None: it does not say; those that report are
         counted. each: how many of them one that reports counts as. floor: by a rollout."""
-        silent = sight.silent(self.name, self.standing.replicas if current is None else whole(current / each))
+        silent = observations.silent(self.name, self.standing.replicas if current is None else whole(current / each))
         if current is None:
-            count = sight.count(self.name) + silent
+            count = observations.count(self.name) + silent
             current = count or (self.standing.replicas if self.standing.at else self.policy.min_replicas)
-        load, requests = (sight.load(self.name, metric) for metric in (self.policy.forecast.metric, "requests"))
+        load, requests = (observations.load(self.name, metric) for metric in (self.policy.forecast.metric, "requests"))
         if current:
             self.woken = False
         if load != 0 or requests != 0 or silent:  # who is silent may be asked
@@ -138,7 +138,7 @@ class Autoscaler:
         if self._count is not None:
             self.engine.pace.changed(now, current - self._count)
         self._count = current
-        readings, asked = sight.readings(self.name, self.policy), self.woken or bool(requests)
+        readings, asked = observations.readings(self.name, self.policy), self.woken or bool(requests)
         least = current if floor.least is None else floor.least
         seen = Seen(current, readings, load, now - self._asked_at, silent, each, asked, least, floor.why)
         return self.engine.decide(now, wall, seen)

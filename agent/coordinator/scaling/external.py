@@ -22,7 +22,7 @@ LABEL: Final = "service"
 _TERM: Final = re.compile(r"\s*([A-Za-z0-9./_-]+)\s*==?\s*([A-Za-z0-9._-]*)\s*")
 
 
-def application(board: StatusCache, names: tuple[str, ...], closed: bool) -> web.Application:
+def application(status_cache: StatusCache, names: tuple[str, ...], closed: bool) -> web.Application:
     """closed: only who shows a certificate that is believed is served; names: with one of these common names, where there are any."""
 
     @web.middleware
@@ -38,7 +38,7 @@ def application(board: StatusCache, names: tuple[str, ...], closed: bool) -> web
             return _status(404, "NotFound", "the server could not find the requested resource")
 
     app = web.Application(middlewares=[admit], client_max_size=4_096)
-    metrics = _Metrics(board)
+    metrics = _Metrics(status_cache)
     app.router.add_get("/healthz", _healthz)
     app.router.add_get("/apis", _groups)
     app.router.add_get(f"/apis/{GROUP}", _group)
@@ -49,8 +49,8 @@ def application(board: StatusCache, names: tuple[str, ...], closed: bool) -> web
 
 
 class _Metrics:
-    def __init__(self, board: StatusCache) -> None:
-        self._board = board
+    def __init__(self, status_cache: StatusCache) -> None:
+        self._status_cache = status_cache
 
     async def values(self, request: web.Request) -> web.Response:
         """Raises nothing: what is wrong is a `Status`, and an HPA then leaves its replicas as they are."""
@@ -64,7 +64,7 @@ class _Metrics:
         if wanted.keys() - {LABEL}:
             return _status(400, "BadRequest", f"found labels {sorted(wanted)}, expected {LABEL}")
         try:
-            standings = await self._board.standings()
+            standings = await self._status_cache.standings()
         except StoreError as error:
             return _status(503, "ServiceUnavailable", str(error))
         found = {name: one for name, one in sorted(standings.items()) if wanted.get(LABEL, name) == name}

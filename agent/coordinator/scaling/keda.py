@@ -66,8 +66,8 @@ _MADE: Final[dict[str, Any]] = {
 class Scaler:
     """The four methods. The service is named by the trigger's `metadata.service`, or is called as the scaled object is."""
 
-    def __init__(self, board: StatusCache, names: tuple[str, ...] = ()) -> None:
-        self._board = board
+    def __init__(self, status_cache: StatusCache, names: tuple[str, ...] = ()) -> None:
+        self._status_cache = status_cache
         self._names = names
         self._streams = 0
 
@@ -112,7 +112,7 @@ class Scaler:
         await self._authorize(context)
         service = asked.scalerMetadata.get("service") or asked.name
         try:
-            found = (await self._board.standings()).get(service)
+            found = (await self._status_cache.standings()).get(service)
         except StoreError as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         if found is None:
@@ -121,9 +121,9 @@ class Scaler:
         return found
 
 
-async def serve(config: KedaScaler, board: StatusCache, listening: Callable[[int], None]) -> None:
+async def serve(config: KedaScaler, status_cache: StatusCache, listening: Callable[[int], None]) -> None:
     """Until it is cancelled. listening: told the port. Raises OSError where it cannot listen or read a file."""
-    scaler = Scaler(board, config.tls.names if config.tls is not None else ())
+    scaler = Scaler(status_cache, config.tls.names if config.tls is not None else ())
     unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
     methods = {
         "IsActive": (unary, scaler.is_active, "ScaledObjectRef"),

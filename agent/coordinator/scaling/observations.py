@@ -35,10 +35,10 @@ class Observations:
             if isinstance(service, str) and service:
                 self.replicas.setdefault(service, []).append(record)
             services = record.sections.get("services")
-            for name, figures in services.items() if isinstance(services, dict) else ():
-                if isinstance(figures, dict):
-                    answered = _number(figures.get("hit_ratio")) or 0.0
-                    self._asked[name] = self._asked.get(name, 0.0) + (_number(figures.get("requests_per_s")) or 0.0) * (1 - answered)
+            for name, stats in services.items() if isinstance(services, dict) else ():
+                if isinstance(stats, dict):
+                    answered = _number(stats.get("hit_ratio")) or 0.0
+                    self._asked[name] = self._asked.get(name, 0.0) + (_number(stats.get("requests_per_s")) or 0.0) * (1 - answered)
 
     def count(self, service: str) -> int:
         """Replicas that are there and not on their way out."""

@@ -33,24 +33,24 @@ class Actuator:
     async def close(self) -> None:
         await self._scales.close()
 
-    async def current(self, keeper: Autoscaler) -> tuple[int, float, dict[str, dict[str, Any]]] | None:
+    async def current(self, autoscaler: Autoscaler) -> tuple[int, float, dict[str, dict[str, Any]]] | None:
         """Replicas that there should be, in those of the first pool; how many of these one counts as, on average; and what Kubernetes said.
         None: not run by Kubernetes."""
-        scaled = keeper.policy.kubernetes
+        scaled = autoscaler.policy.kubernetes
         if scaled is None:
             return None
         found = await self._scales.read(scaled)
         capacity = {scaled.name: 1.0}
-        for place, pool in enumerate(keeper.policy.pools):
+        for place, pool in enumerate(autoscaler.policy.pools):
             capacity[scaled.pools[pool.name] if place else scaled.name] = pool.capacity
         current = whole(sum(replicas_of(scale) * capacity[name] for name, scale in found.items()))
         count = sum(map(replicas_of, found.values()))
         return current, current / count if count else 1.0, found
 
-    async def carry_out(self, keeper: Autoscaler, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
+    async def carry_out(self, autoscaler: Autoscaler, decision: Decision, scales: dict[str, dict[str, Any]], wall: float) -> bool:
         """Do what was decided. False: there is nothing to do, as it is done, or as pools of larger replicas already carry no more than they
         must."""
-        policy, scaled = keeper.policy, keeper.policy.kubernetes
+        policy, scaled = autoscaler.policy, autoscaler.policy.kubernetes
         changed: dict[str, int] | None = None
         if scaled is not None:
             wanted = {scaled.name: decision.replicas}
@@ -62,19 +62,19 @@ class Actuator:
             changed = {name: count for name, count in wanted.items() if replicas_of(scales[name]) != count}
             for name, count in changed.items():
                 await self._scales.write(scaled, scales[name], count)
-        told = bool(policy.webhook) and keeper.to_tell(decision, None if changed is None else bool(changed))
+        told = bool(policy.webhook) and autoscaler.to_tell(decision, None if changed is None else bool(changed))
         if told:
             document = {
                 "type": "scaling.decided",
-                "service": keeper.name,
+                "service": autoscaler.name,
                 "before": decision.before,
                 "replicas": decision.replicas,
                 "pools": decision.mix.replicas if decision.mix is not None else {},
                 "reasons": list(decision.reasons),
             }
-            keeper.told = NOBODY_KNOWS
+            autoscaler.told = NOBODY_KNOWS
             await tell(policy.webhook, self._config.webhook_secret_file, f"msg_{uuid.uuid4().hex}", wall, document)
-            keeper.told = decision.replicas
+            autoscaler.told = decision.replicas
         return told or bool(changed)
 
 
@@ -84,7 +84,7 @@ class ScalerServers:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._config = context.config.scaling
-        self.board = StatusCache(context.store, context.now, context.wall)
+        self.status_cache = StatusCache(context.store, context.now, context.wall)
         self.addresses: dict[str, str] = {}
 
     async def serve(self) -> None:
@@ -107,7 +107,7 @@ class ScalerServers:
     async def _external(self, config: ExternalMetrics | None) -> None:
         assert config is not None
         tls = ApiTls(CoordinatorTls(certificate=config.tls.certificate, key=config.tls.key, authorities=config.tls.authorities))
-        made = application(self.board, config.tls.names, bool(config.tls.authorities))
+        made = application(self.status_cache, config.tls.names, bool(config.tls.authorities))
         runner = make_runner(made, shutdown_timeout=1.0)
         await runner.setup()
         try:
@@ -125,7 +125,7 @@ class ScalerServers:
         config = self._config.keda
         assert config is not None
         host = config.listen.rpartition(":")[0]
-        await keda.serve(config, self.board, lambda port: self._listening("keda", f"{host}:{port}"))
+        await keda.serve(config, self.status_cache, lambda port: self._listening("keda", f"{host}:{port}"))
 
     def _listening(self, name: str, address: str) -> None:
         self.addresses[name] = address

@@ -55,7 +55,7 @@ class ScalingPart(Part):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         self.keepers: dict[str, Autoscaler] | None = None
-        self.doors = ScalerServers(context)
+        self.scaler_servers = ScalerServers(context)
         self.decisions: dict[str, int] = {}
         """By service, as failures."""
         self.failures: dict[str, int] = {}
@@ -69,7 +69,7 @@ class ScalingPart(Part):
         """Held while a policy is changed: one that is set while the last is deleted would go with it."""
 
     async def serve(self) -> None:
-        await self.doors.serve()
+        await self.scaler_servers.serve()
 
     # -- leading
 
@@ -77,7 +77,7 @@ class ScalingPart(Part):
         context = self.context
         keepers = await self._read()
         self.keepers, self.term = keepers, term
-        hands = Actuator(context.config.scaling)
+        actuator = Actuator(context.config.scaling)
         self._learning = asyncio.create_task(self._learn(list(keepers.values())))
         work = self._work = {}
         self._stored = StoredStatuses()
@@ -85,14 +85,14 @@ class ScalingPart(Part):
         try:
             await asyncio.sleep(GATHER_S)
             while True:
-                sight = Observations(context.fleet.agents.values() if keepers else ())
-                under = await self._floors(keepers, sight) if keepers else {}
-                for name, keeper in keepers.items():
+                observations = Observations(context.fleet.agents.values() if keepers else ())
+                under = await self._floors(keepers, observations) if keepers else {}
+                for name, autoscaler in keepers.items():
                     # A service whose Kubernetes or webhook is slow keeps no other waiting.
-                    if keeper.learnt and (name not in work or work[name].done()):
+                    if autoscaler.learnt and (name not in work or work[name].done()):
                         if name in work:
                             work[name].result()
-                        work[name] = asyncio.create_task(self._look(keeper, sight, hands, under.get(name, NO_FLOOR)))
+                        work[name] = asyncio.create_task(self._look(autoscaler, observations, actuator, under.get(name, NO_FLOOR)))
                 await asyncio.sleep(context.config.scaling.interval)
         finally:
             self.keepers = self.term = None
@@ -103,15 +103,15 @@ class ScalingPart(Part):
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             await self._keep_loads(keepers.values(), term)
-            await hands.close()
+            await actuator.close()
 
     async def _keep_loads(self, keepers: Iterable[Autoscaler], term: Term) -> None:
         """What was seen of the load since it was last stored, for whoever leads next; as far as the store takes it now."""
         with suppress(StoreError, TimeoutError):
             async with asyncio.timeout(LAST_S):
-                for keeper in keepers:
-                    if keeper.learnt and keeper.news:
-                        await self.context.store.commit(_loads(keeper), term=term)
+                for autoscaler in keepers:
+                    if autoscaler.learnt and autoscaler.news:
+                        await self.context.store.commit(_loads(autoscaler), term=term)
 
     async def _read(self) -> dict[str, Autoscaler]:
         store = self.context.store
@@ -136,24 +136,24 @@ class ScalingPart(Part):
         """What was seen of the load before this leader or this policy; after others have learnt theirs."""
         if after is not None:
             await asyncio.gather(after, return_exceptions=True)
-        for keeper in keepers:
+        for autoscaler in keepers:
             try:
                 known: dict[int, float] = {}
-                for entry in (await self.context.store.list(f"{LOADS}{keeper.name}/"))[0]:
+                for entry in (await self.context.store.list(f"{LOADS}{autoscaler.name}/"))[0]:
                     known.update(msgspec.json.decode(entry.value, type=dict[int, float]))
                 for place, minute in enumerate(sorted(known)):
-                    keeper.engine.forecaster.learn(minute, known[minute])
+                    autoscaler.engine.forecaster.learn(minute, known[minute])
                     if place % SLICE == 0:
                         await asyncio.sleep(0)
-                keeper.stored()
+                autoscaler.stored()
             except (StoreError, msgspec.MsgspecError) as error:
-                self._trouble(keeper, f"continuing without its load history: {error}")
-            keeper.learnt = True
-            if self.keepers is not None and self.keepers.get(keeper.name) is keeper:
-                self._set_model(keeper.name, keeper.lifecycle)
+                self._trouble(autoscaler, f"continuing without its load history: {error}")
+            autoscaler.learnt = True
+            if self.keepers is not None and self.keepers.get(autoscaler.name) is autoscaler:
+                self._set_model(autoscaler.name, autoscaler.lifecycle)
 
     def _may_train(self, keepers: dict[str, Autoscaler]) -> bool:
-        return self.context.config.models.mode != "disabled" and sum(keeper.train for keeper in keepers.values()) < MODELS_MAX
+        return self.context.config.models.mode != "disabled" and sum(autoscaler.train for autoscaler in keepers.values()) < MODELS_MAX
 
     def _set_model(self, service: str, lifecycle: Lifecycle | None) -> None:
         """Hand a service's forecast to the trainer, or withdraw it."""
@@ -164,35 +164,35 @@ class ScalingPart(Part):
 
     # -- deciding
 
-    async def _floors(self, keepers: dict[str, Autoscaler], sight: Observations) -> dict[str, Floor]:
+    async def _floors(self, keepers: dict[str, Autoscaler], observations: Observations) -> dict[str, Floor]:
         """What rollouts ask for; as they were when the store last said it."""
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
-        return floors(self._rollouts, lambda name: keepers[name].standing.current if name in keepers else sight.count(name))
+        return floors(self._rollouts, lambda name: keepers[name].standing.current if name in keepers else observations.count(name))
 
-    async def _look(self, keeper: Autoscaler, sight: Observations, hands: Actuator, floor: Floor) -> None:
+    async def _look(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: Floor) -> None:
         """Raises TermOver. Whatever else fails is this service's own trouble."""
         try:
             async with self._turns:
-                found = await hands.current(keeper)
+                found = await actuator.current(autoscaler)
             current, each, scales = found if found is not None else (None, 1.0, {})
-            decision = keeper.decide(self.context.now(), self.context.wall(), sight, current, each, floor)
-            keeper.trouble = ""
-            await self._remember(keeper, decision, await self._act(keeper, decision, hands, scales))
+            decision = autoscaler.decide(self.context.now(), self.context.wall(), observations, current, each, floor)
+            autoscaler.trouble = ""
+            await self._remember(autoscaler, decision, await self._act(autoscaler, decision, actuator, scales))
         except TermOver:
             raise
         except KubernetesError as error:
-            self._trouble(keeper, str(error))
+            self._trouble(autoscaler, str(error))
         except Exception as error:
-            self._trouble(keeper, f"{type(error).__name__}: {error}")
+            self._trouble(autoscaler, f"{type(error).__name__}: {error}")
 
     async def _act(
-        self, keeper: Autoscaler, decision: Decision, hands: Actuator, scales: dict[str, dict[str, Any]]
+        self, autoscaler: Autoscaler, decision: Decision, actuator: Actuator, scales: dict[str, dict[str, Any]]
     ) -> ScalingDecision | None:
         """What is to be remembered: None where nothing new was decided."""
-        policy, wanted = keeper.policy, keeper.wanted
-        keeper.wanted = decision.replicas
+        policy, wanted = autoscaler.policy, autoscaler.wanted
+        autoscaler.wanted = decision.replicas
         if self.term is None or self.term.lost.is_set():
             return None
         acts = policy.apply and (policy.kubernetes is not None or bool(policy.webhook))
@@ -201,12 +201,12 @@ class ScalingPart(Part):
         error = ""
         if acts:
             try:
-                if not await hands.carry_out(keeper, decision, scales, self.context.wall()):
+                if not await actuator.carry_out(autoscaler, decision, scales, self.context.wall()):
                     return None
             except (KubernetesError, WebhookError) as trouble:
                 error = str(trouble)
-                self._trouble(keeper, error)
-        if error and keeper.standing.history and keeper.standing.history[-1].error == error:
+                self._trouble(autoscaler, error)
+        if error and autoscaler.standing.history and autoscaler.standing.history[-1].error == error:
             return None
         return ScalingDecision(
             at=round(self.context.wall(), 3),
@@ -217,35 +217,35 @@ class ScalingPart(Part):
             error=error,
         )
 
-    async def _remember(self, keeper: Autoscaler, decision: Decision, told: ScalingDecision | None) -> None:
+    async def _remember(self, autoscaler: Autoscaler, decision: Decision, told: ScalingDecision | None) -> None:
         """Store the status if it changed, with an audit record for a new decision."""
-        standing = keeper.stand(decision, self.context.wall(), told)
-        changed = told is not None or not self._stored.confirm(keeper.name, standing)
-        hours = _loads(keeper) if keeper.news >= STORE_MINUTES else {}
-        puts = {STANDINGS + keeper.name: msgspec.json.encode(standing), **hours} if changed else hours
+        standing = autoscaler.stand(decision, self.context.wall(), told)
+        changed = told is not None or not self._stored.confirm(autoscaler.name, standing)
+        hours = _loads(autoscaler) if autoscaler.news >= STORE_MINUTES else {}
+        puts = {STANDINGS + autoscaler.name: msgspec.json.encode(standing), **hours} if changed else hours
         if not puts:
             return
         if changed:
-            self._stored.forget(keeper.name)  # a failed write may still take effect
+            self._stored.forget(autoscaler.name)  # a failed write may still take effect
         try:
             if told is None:
                 await self.context.store.commit(puts, term=self.fence())
             else:
                 after = {"replicas": told.replicas, "applied": told.applied, "error": told.error}
-                note = Note("coordinator", "scaling.decide", keeper.name, {"replicas": told.before}, after, "; ".join(told.reasons))
+                note = Note("coordinator", "scaling.decide", autoscaler.name, {"replicas": told.before}, after, "; ".join(told.reasons))
                 await self.context.audit.commit(note, puts, term=self.fence())
             if changed:
-                self._stored.record(keeper.name, standing)
-            self.decisions[keeper.name] = self.decisions.get(keeper.name, 0) + (told is not None)
+                self._stored.record(autoscaler.name, standing)
+            self.decisions[autoscaler.name] = self.decisions.get(autoscaler.name, 0) + (told is not None)
             if hours:
-                keeper.stored()
+                autoscaler.stored()
         except StoreUnavailable as error:
-            self._trouble(keeper, f"not remembered: {error}")
+            self._trouble(autoscaler, f"not remembered: {error}")
 
-    def _trouble(self, keeper: Autoscaler, text: str) -> None:
-        self.failures[keeper.name] = self.failures.get(keeper.name, 0) + 1
-        keeper.trouble = text
-        self.context.log.warning("scaling_failed", service=keeper.name, text=text)
+    def _trouble(self, autoscaler: Autoscaler, text: str) -> None:
+        self.failures[autoscaler.name] = self.failures.get(autoscaler.name, 0) + 1
+        autoscaler.trouble = text
+        self.context.log.warning("scaling_failed", service=autoscaler.name, text=text)
 
     # -- what people say
 
@@ -253,27 +253,27 @@ class ScalingPart(Part):
         """Another policy; None: none any more. To be called with `saying`. Raises as `Store.commit`."""
         term, keepers = self.fence(), self.keepers
         assert keepers is not None, f"there in term {term.number}"
-        keeper = keepers.get(name)
-        before = msgspec.to_builtins(keeper.policy) if keeper is not None else None
+        autoscaler = keepers.get(name)
+        before = msgspec.to_builtins(autoscaler.policy) if autoscaler is not None else None
         after = msgspec.to_builtins(policy) if policy is not None else None
         note = Note(actor, "scaling.policy", name, before, after)
         if policy is None:
-            if keeper is not None:
+            if autoscaler is not None:
                 await self._forget(keepers, name, note, term)
             return
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=term)
-        if keeper is None:
-            keeper = keepers[name] = Autoscaler(
+        if autoscaler is None:
+            autoscaler = keepers[name] = Autoscaler(
                 name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now(), self._may_train(keepers)
             )
-        elif not keeper.follow(policy):
+        elif not autoscaler.follow(policy):
             return
-        self._learning = asyncio.create_task(self._learn([keeper], self._learning))
+        self._learning = asyncio.create_task(self._learn([autoscaler], self._learning))
 
     async def _forget(self, keepers: dict[str, Autoscaler], name: str, note: Note, term: Term) -> None:
         """All that is stored of a service. What is being decided on it ends first: it would store it anew."""
         store = self.context.store
-        keeper = keepers.pop(name)
+        autoscaler = keepers.pop(name)
         try:
             work = self._work.pop(name, None)
             if work is not None:
@@ -285,7 +285,7 @@ class ScalingPart(Part):
                 await store.commit({}, loads[start : start + AT_A_TIME], term=term)
             await self.context.audit.commit(note, {}, [POLICIES + name, STANDINGS + name, f"models/{MODEL_PREFIX}{name}"], term=term)
         except BaseException:
-            keepers[name] = keeper
+            keepers[name] = autoscaler
             raise
         self._set_model(name, None)
         for table in (self.decisions, self.failures):
@@ -294,10 +294,10 @@ class ScalingPart(Part):
     def routes(self) -> Iterable[Route]:
         return ScalingRoutes(self).routes()
 
-    def figures(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        for name, keeper in sorted((self.keepers or {}).items()):
-            yield "scaling_replicas", (name, "current"), keeper.standing.current
-            yield "scaling_replicas", (name, "recommended"), keeper.standing.replicas
+    def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
+        for name, autoscaler in sorted((self.keepers or {}).items()):
+            yield "scaling_replicas", (name, "current"), autoscaler.standing.current
+            yield "scaling_replicas", (name, "recommended"), autoscaler.standing.replicas
         for kind, counts in (("decisions", self.decisions), ("failures", self.failures)):
             for name, count in sorted(counts.items()):
                 yield f"scaling_{kind}", (name,), count
@@ -306,7 +306,7 @@ class ScalingPart(Part):
         return SCHEMAS
 
 
-def _loads(keeper: Autoscaler) -> dict[str, bytes]:
+def _loads(autoscaler: Autoscaler) -> dict[str, bytes]:
     """What is not stored yet of a service's load, by key."""
-    hours = keeper.unstored()
-    return {f"{LOADS}{keeper.name}/{hour % KEPT_HOURS:03}": msgspec.json.encode(minutes) for hour, minutes in hours.items()}
+    hours = autoscaler.unstored()
+    return {f"{LOADS}{autoscaler.name}/{hour % KEPT_HOURS:03}": msgspec.json.encode(minutes) for hour, minutes in hours.items()}

@@ -116,22 +116,24 @@ class ShardRoutes:
     # -- what there is
 
     async def sets(self, request: web.Request) -> web.Response:
-        steward = self._steward()
-        rows = [row(steward, keeper, self._part.context.wall()) for _, keeper in sorted(steward.keepers.items())]
-        return web.json_response({"sets": rows, "drained": sorted(steward.hands.drained), "buried": sorted(steward.hands.buried)})
+        controller = self._controller()
+        rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.keepers.items())]
+        return web.json_response(
+            {"sets": rows, "drained": sorted(controller.overrides.drained), "buried": sorted(controller.overrides.buried)}
+        )
 
     async def show(self, request: web.Request) -> web.Response:
-        steward, keeper = self._found(request)
-        return self._whole(steward, keeper, request.query.get("key"))
+        controller, planner = self._found(request)
+        return self._whole(controller, planner, request.query.get("key"))
 
     async def plan(self, request: web.Request) -> web.Response:
-        steward, keeper = self._found(request)
-        change = keeper.next(
-            steward.owners(keeper.name),
-            steward.hands,
-            steward.loads(keeper.name, True),
+        controller, planner = self._found(request)
+        change = planner.next(
+            controller.owners(planner.name),
+            controller.overrides,
+            controller.loads(planner.name, True),
             self._part.context.wall(),
-            steward.fleet.sure(),
+            controller.fleet.sure(),
             True,
         )
         return _plan(change.plan if change is not None else None)
@@ -140,18 +142,18 @@ class ShardRoutes:
 
     async def apply(self, request: web.Request) -> web.Response:
         async with self._part.turn:
-            steward, keeper = self._found(request)
-            change = steward.decide(keeper.name, self._part.context.wall(), True)
+            controller, planner = self._found(request)
+            change = controller.decide(planner.name, self._part.context.wall(), True)
             if change is not None:
-                await self._part.carry_out(steward, change, caller(request).name)
+                await self._part.carry_out(controller, change, caller(request).name)
         return _plan(change.plan if change is not None else None)
 
     async def policy(self, request: web.Request) -> web.Response:
         policy = await read_body(request, ShardPolicy)
         async with self._part.turn:
-            steward, name = self._steward(), request.match_info["set"]
-            check_edition(request, steward.keepers[name].policy if name in steward.keepers else None)
-            await self._part.say(steward, name, policy, caller(request).name)
+            controller, name = self._controller(), request.match_info["set"]
+            check_edition(request, controller.keepers[name].policy if name in controller.keepers else None)
+            await self._part.say(controller, name, policy, caller(request).name)
         return web.json_response(msgspec.to_builtins(policy))
 
     async def move(self, request: web.Request) -> web.Response:
@@ -160,48 +162,48 @@ class ShardRoutes:
         if not 0 <= start < end <= SLOTS:
             raise ApiError(400, "bad_request", f"found slots {start} to {end}, expected a key, or a start before an end up to {SLOTS}")
         async with self._part.turn:
-            steward, keeper = self._found(request)
+            controller, planner = self._found(request)
             try:
-                owners, loads = steward.owners(keeper.name), steward.loads(keeper.name, True)
-                change = keeper.move(start, end, order.to, owners, steward.hands, loads, steward.fleet.sure())
+                owners, loads = controller.owners(planner.name), controller.loads(planner.name, True)
+                change = planner.move(start, end, order.to, owners, controller.overrides, loads, controller.fleet.sure())
             except ValueError as error:
                 raise ApiError(400, "bad_request", str(error)) from None
             if change is not None:
-                steward.begun(change)
-                await self._part.carry_out(steward, change, caller(request).name)
+                controller.begun(change)
+                await self._part.carry_out(controller, change, caller(request).name)
         return _plan(change.plan if change is not None else None)
 
     async def forgive(self, request: web.Request) -> web.Response:
         async with self._part.turn:
-            steward, keeper = self._found(request)
-            await self._part.forgive(keeper, caller(request).name)
-        return self._whole(steward, keeper, None)
+            controller, planner = self._found(request)
+            await self._part.forgive(planner, caller(request).name)
+        return self._whole(controller, planner, None)
 
     async def agent(self, request: web.Request) -> web.Response:
         order = await read_body(request, AgentOrder)
         agent = request.match_info["agent"]
         async with self._part.turn:
-            hands = await self._part.hand(self._steward(), agent, order.drained, order.buried, caller(request).name)
-        return web.json_response({"drained": agent in hands.drained, "buried": agent in hands.buried})
+            overrides = await self._part.hand(self._controller(), agent, order.drained, order.buried, caller(request).name)
+        return web.json_response({"drained": agent in overrides.drained, "buried": agent in overrides.buried})
 
     # -- helpers
 
-    def _steward(self) -> ShardController:
+    def _controller(self) -> ShardController:
         """Of who leads now: to be asked for again after anything was waited for. Raises TermOver."""
-        term, steward = self._part.fence(), self._part.steward
-        assert steward is not None, f"there in term {term.number}"
-        return steward
+        term, controller = self._part.fence(), self._part.controller
+        assert controller is not None, f"there in term {term.number}"
+        return controller
 
     def _found(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
-        steward = self._steward()
+        controller = self._controller()
         name = request.match_info["set"]
-        if name not in steward.keepers:
-            known = ", ".join(sorted(steward.keepers)) or "none"
+        if name not in controller.keepers:
+            known = ", ".join(sorted(controller.keepers)) or "none"
             raise ApiError(404, "not_found", f"found no shard set {name!r}; there are: {known}")
-        return steward, steward.keepers[name]
+        return controller, controller.keepers[name]
 
-    def _whole(self, steward: ShardController, keeper: ShardPlanner, key: str | None) -> web.Response:
-        document = whole(steward, keeper, self._part.context.wall(), self._part.plans.get(keeper.name, []))
+    def _whole(self, controller: ShardController, planner: ShardPlanner, key: str | None) -> web.Response:
+        document = whole(controller, planner, self._part.context.wall(), self._part.plans.get(planner.name, []))
         if key is not None:
             slot = slot_of(key.encode())
             owners: list[str] = next((one["owners"] for one in document["slices"] if one["start"] <= slot < one["end"]), [])

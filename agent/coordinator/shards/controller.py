@@ -25,7 +25,7 @@ class ShardController:
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
         self.keepers: dict[str, ShardPlanner] = {}
-        self.hands = OperatorOverrides()
+        self.overrides = OperatorOverrides()
         self._versions: dict[str, dict[int, int]] = {}
         self._loads: dict[str, Loads] = {}
 
@@ -33,10 +33,10 @@ class ShardController:
 
     def know(self, name: str, policy: ShardPolicy, known: ShardMap | None, remembered: PlacementHistory) -> ShardPlanner:
         """A set, as the store has it."""
-        keeper = self.keepers[name] = ShardPlanner(name, policy, known, remembered)
+        planner = self.keepers[name] = ShardPlanner(name, policy, known, remembered)
         if known is not None:
             self._publish(known)
-        return keeper
+        return planner
 
     def begin(self) -> None:
         """All sets that the store has are known and published: agents may have leases."""
@@ -56,7 +56,7 @@ class ShardController:
 
     def has_place(self, agent: str) -> bool:
         """Whether some set's map names it, as it may for an owner that the fleet has forgotten."""
-        return any(place.id == agent for keeper in self.keepers.values() if keeper.map is not None for place in keeper.map.places)
+        return any(place.id == agent for planner in self.keepers.values() if planner.map is not None for place in planner.map.places)
 
     def loads(self, name: str, anew: bool) -> Loads:
         """What the set's owners are asked for; as it was last read, unless `anew`."""
@@ -80,7 +80,7 @@ class ShardController:
         """The set's next map, where it needs one (`ShardPlanner.next`). To be stored, and then `publish`ed. anew: read the load again,
         as is done in any case to even it out."""
         loads = self.loads(name, spread or anew)
-        return self.begun(self.keepers[name].next(self.owners(name), self.hands, loads, wall, self.fleet.sure(), spread))
+        return self.begun(self.keepers[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.sure(), spread))
 
     def begun(self, change: Change | None) -> Change | None:
         """Somebody is about to store the change."""

@@ -43,14 +43,14 @@ PLANS_MAX: Final = 20
 
 
 class ShardsPart(Part):
-    """`steward` is there while this replica leads."""
+    """`controller` is there while this replica leads."""
 
     name = "shards"
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         context.fleet.guards.add(GUARD)
-        self.steward: ShardController | None = None
+        self.controller: ShardController | None = None
         self.turn = asyncio.Lock()
         """Held from a decision until it is published."""
         self.plans: dict[str, list[AppliedPlan]] = {}
@@ -69,47 +69,47 @@ class ShardsPart(Part):
     # -- leading
 
     async def lead(self, term: Term) -> None:
-        steward = ShardController(self.context.fleet)
+        controller = ShardController(self.context.fleet)
         for seen in (self._there, self._said, self._came, self._spread_at, self._later, self._mourned):
             seen.clear()  # under the leadership before
-        await self._read(steward)
-        steward.begin()
-        self.steward, self.term = steward, term
+        await self._read(controller)
+        controller.begin()
+        self.controller, self.term = controller, term
         unwatch = self.context.fleet.watch(self._on_agent)
         try:
             while True:
                 self._wake.clear()
-                for agent in filter(self._is_heard, tuple(steward.hands.buried)):  # before it may own anything again
+                for agent in filter(self._is_heard, tuple(controller.overrides.buried)):  # before it may own anything again
                     async with self.turn:
-                        await self.hand(steward, agent, None, False, "coordinator")
-                for name in [*steward.keepers, *self._new(steward)]:
+                        await self.hand(controller, agent, None, False, "coordinator")
+                for name in [*controller.keepers, *self._new(controller)]:
                     async with self.turn:
-                        await self._look(steward, name)
+                        await self._look(controller, name)
                 await asyncio.sleep(APART_S)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(LOOK_S):
                         await self._wake.wait()
         finally:
             unwatch()
-            self.steward = self.term = None
+            self.controller = self.term = None
 
-    async def _read(self, steward: ShardController) -> None:
+    async def _read(self, controller: ShardController) -> None:
         store = self.context.store
         policies = {entry.key.removeprefix(POLICIES): entry.value for entry in (await store.list(POLICIES))[0]}
         maps = {entry.key.removeprefix(MAPS): entry.value for entry in (await store.list(MAPS))[0]}
         pasts = {entry.key.removeprefix(PASTS): entry.value for entry in (await store.list(PASTS))[0]}
-        hands = await store.get(HANDS)
-        if hands is not None:
-            steward.hands = msgspec.json.decode(hands.value, type=OperatorOverrides)
+        overrides = await store.get(HANDS)
+        if overrides is not None:
+            controller.overrides = msgspec.json.decode(overrides.value, type=OperatorOverrides)
         for name in sorted({*policies, *maps}):
             policy = lenient.read(policies[name], ShardPolicy) if name in policies else ShardPolicy()
             past = msgspec.json.decode(pasts[name], type=PlacementHistory) if name in pasts else PlacementHistory()
-            steward.know(name, policy, decode(maps[name]) if name in maps else None, past)
+            controller.know(name, policy, decode(maps[name]) if name in maps else None, past)
 
-    def _new(self, steward: ShardController) -> list[str]:
-        found = steward.unknown()[: max(SETS_MAX - len(steward.keepers), 0)]
+    def _new(self, controller: ShardController) -> list[str]:
+        found = controller.unknown()[: max(SETS_MAX - len(controller.keepers), 0)]
         for name in found:
-            steward.know(name, ShardPolicy(), None, PlacementHistory())
+            controller.know(name, ShardPolicy(), None, PlacementHistory())
         return found
 
     def _on_agent(self, happening: Happening, record: AgentRecord) -> None:
@@ -126,22 +126,22 @@ class ShardsPart(Part):
 
     # -- deciding
 
-    async def _look(self, steward: ShardController, name: str) -> None:
+    async def _look(self, controller: ShardController, name: str) -> None:
         """A set that cannot be placed, or whose map the store does not take, is left alone for a while and holds up no other. Raises
         TermOver."""
         now = self.context.now()
         if now < self._later.get(name, 0.0):
             return
         try:
-            change = self._decided(steward, name, now)
+            change = self._decided(controller, name, now)
         except Exception as error:
             self._leave_alone(name, error)
             return
         try:
             if change is not None:
-                await self.carry_out(steward, change, "coordinator")
+                await self.carry_out(controller, change, "coordinator")
             elif name in self._mourned:
-                await self._store(steward.keepers[name], {})
+                await self._store(controller.keepers[name], {})
         except TooLarge as error:
             self._leave_alone(name, error)
 
@@ -149,21 +149,21 @@ class ShardsPart(Part):
         self._later[name] = self.context.now() + FAULT_PAUSE_S
         self.context.log.error("shard set is not placed", set=name, text=f"{type(error).__name__}: {error}")
 
-    def _decided(self, steward: ShardController, name: str, now: float) -> Change | None:
-        keeper = steward.keepers[name]
-        owners = steward.owners(name)
-        if keeper.map is None and not self._gathered(name, len(owners), now):
+    def _decided(self, controller: ShardController, name: str, now: float) -> Change | None:
+        planner = controller.keepers[name]
+        owners = controller.owners(name)
+        if planner.map is None and not self._gathered(name, len(owners), now):
             return None
         there = frozenset(agent for agent, owner in owners.items() if owner.there and owner.up)
         came = there - self._there.get(name, frozenset())
         self._there[name] = there
         # A new leader hears the whole load only by and by: it is evened out when that is known.
-        spread = now >= self._spread_at.setdefault(name, now + keeper.policy.interval)
-        if keeper.mourn(owners, self.context.wall()):
+        spread = now >= self._spread_at.setdefault(name, now + planner.policy.interval)
+        if planner.mourn(owners, self.context.wall()):
             self._mourned.add(name)
-        change = steward.decide(name, self.context.wall(), spread, bool(came))
+        change = controller.decide(name, self.context.wall(), spread, bool(came))
         if spread:
-            self._spread_at[name] = now + keeper.policy.interval
+            self._spread_at[name] = now + planner.policy.interval
         return change
 
     def _gathered(self, name: str, count: int, now: float) -> bool:
@@ -174,26 +174,26 @@ class ShardsPart(Part):
         self._came[name] = (first, latest, count)
         return count > 0 and (now - latest >= GATHER_S or now - first >= GATHER_MAX_S)
 
-    async def carry_out(self, steward: ShardController, change: Change, actor: str) -> None:
+    async def carry_out(self, controller: ShardController, change: Change, actor: str) -> None:
         """Store the change, then publish it. To be called with `turn`. Raises TermOver, and TooLarge where the store does not take it."""
         name = change.map.name
         try:
-            await self._store(steward.keepers[name], {MAPS + name: encode(change.map)}, _note(change, actor))
+            await self._store(controller.keepers[name], {MAPS + name: encode(change.map)}, _note(change, actor))
         except TooLarge:  # nobody has stored it: those it would have taken something from keep it
-            steward.fleet.withheld.difference_update(change.taken)
+            controller.fleet.withheld.difference_update(change.taken)
             raise
-        steward.publish(change)
+        controller.publish(change)
         if change.plan is not None:
             shown = self.plans.setdefault(name, [])
             shown.append(AppliedPlan(self.context.wall(), change.map.version, change.plan))
             del shown[:-PLANS_MAX]
 
-    async def _store(self, keeper: ShardPlanner, puts: dict[str, bytes], note: Note | None = None) -> None:
+    async def _store(self, planner: ShardPlanner, puts: dict[str, bytes], note: Note | None = None) -> None:
         """And deaths that are not stored yet. Waits for as long as the store cannot say that it has it: it might have, and nothing else may
         be decided on that ground. Raises TermOver and TooLarge."""
         term, waits = self.fence(), False
-        if keeper.name in self._mourned:
-            puts = {**puts, PASTS + keeper.name: msgspec.json.encode(keeper.remembered)}
+        if planner.name in self._mourned:
+            puts = {**puts, PASTS + planner.name: msgspec.json.encode(planner.remembered)}
         while True:
             try:
                 if note is not None:
@@ -203,51 +203,53 @@ class ShardsPart(Part):
                 break
             except (OutcomeUnknown, StoreUnavailable) as error:
                 if not waits:
-                    self.context.log.warning("shard map waits for the store", set=keeper.name, text=str(error))
+                    self.context.log.warning("shard map waits for the store", set=planner.name, text=str(error))
                 waits = True
                 await asyncio.sleep(RETRY_S)
-        self._mourned.discard(keeper.name)
+        self._mourned.discard(planner.name)
 
     # -- what people say
 
-    async def say(self, steward: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
+    async def say(self, controller: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
         """How a set is placed from now on. To be called with `turn`, as what follows."""
-        if name not in steward.keepers:
-            if PLAIN_NAME.fullmatch(name) is None or len(steward.keepers) >= SETS_MAX:
+        if name not in controller.keepers:
+            if PLAIN_NAME.fullmatch(name) is None or len(controller.keepers) >= SETS_MAX:
                 raise ApiError(
                     400, "bad_request", f"found {name[:80]!r}, expected up to 64 letters, digits, ., _ and -; {SETS_MAX} sets at most"
                 )
-            steward.know(name, ShardPolicy(), None, PlacementHistory())
-        keeper = steward.keepers[name]
-        note = Note(actor, "shards.policy", name, msgspec.to_builtins(keeper.policy), msgspec.to_builtins(policy))
+            controller.know(name, ShardPolicy(), None, PlacementHistory())
+        planner = controller.keepers[name]
+        note = Note(actor, "shards.policy", name, msgspec.to_builtins(planner.policy), msgspec.to_builtins(policy))
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=self.fence())
-        keeper.policy = policy
+        planner.policy = policy
         self._spread_at[name] = 0.0
         self._wake.set()
 
-    async def forgive(self, keeper: ShardPlanner, actor: str) -> None:
+    async def forgive(self, planner: ShardPlanner, actor: str) -> None:
         """Forget what a set's slots did to their hosts."""
         await self.context.audit.commit(
-            Note(actor, "shards.forgive", keeper.name), {PASTS + keeper.name: msgspec.json.encode(PlacementHistory())}, term=self.fence()
+            Note(actor, "shards.forgive", planner.name), {PASTS + planner.name: msgspec.json.encode(PlacementHistory())}, term=self.fence()
         )
-        keeper.remembered = PlacementHistory()
+        planner.remembered = PlacementHistory()
         self._wake.set()
 
-    async def hand(self, steward: ShardController, agent: str, drained: bool | None, buried: bool | None, actor: str) -> OperatorOverrides:
+    async def hand(
+        self, controller: ShardController, agent: str, drained: bool | None, buried: bool | None, actor: str
+    ) -> OperatorOverrides:
         """What somebody says of an agent; None leaves it as it is. Raises ApiError for one that is to be buried alive, and
         for one that nobody knows."""
         if buried and self._is_heard(agent):
             raise ApiError(409, "conflict", f"{agent} reported within the last few seconds: it is not gone", NO)
-        if (drained or buried) and agent not in self.context.fleet.agents and not steward.has_place(agent):
+        if (drained or buried) and agent not in self.context.fleet.agents and not controller.has_place(agent):
             raise ApiError(404, "no_such_agent", f"no agent {agent[:80]!r} reports here, or has shards", NO)
         now = self.context.wall()
-        before = steward.hands
-        hands = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
-        note = Note(actor, "shards.agent", agent, _said(before, agent), _said(hands, agent))
-        await self.context.audit.commit(note, {HANDS: msgspec.json.encode(hands)}, term=self.fence())
-        steward.hands = hands
+        before = controller.overrides
+        overrides = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
+        note = Note(actor, "shards.agent", agent, _said(before, agent), _said(overrides, agent))
+        await self.context.audit.commit(note, {HANDS: msgspec.json.encode(overrides)}, term=self.fence())
+        controller.overrides = overrides
         self._wake.set()
-        return hands
+        return overrides
 
     def _is_heard(self, agent: str) -> bool:
         record = self.context.fleet.agents.get(agent)
@@ -268,8 +270,8 @@ def _with(names: Mapping[str, float], agent: str, wanted: bool | None, now: floa
     return found
 
 
-def _said(hands: OperatorOverrides, agent: str) -> dict[str, bool]:
-    return {"drained": agent in hands.drained, "buried": agent in hands.buried}
+def _said(overrides: OperatorOverrides, agent: str) -> dict[str, bool]:
+    return {"drained": agent in overrides.drained, "buried": agent in overrides.buried}
 
 
 def _note(change: Change, actor: str) -> Note | None:

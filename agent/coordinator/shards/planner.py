@@ -59,7 +59,7 @@ class ShardPlanner:
         self._up: dict[str, bool] = {}
 
     def next(
-        self, owners: Mapping[str, Owner], hands: OperatorOverrides, loads: Loads, wall: float, sure: bool, spread: bool
+        self, owners: Mapping[str, Owner], overrides: OperatorOverrides, loads: Loads, wall: float, sure: bool, spread: bool
     ) -> Change | None:
         """None: all is as it should be. sure: every agent that has a lease has been heard by now. spread: even out load too."""
         policy = self.policy
@@ -72,28 +72,28 @@ class ShardPlanner:
             if not sure or not all(one.held.version >= version - 1 for one in owners.values() if one.there):
                 return None
             slices = ()
-        members = self._members(owners, hands, wall)
+        members = self._members(owners, overrides, wall)
         if not members:
             return None
-        pinned = self._pinned(slices, owners, hands, wall)
+        pinned = self._pinned(slices, owners, overrides, wall)
         rules = policy.rules()
         if policy.mode == "affinity":
             plan = plan_ring(slices, members, loads, rules, pinned, spread)
         else:
             plan = plan_slices(slices, members, loads, rules, version, pinned, spread)
-        change = self._settled(plan, owners, hands, version, sure)
+        change = self._settled(plan, owners, overrides, version, sure)
         if self.map is not None and replace(change.map, version=self.map.version) == self.map:
             return None
         return change
 
     def move(
-        self, start: int, end: int, to: str, owners: Mapping[str, Owner], hands: OperatorOverrides, loads: Loads, sure: bool
+        self, start: int, end: int, to: str, owners: Mapping[str, Owner], overrides: OperatorOverrides, loads: Loads, sure: bool
     ) -> Change | None:
         """Slots from `start` up to `end` are to be that agent's, whatever the load says. None: they are. Raises ValueError where that
         cannot be."""
         if self.map is None or not self.map.rows or self.policy.mode == "affinity":
             raise ValueError(f"{self.name} has no slices that can be moved: in affinity mode the hash ring places every key")
-        able = [name for name, one in owners.items() if one.there and one.up and not one.member.draining and name not in hands.drained]
+        able = [name for name, one in owners.items() if one.there and one.up and not one.member.draining and name not in overrides.drained]
         if to not in able:  # the next plan would take it from there again
             known = "one that can own shards now" if to in owners else "an agent of this set"
             raise ValueError(f"found {to!r}, expected {known}: {', '.join(sorted(able)) or 'there is none'}")
@@ -119,14 +119,14 @@ class ShardPlanner:
             for some in (self.map.slices(), slices)
         )
         plan = Plan("moved by hand", tuple(slices), tuple(moves), 0, 0, 0.0, round(share, 6), before, after)
-        return self._settled(plan, owners, hands, version, sure)
+        return self._settled(plan, owners, overrides, version, sure)
 
     def _version(self, owners: Mapping[str, Owner]) -> int:
         """Of the next map: above all that agents have heard, also from a coordinator that has forgotten everything since."""
         heard = [one.held.version for one in owners.values() if one.held.version < HEARD_VERSION_MAX]
         return max(self.map.version if self.map is not None else 0, *heard, 0) + 1
 
-    def _settled(self, plan: Plan, owners: Mapping[str, Owner], hands: OperatorOverrides, version: int, sure: bool) -> Change:
+    def _settled(self, plan: Plan, owners: Mapping[str, Owner], overrides: OperatorOverrides, version: int, sure: bool) -> Change:
         """The plan, as far as those who have to have let go."""
         taken: set[str] = set()
 
@@ -136,7 +136,7 @@ class ShardPlanner:
             owner = owners.get(name)
             if owner is not None and owner.there:
                 return owner.held.free(one)
-            if (owner is None and not sure) or self._kept(name, owners, hands):
+            if (owner is None and not sure) or self._kept(name, owners, overrides):
                 return False
             taken.add(name)
             return True
@@ -155,7 +155,7 @@ class ShardPlanner:
         keeps = policy.mode == "exclusive" and policy.silent_owners == "keep"
         return ShardMap(self.name, policy.mode, version, places, rows, policy.hold, policy.drain, keeps)
 
-    def _members(self, owners: Mapping[str, Owner], hands: OperatorOverrides, wall: float) -> list[Member]:
+    def _members(self, owners: Mapping[str, Owner], overrides: OperatorOverrides, wall: float) -> list[Member]:
         """Who may own: those who are there and whose application answers; where it does nowhere, moving shards would help nobody. One that
         has nothing and keeps failing waits: each time, its share would go there and back."""
         there = [owner for owner in owners.values() if owner.there]
@@ -163,19 +163,19 @@ class ShardPlanner:
         waits = self._unsteady(wall) - known
         up = [owner for owner in there if owner.up and owner.member.id not in waits]
         up = up or [owner for owner in there if owner.member.id in known] or there
-        return [replace(one.member, draining=True) if one.member.id in hands.drained else one.member for one in up]
+        return [replace(one.member, draining=True) if one.member.id in overrides.drained else one.member for one in up]
 
-    def _pinned(self, slices: Collection[Slice], owners: Mapping[str, Owner], hands: OperatorOverrides, wall: float) -> frozenset[int]:
+    def _pinned(self, slices: Collection[Slice], owners: Mapping[str, Owner], overrides: OperatorOverrides, wall: float) -> frozenset[int]:
         """Slots that stay where they are: those that kill their hosts, and those of silent owners that are to be kept."""
         pinned = set(self.deadly(wall))
         for one in slices:
-            if any(self._kept(name, owners, hands) for name in one.owners):
+            if any(self._kept(name, owners, overrides) for name in one.owners):
                 pinned.update(range(one.start, one.end))
         return frozenset(pinned)
 
-    def _kept(self, name: str, owners: Mapping[str, Owner], hands: OperatorOverrides) -> bool:
+    def _kept(self, name: str, owners: Mapping[str, Owner], overrides: OperatorOverrides) -> bool:
         """Whether it is silent, and may be serving all the same."""
-        if self.policy.mode != "exclusive" or self.policy.silent_owners != "keep" or name in hands.buried:
+        if self.policy.mode != "exclusive" or self.policy.silent_owners != "keep" or name in overrides.buried:
             return False
         return name not in owners or owners[name].state == "dead"
 

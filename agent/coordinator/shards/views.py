@@ -78,27 +78,27 @@ class AppliedPlan(msgspec.Struct, frozen=True):
     plan: Plan
 
 
-def row(steward: ShardController, keeper: ShardPlanner, wall: float) -> dict[str, Any]:
+def row(controller: ShardController, planner: ShardPlanner, wall: float) -> dict[str, Any]:
     """A set in a line."""
-    slices = _slices(keeper)
-    members = {name: owner.member for name, owner in steward.owners(keeper.name).items() if owner.there}
+    slices = _slices(planner)
+    members = {name: owner.member for name, owner in controller.owners(planner.name).items() if owner.there}
     return {
-        "name": keeper.name,
-        "mode": keeper.policy.mode,
-        "version": keeper.map.version if keeper.map is not None else 0,
+        "name": planner.name,
+        "mode": planner.policy.mode,
+        "version": planner.map.version if planner.map is not None else 0,
         "owners": len({owner for one in slices for owner in one.owners}),
         "slices": len(slices),
         "moving": sum(bool(one.to) for one in slices),
-        "pinned": len(keeper.deadly(wall)),
-        "imbalance": round(imbalance(slices, members, steward.loads(keeper.name, True)), 3) if members else 0.0,
+        "pinned": len(planner.deadly(wall)),
+        "imbalance": round(imbalance(slices, members, controller.loads(planner.name, True)), 3) if members else 0.0,
     }
 
 
-def whole(steward: ShardController, keeper: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> dict[str, Any]:
+def whole(controller: ShardController, planner: ShardPlanner, wall: float, plans: Iterable[AppliedPlan]) -> dict[str, Any]:
     """All of a set."""
-    loads = steward.loads(keeper.name, True)
-    slices = _slices(keeper)
-    owners = steward.owners(keeper.name)
+    loads = controller.loads(planner.name, True)
+    slices = _slices(planner)
+    owners = controller.owners(planner.name)
     carried = member_loads(slices, {name: owner.member for name, owner in owners.items()}, loads)
     members = []
     for name in sorted({*owners, *(owner for one in slices for owner in one.owners)}):
@@ -114,7 +114,7 @@ def whole(steward: ShardController, keeper: ShardPlanner, wall: float, plans: It
                 "slices": len(mine),
                 "keys": round(sum((one.end - one.start) / SLOTS / len(one.owners) for one in mine), 5),
                 "load": round(carried.get(name, 0.0) * (owner.member.weight if owner is not None else 1.0), 5),
-                "requests_per_s": round(steward.rate(keeper.name, name), 2),
+                "requests_per_s": round(controller.rate(planner.name, name), 2),
                 "knows": owner.knows if owner is not None else 0,
             }
         )
@@ -124,16 +124,16 @@ def whole(steward: ShardController, keeper: ShardPlanner, wall: float, plans: It
         del document["plan"]["slices"]
         told.append(document)
     return {
-        **row(steward, keeper, wall),
-        "policy": msgspec.to_builtins(keeper.policy),
+        **row(controller, planner, wall),
+        "policy": msgspec.to_builtins(planner.policy),
         "members": members,
         "slices": [_slice(one, loads.of(one.start, one.end)) for one in slices],
         "plans": told,
     }
 
 
-def _slices(keeper: ShardPlanner) -> tuple[Slice, ...]:
-    return keeper.map.slices() if keeper.map is not None else ()
+def _slices(planner: ShardPlanner) -> tuple[Slice, ...]:
+    return planner.map.slices() if planner.map is not None else ()
 
 
 def _slice(one: Slice, load: float) -> dict[str, Any]:

@@ -167,5 +167,5 @@ def coded(value: str | bytes) -> str:
 
 def end_of(prefix: str) -> str:
     """Of the range of all keys that begin so."""
-    octets = prefix.encode().rstrip(b"\xff")
-    return coded(octets[:-1] + bytes((octets[-1] + 1,)) if octets else b"\0")
+    data = prefix.encode().rstrip(b"\xff")
+    return coded(data[:-1] + bytes((data[-1] + 1,)) if data else b"\0")

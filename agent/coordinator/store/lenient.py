@@ -8,13 +8,13 @@ from msgspec import inspect
 T = TypeVar("T")
 
 
-def read(octets: bytes, kind: type[T]) -> T:
+def read(data: bytes, kind: type[T]) -> T:
     """Where `kind` forbids fields that it does not know, as people mistype them: those that are stored are of a later build, and left out.
     Raises msgspec.MsgspecError."""
     try:
-        return msgspec.json.decode(octets, type=kind)
+        return msgspec.json.decode(data, type=kind)
     except msgspec.ValidationError:
-        return msgspec.convert(_known(msgspec.json.decode(octets), inspect.type_info(kind)), kind)
+        return msgspec.convert(_known(msgspec.json.decode(data), inspect.type_info(kind)), kind)
 
 
 def _known(value: Any, kind: inspect.Type) -> Any:

@@ -67,8 +67,8 @@ def piece_of_part(part: Entry, head: RequestHead) -> tuple[int, int, list[bytes]
         return None
     # From its end or from its beginning: that is the same unless the part is not exact.
     start = max(part.length - (last + 1 - first), 0) if from_end else first - part.first
-    octets = cut(part.body, start, start + last + 1 - first)
-    return (first, last, octets) if octets else None
+    data = cut(part.body, start, start + last + 1 - first)
+    return (first, last, data) if data else None
 
 
 def selected(entry: Entry, head: RequestHead) -> tuple[int, list[bytes], Field | None]:
@@ -78,8 +78,8 @@ def selected(entry: Entry, head: RequestHead) -> tuple[int, list[bytes], Field |
         piece = piece_of_part(entry, head)
         if piece is None:
             raise ValueError("the stored part does not contain the requested range")
-        first, last, octets = piece
-        return 206, octets, make_field(b"Content-Range", b"bytes %d-%d/%d" % (first, last, entry.complete))
+        first, last, data = piece
+        return 206, data, make_field(b"Content-Range", b"bytes %d-%d/%d" % (first, last, entry.complete))
     span = range_of(entry, head)
     if span is None:
         return entry.status, entry.body, None

@@ -123,20 +123,20 @@ def _stale(entry: Entry, now: float) -> Verdict:
     return MUST_REVALIDATE if entry.must_revalidate else EXPIRED
 
 
-def _by_request(entry: Entry, wish: Directives, now: float) -> Verdict:
-    if wish.no_cache:
+def _by_request(entry: Entry, directives: Directives, now: float) -> Verdict:
+    if directives.no_cache:
         return REQUEST_NO_CACHE
     if entry.no_cache:
         return NO_CACHE
-    if wish.max_age != ABSENT and now - entry.age_base >= max(wish.max_age, 0):
+    if directives.max_age != ABSENT and now - entry.age_base >= max(directives.max_age, 0):
         staleness = now - entry.fresh_until
-        if not (wish.max_stale > 0 and staleness <= wish.max_stale and not entry.must_revalidate and wish.max_age > 0):
+        if not (directives.max_stale > 0 and staleness <= directives.max_stale and not entry.must_revalidate and directives.max_age > 0):
             return REQUEST_MAX_AGE
-    if wish.min_fresh != ABSENT and (wish.min_fresh == INVALID or entry.fresh_until - now < wish.min_fresh):
+    if directives.min_fresh != ABSENT and (directives.min_fresh == INVALID or entry.fresh_until - now < directives.min_fresh):
         return REQUEST_MIN_FRESH
     if now < entry.fresh_until:
         return FRESH
-    if wish.max_stale != ABSENT and not entry.must_revalidate and now - entry.fresh_until <= wish.max_stale:
+    if directives.max_stale != ABSENT and not entry.must_revalidate and now - entry.fresh_until <= directives.max_stale:
         return MAX_STALE
     return _stale(entry, now)
 
@@ -155,9 +155,9 @@ def may_serve_stale_on_error(entry: Entry, head: RequestHead, now: float, answer
     """Whether a stale response stands in for an upstream that failed (RFC 5861 section 4, RFC 9111 section 4.2.4). answered:
     it sent an error; otherwise there was no response at all."""
     if head.flags & f.CACHE_CONTROL:
-        wish = parse_cache_control(head.get(b"cache-control") or b"")
-        if wish.no_cache:
+        directives = parse_cache_control(head.get(b"cache-control") or b"")
+        if directives.no_cache:
             return False
-        if wish.stale_if_error > 0 and not entry.must_revalidate and now < entry.fresh_until + wish.stale_if_error:
+        if directives.stale_if_error > 0 and not entry.must_revalidate and now < entry.fresh_until + directives.stale_if_error:
             return True
     return now < entry.stale_if_error_until or (not answered and now < entry.stale_if_unreachable_until)

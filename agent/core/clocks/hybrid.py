@@ -46,11 +46,11 @@ def encode(stamp: int) -> bytes:
     return stamp.to_bytes(STAMP_BYTES, "big")
 
 
-def decode(octets: bytes) -> int:
+def decode(data: bytes) -> int:
     """The stamp that `encode` wrote. ValueError: not eight octets."""
-    if len(octets) != STAMP_BYTES:
-        raise ValueError(f"a stamp has {STAMP_BYTES} bytes, not {len(octets)}")
-    return int.from_bytes(octets, "big")
+    if len(data) != STAMP_BYTES:
+        raise ValueError(f"a stamp has {STAMP_BYTES} bytes, not {len(data)}")
+    return int.from_bytes(data, "big")
 
 
 class HybridClock:

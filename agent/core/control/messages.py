@@ -159,23 +159,23 @@ _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, M
 encode = _encoder.encode
 
 
-def from_agent(octets: bytes) -> FromAgent:
+def from_agent(data: bytes) -> FromAgent:
     """Raises Unreadable."""
-    if len(octets) > REPORT_BYTES_MAX:
-        raise Unreadable(f"found {len(octets)} bytes, expected at most {REPORT_BYTES_MAX}")
+    if len(data) > REPORT_BYTES_MAX:
+        raise Unreadable(f"found {len(data)} bytes, expected at most {REPORT_BYTES_MAX}")
     try:
-        message: FromAgent = _of_agents.decode(octets)
+        message: FromAgent = _of_agents.decode(data)
     except _UNREADABLE as error:
         raise Unreadable(str(error)) from None
     return message
 
 
-def from_coordinator(octets: bytes) -> FromCoordinator:
+def from_coordinator(data: bytes) -> FromCoordinator:
     """Raises Unreadable."""
-    if len(octets) > MESSAGE_BYTES_MAX:
-        raise Unreadable(f"found {len(octets)} bytes, expected at most {MESSAGE_BYTES_MAX}")
+    if len(data) > MESSAGE_BYTES_MAX:
+        raise Unreadable(f"found {len(data)} bytes, expected at most {MESSAGE_BYTES_MAX}")
     try:
-        message: FromCoordinator = _of_coordinators.decode(octets)
+        message: FromCoordinator = _of_coordinators.decode(data)
     except _UNREADABLE as error:
         raise Unreadable(str(error)) from None
     return message

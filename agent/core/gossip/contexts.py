@@ -28,7 +28,7 @@ def encode_context(context: tuple[Stream, ...]) -> str:
 def decode_context(text: str) -> tuple[Stream, ...]:
     """ValueError: it is no context of ours."""
     try:
-        octets = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-        return msgspec.msgpack.decode(octets, type=tuple[Stream, ...])
+        data = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+        return msgspec.msgpack.decode(data, type=tuple[Stream, ...])
     except (ValueError, *UNREADABLE):
         raise ValueError("not a context issued by an agent") from None

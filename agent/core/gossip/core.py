@@ -72,18 +72,18 @@ class GossipConfig(Struct, frozen=True):
 class GossipCore:
     """See the package for the host's duties. name, generation: this life of this agent. chance: seeded in the simulator."""
 
-    def __init__(self, name: str, generation: int, config: GossipConfig, chance: Rng, now: float) -> None:
+    def __init__(self, name: str, generation: int, config: GossipConfig, rng: Rng, now: float) -> None:
         self.name = name
         self.config = config
-        self.chance = chance
+        self.rng = rng
         self.live: list[str] = []
         """The other live members, sorted."""
         self.nodes = Nodes(name, generation, config.limits, now)
-        self.invalidations = Invalidator(name, generation, config.invalidation, chance, self.live, now)
+        self.invalidations = Invalidator(name, generation, config.invalidation, rng, self.live, now)
         self.unreadable = 0
         """Payloads that were no message of ours."""
         self._effects: list[Effect] = self.invalidations.effects
-        self._exchange_at = now + config.interval * chance.random()
+        self._exchange_at = now + config.interval * rng.random()
         self._housekeep_at = now + HOUSEKEEP_S
         self._digest_bytes = PACKET_BYTES - 32 - len(name.encode())
         self._catch_up_at = now + CATCH_UP_S
@@ -126,8 +126,8 @@ class GossipCore:
     def _wake(self, now: float) -> None:
         if now >= self._exchange_at:
             # Within a tenth of the interval, so that agents started together do not stay in step.
-            self._exchange_at = now + self.config.interval * (0.9 + 0.2 * self.chance.random())
-            peers = pick(self.chance, self.live, 1)
+            self._exchange_at = now + self.config.interval * (0.9 + 0.2 * self.rng.random())
+            peers = pick(self.rng, self.live, 1)
             if peers and len(self.nodes.by_name) <= len(self.live) and now >= self._catch_up_at:
                 self._catch_up_at = now + self._catch_up_s
                 self._catch_up_s = min(2 * self._catch_up_s, CATCH_UP_MAX_S)
@@ -200,7 +200,7 @@ class GossipCore:
         for delta in [*deltas, None]:
             if batch and (delta is None or delta_bytes(delta) > room):
                 payload = encode(Delta(tuple(batch), rumour=True))
-                peers = tuple(name for name in pick(self.chance, self.live, self.config.invalidation.fanout) if name not in but)
+                peers = tuple(name for name in pick(self.rng, self.live, self.config.invalidation.fanout) if name not in but)
                 if peers:
                     self._effects.append(SendPacket(peers, payload))
                     self._effects.append(Broadcast(payload))

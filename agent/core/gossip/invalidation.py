@@ -79,10 +79,10 @@ class InvalidationConfig(Struct, frozen=True):
 class Invalidator:
     """The core. Calls append to `effects`; the gossip core hands them on."""
 
-    def __init__(self, name: str, generation: int, config: InvalidationConfig, chance: Rng, live: list[str], now: float) -> None:
+    def __init__(self, name: str, generation: int, config: InvalidationConfig, rng: Rng, live: list[str], now: float) -> None:
         self.name = name
         self.config = config
-        self.chance = chance
+        self.rng = rng
         self.live = live
         """The other live members, sorted; the gossip core keeps it."""
         self.effects: list[Effect] = []
@@ -293,7 +293,7 @@ class Invalidator:
             self._early.append(item)
         self._acks.setdefault((item.origin, item.generation), {})[item.sequence] = early
         spread = min(len(self.live) / ACKS_A_SECOND, ACK_SPREAD_MAX_S)
-        self._acks_at = min(self._acks_at, now + spread * self.chance.random())
+        self._acks_at = min(self._acks_at, now + spread * self.rng.random())
 
     def _context_may_be_complete(self, now: float) -> None:
         """What was acknowledged early may now be acknowledged in full."""
@@ -357,7 +357,7 @@ class Invalidator:
         for origin, items in by_origin.items():
             peers = children(self.name, origin, self.live, self.config.fanout)
             if peers is None:
-                peers = pick(self.chance, self.live, self.config.fanout)
+                peers = pick(self.rng, self.live, self.config.fanout)
             for batch in batches(items, BROADCAST_BYTES) if peers else ():
                 self.effects.append(SendPacket(tuple(peers), encode(Invalidations(batch, rumour=True))))
         for batch in batches(self._outbox, BROADCAST_BYTES) if self.live else ():

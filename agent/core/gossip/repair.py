@@ -54,7 +54,7 @@ class Repairs:
         if now >= self._digest_at:
             self._send_digest(now)
             # Spread, so that agents started together do not speak together.
-            self._digest_at = now + self.core.config.digest * (0.75 + 0.5 * self.core.chance.random())
+            self._digest_at = now + self.core.config.digest * (0.75 + 0.5 * self.core.rng.random())
 
     def _ask(self, stream: StreamState, now: float) -> None:
         core, config = self.core, self.core.config
@@ -84,7 +84,7 @@ class Repairs:
             for name in wishes:
                 if name and name in live:
                     return name
-        return next(iter(pick(self.core.chance, live, 1)), "")
+        return next(iter(pick(self.core.rng, live, 1)), "")
 
     # -- answering
 
@@ -137,7 +137,7 @@ class Repairs:
         self._forget(now)
         streams = self._slice(now, PACKET_BYTES)
         if streams:
-            core.send(pick(core.chance, core.live, 1), Streams(core.name, streams, answer=True))
+            core.send(pick(core.rng, core.live, 1), Streams(core.name, streams, answer=True))
 
     def _slice(self, now: float, budget: int) -> tuple[Stream, ...]:
         """What moved last, newest first, then a rotating slice of the others, within a packet."""

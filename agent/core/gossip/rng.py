@@ -10,11 +10,11 @@ class Rng(Protocol):
     def random(self) -> float: ...
 
 
-def pick(chance: Rng, among: Sequence[str], count: int) -> list[str]:
+def pick(rng: Rng, among: Sequence[str], count: int) -> list[str]:
     """Up to `count` different ones at random."""
     if count >= len(among):
         return list(among)
     chosen: dict[str, None] = {}
     while len(chosen) < count:
-        chosen[among[int(chance.random() * len(among))]] = None
+        chosen[among[int(rng.random() * len(among))]] = None
     return list(chosen)

@@ -146,10 +146,15 @@ class Representative:
             self._places[effect.index] = (effect.term, effect.ticket)
         self._out.append(effect)
 
-    def _chunk(self, wish: ReadChunk) -> Chunk:
+    def _chunk(self, found_command: ReadChunk) -> Chunk:
         part = self._part
-        there = (part.meta.index, part.meta.term) == (wish.meta.index, wish.meta.term)
-        return Chunk(wish.to, wish.meta, wish.offset, part.image[wish.offset : wish.offset + wish.size] if there else None)
+        there = (part.meta.index, part.meta.term) == (found_command.meta.index, found_command.meta.term)
+        return Chunk(
+            found_command.to,
+            found_command.meta,
+            found_command.offset,
+            part.image[found_command.offset : found_command.offset + found_command.size] if there else None,
+        )
 
     def _taken(self) -> tuple[ActingEffect, ...]:
         out = tuple(self._out)

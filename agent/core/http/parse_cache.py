@@ -18,9 +18,9 @@ _STATUS: Final = re.compile(rb"HTTP/1\.([01]) ([1-5][0-9][0-9])(?: ([^\x00-\x08\
 KEY_BYTES_MAX: Final = 256
 
 
-def brief(octets: bytes) -> bytes:
+def brief(data: bytes) -> bytes:
     """Itself, or its digest where it is long: for what clients choose, and of which thousands are remembered."""
-    return octets if len(octets) <= KEY_BYTES_MAX else sha256(octets).hexdigest().encode()
+    return data if len(data) <= KEY_BYTES_MAX else sha256(data).hexdigest().encode()
 
 
 class RequestLine:

@@ -41,8 +41,8 @@ class IdempotencyTable(Part):
         shared = self.shared
         limits = shared.limits
         key = command.key
-        octets = bytes(command.command)
-        digest = hashlib.sha256(octets).digest()[:DIGEST_BYTES]
+        data = bytes(command.command)
+        digest = hashlib.sha256(data).digest()[:DIGEST_BYTES]
         kept = self.table.get(key)
         if kept is not None:
             if kept.digest != digest:
@@ -55,7 +55,7 @@ class IdempotencyTable(Part):
             return Outcome("invalid", shared.revision, f"ttl {command.ttl_ms} ms; at most {limits.idempotency_ttl_ms_max} ms")
         if len(self.table) >= limits.idempotency_keys:
             return Outcome("full", shared.revision, f"idempotency_keys: at most {limits.idempotency_keys}")
-        outcome = self.execute(octets)
+        outcome = self.execute(data)
         expires_ms = shared.time_ms + command.ttl_ms
         self.table[key] = Kept(expires_ms, digest, outcome)
         heappush(self._heap, (expires_ms, key))
@@ -92,7 +92,7 @@ def _key(row: Any) -> str:
     return key
 
 
-def _not_yet(octets: bytes) -> Outcome:
+def _not_yet(data: bytes) -> Outcome:
     raise AssertionError("no machine has taken this table")
 
 

@@ -48,17 +48,17 @@ class LockTable(Part):
     def take(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, wait: bool) -> Outcome:
         """Hold the seat or wait for it. Asking again changes nothing but the value."""
         shared = self.shared
-        seat = self.table.get(name)
+        lock = self.table.get(name)
         who = (lease, owner)
-        if seat is not None:
-            if seat.holder == who:
-                return Outcome("", shared.revision, (lease, seat.token, 0))
-            if who in seat.waiting:
-                seat.waiting[who] = value
-                return Outcome("", shared.revision, (lease, 0, list(seat.waiting).index(who) + 1))
+        if lock is not None:
+            if lock.holder == who:
+                return Outcome("", shared.revision, (lease, lock.token, 0))
+            if who in lock.waiting:
+                lock.waiting[who] = value
+                return Outcome("", shared.revision, (lease, 0, list(lock.waiting).index(who) + 1))
             if not wait:
-                return Outcome("locked", shared.revision, (*seat.holder, seat.token, seat.value))
-        wrong = self._complaint(name, lease, owner, value, ttl_ms, seat)
+                return Outcome("locked", shared.revision, (*lock.holder, lock.token, lock.value))
+        wrong = self._complaint(name, lease, owner, value, ttl_ms, lock)
         if wrong is not None:
             return wrong
         if ttl_ms:
@@ -66,33 +66,33 @@ class LockTable(Part):
             who = (lease, owner)
         self.by_lease.setdefault(lease, set()).add(name)
         shared.touch(self.kind, name)
-        if seat is None:
-            self.table[name] = seat = LockState()
-            self._seat(seat, who, value)
-            return Outcome("", shared.revision, (lease, seat.token, 0))
-        seat.waiting[who] = value
-        return Outcome("", shared.revision, (lease, 0, len(seat.waiting)))
+        if lock is None:
+            self.table[name] = lock = LockState()
+            self._lock(lock, who, value)
+            return Outcome("", shared.revision, (lease, lock.token, 0))
+        lock.waiting[who] = value
+        return Outcome("", shared.revision, (lease, 0, len(lock.waiting)))
 
     def leave(self, name: bytes, lease: int, owner: str, token: int) -> Outcome:
         """Give the seat up, or the wait for it. token: who holds it with this one, whatever its name."""
-        seat = self.table.get(name)
-        if seat is None:
+        lock = self.table.get(name)
+        if lock is None:
             return Outcome("not_found", self.shared.revision)
-        if not lease and token and seat.token == token:
-            lease, owner = seat.holder
+        if not lease and token and lock.token == token:
+            lease, owner = lock.holder
         who = (lease, owner)
-        if who == seat.holder and token in (0, seat.token):
-            self._pass_on(name, seat)
+        if who == lock.holder and token in (0, lock.token):
+            self._pass_on(name, lock)
             self._forget(lease, name)
             return Outcome("", self.shared.revision, True)
-        if who in seat.waiting:
-            del seat.waiting[who]
+        if who in lock.waiting:
+            del lock.waiting[who]
             self._forget(lease, name)
             self.shared.touch(self.kind, name)
             return Outcome("", self.shared.revision, False)
-        return Outcome("not_owner", self.shared.revision, (*seat.holder, seat.token, seat.value))
+        return Outcome("not_owner", self.shared.revision, (*lock.holder, lock.token, lock.value))
 
-    def _complaint(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, seat: LockState | None) -> Outcome | None:
+    def _complaint(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, lock: LockState | None) -> Outcome | None:
         shared = self.shared
         limits = shared.limits
         wrong = complaint_of(shared, name, owner)
@@ -104,9 +104,9 @@ class LockTable(Part):
             return Outcome("invalid", shared.revision, "both lease and ttl")
         if not ttl_ms and not shared.leases.alive(lease):
             return Outcome("lease_not_found", shared.revision)
-        if seat is None and len(self.table) >= limits.seats:
+        if lock is None and len(self.table) >= limits.seats:
             return Outcome("full", shared.revision, f"{self.kind}: at most {limits.seats}")
-        if seat is not None and len(seat.waiting) >= limits.waiters:
+        if lock is not None and len(lock.waiting) >= limits.waiters:
             return Outcome("full", shared.revision, f"waiters: at most {limits.waiters} for one")
         if lease and len(self.by_lease.get(lease, ())) >= limits.lease_seats:
             return Outcome("full", shared.revision, f"lease_seats: at most {limits.lease_seats} {self.kind} of one lease")
@@ -116,23 +116,23 @@ class LockTable(Part):
                 return Outcome(error, shared.revision, why)
         return None
 
-    def _seat(self, seat: LockState, who: Owner, value: bytes) -> None:
-        seat.holder = who
-        seat.value = value
-        seat.token = self.shared.next_token()
+    def _lock(self, lock: LockState, who: Owner, value: bytes) -> None:
+        lock.holder = who
+        lock.value = value
+        lock.token = self.shared.next_token()
 
-    def _pass_on(self, name: bytes, seat: LockState) -> None:
+    def _pass_on(self, name: bytes, lock: LockState) -> None:
         self.shared.touch(self.kind, name)
-        for who, value in seat.waiting.items():
-            del seat.waiting[who]
-            self._seat(seat, who, value)
+        for who, value in lock.waiting.items():
+            del lock.waiting[who]
+            self._lock(lock, who, value)
             return
         del self.table[name]
 
     def _forget(self, lease: int, name: bytes) -> None:
         """Take the name from the lease's, unless another owner under the lease is still there."""
-        seat = self.table.get(name)
-        if seat is not None and (seat.holder[0] == lease or any(who[0] == lease for who in seat.waiting)):
+        lock = self.table.get(name)
+        if lock is not None and (lock.holder[0] == lease or any(who[0] == lease for who in lock.waiting)):
             return
         names = self.by_lease.get(lease)
         if names is not None:
@@ -144,18 +144,18 @@ class LockTable(Part):
 
     def lease_ended(self, lease: int, expired: bool) -> None:
         for name in sorted(self.by_lease.pop(lease, ())):
-            seat = self.table[name]
-            for who in [who for who in seat.waiting if who[0] == lease]:
-                del seat.waiting[who]
-            if seat.holder[0] == lease:
-                self._pass_on(name, seat)
+            lock = self.table[name]
+            for who in [who for who in lock.waiting if who[0] == lease]:
+                del lock.waiting[who]
+            if lock.holder[0] == lease:
+                self._pass_on(name, lock)
             else:
                 self.shared.touch(self.kind, name)
 
     def freeze(self) -> Iterator[Any]:
         rows = [
-            (name, seat.holder, seat.token, seat.value, [(*who, value) for who, value in seat.waiting.items()])
-            for name, seat in self.table.items()
+            (name, lock.holder, lock.token, lock.value, [(*who, value) for who, value in lock.waiting.items()])
+            for name, lock in self.table.items()
         ]
         rows.sort()
         return iter(rows)
@@ -163,11 +163,11 @@ class LockTable(Part):
     def load(self, version: int, rows: Iterator[Any]) -> None:
         for row in rows:
             name, holder, token, value, waiting = msgspec.convert(row, tuple[bytes, Owner, int, bytes, list[tuple[int, str, bytes]]])
-            seat = LockState()
-            seat.holder, seat.token, seat.value = holder, token, value
-            seat.waiting = {(lease, owner): offered for lease, owner, offered in waiting}
-            self.table[name] = seat
-            for lease, _ in (holder, *seat.waiting):
+            lock = LockState()
+            lock.holder, lock.token, lock.value = holder, token, value
+            lock.waiting = {(lease, owner): offered for lease, owner, offered in waiting}
+            self.table[name] = lock
+            for lease, _ in (holder, *lock.waiting):
                 self.by_lease.setdefault(lease, set()).add(name)
 
 
@@ -190,17 +190,17 @@ class Elections(LockTable):
         return self.take(command.name, command.lease, command.owner, command.value, command.ttl_ms, True)
 
     def on_proclaim(self, command: c.Proclaim) -> Outcome:
-        seat = self.table.get(command.name)
+        lock = self.table.get(command.name)
         shared = self.shared
-        if seat is None:
+        if lock is None:
             return Outcome("not_found", shared.revision)
-        if seat.holder != (command.lease, command.owner):
-            return Outcome("not_owner", shared.revision, (*seat.holder, seat.token, seat.value))
+        if lock.holder != (command.lease, command.owner):
+            return Outcome("not_owner", shared.revision, (*lock.holder, lock.token, lock.value))
         if len(command.value) > shared.limits.value_bytes:
             return Outcome("too_large", shared.revision, f"value of {len(command.value)} octets; at most {shared.limits.value_bytes}")
-        seat.value = command.value
+        lock.value = command.value
         shared.touch(self.kind, command.name)
-        return Outcome("", shared.revision, seat.token)
+        return Outcome("", shared.revision, lock.token)
 
     def on_resign(self, command: c.Resign) -> Outcome:
         return self.leave(command.name, command.lease, command.owner, 0)

@@ -180,12 +180,12 @@ class Machine:
             session.forget(acked)
         return outcome
 
-    def _execute(self, octets: bytes) -> Outcome:
+    def _execute(self, data: bytes) -> Outcome:
         """A command within a command."""
         try:
-            command = self.registry.decode(octets)
+            command = self.registry.decode(data)
         except UNREADABLE:
-            self._stop_if_unknown(octets)
+            self._stop_if_unknown(data)
             return Outcome("malformed", self.shared.revision)
         if isinstance(command, Once):
             return Outcome("malformed", self.shared.revision)

@@ -74,9 +74,9 @@ def _framed(header: tuple[Any, ...], frozen: list[Iterator[Any]]) -> Iterator[by
         gathered: list[Raw] = []
         size = 0
         for row in rows:
-            octets = _encoder.encode(row)
-            gathered.append(Raw(octets))
-            size += len(octets)
+            data = _encoder.encode(row)
+            gathered.append(Raw(data))
+            size += len(data)
             total += 1
             if total % ROWS_MAX == 0:
                 yield b""

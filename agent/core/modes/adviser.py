@@ -35,10 +35,10 @@ class Advice(msgspec.Struct, frozen=True):
     gain: float
 
 
-def parse(octets: bytes) -> Forest:
+def parse(data: bytes) -> Forest:
     """Raises ModelError."""
     try:
-        forest = msgspec.json.decode(octets, type=Forest)
+        forest = msgspec.json.decode(data, type=Forest)
     except msgspec.DecodeError as error:
         raise ModelError(str(error)) from None
     problem = problem_with(forest)
@@ -53,11 +53,11 @@ def row(rtt_s: float, loss: float, conflicts: float, mode: int, election_ms: int
     return (log(max(rtt_s, RTT_S_MIN)), loss, conflicts, float(mode == FAST), log(election_ms))
 
 
-def choose(forest: Forest, figures: GroupStats, modes: tuple[int, ...]) -> tuple[int, int, float]:
+def choose(forest: Forest, stats: GroupStats, modes: tuple[int, ...]) -> tuple[int, int, float]:
     """The mode, the election timeout in ms, and the logarithm of the time."""
     return min(
         (
-            (mode, timeout_ms, forest.predict(row(figures.rtt_s, figures.loss, figures.conflicts, mode, timeout_ms)))
+            (mode, timeout_ms, forest.predict(row(stats.rtt_s, stats.loss, stats.conflicts, mode, timeout_ms)))
             for mode in modes
             for timeout_ms in TIMEOUTS_MS
         ),
@@ -82,14 +82,14 @@ class Adviser:
         self._since = self._agreed = 0
         self._before = self.advice = None
 
-    def look(self, mode: int, tuning: Tuning, figures: GroupStats, *, may_switch: bool) -> Advice | None:
+    def look(self, mode: int, tuning: Tuning, stats: GroupStats, *, may_switch: bool) -> Advice | None:
         """What is to be brought about now; None: nothing other than what is. may_switch: the mode is not anybody else's to choose."""
         self._since += 1
-        if mode not in (ORDERED, FAST) or not figures.rtt_s:
+        if mode not in (ORDERED, FAST) or not stats.rtt_s:
             return None
-        best = choose(self.forest, figures, (ORDERED, FAST) if may_switch else (mode,))
+        best = choose(self.forest, stats, (ORDERED, FAST) if may_switch else (mode,))
         present_ms = tuning.election_ms or self._election_ms
-        present = self.forest.predict(row(figures.rtt_s, figures.loss, figures.conflicts, mode, present_ms))
+        present = self.forest.predict(row(stats.rtt_s, stats.loss, stats.conflicts, mode, present_ms))
         gain = 1.0 - exp(min(best[2] - present, 0.0))
         self.advice = Advice(best[0], Tuning(tuning.batch_bytes, best[1]).bounded(), round(gain, 4))
         if gain < GAIN:

@@ -67,64 +67,64 @@ class Controller:
         """An operator has chosen (through the log, `EpochState.pinned`): nothing is wished for."""
         self._since = 0
         self._calm = 0
-        self._wish: tuple[int, bool] | None = None
+        self._recommendation: tuple[int, bool] | None = None
         self._agreed = 0
 
     def entered(self, *, pinned: bool) -> None:
         """An epoch has begun."""
         self.pinned = pinned
         self._since = self._calm = self._agreed = 0
-        self._wish = None
+        self._recommendation = None
 
-    def look(self, mode: int, hierarchical: bool, figures: GroupStats) -> ModeRecommendation | None:
+    def look(self, mode: int, hierarchical: bool, stats: GroupStats) -> ModeRecommendation | None:
         self._since += 1
-        self._calm = 0 if figures.wrong else self._calm + 1
+        self._calm = 0 if stats.wrong else self._calm + 1
         if self.pinned:
             return None
-        wish = self._wanted(mode, hierarchical, figures)
-        if (wish.mode, wish.hierarchical) == (mode, hierarchical):
-            self._wish, self._agreed = None, 0
+        recommendation = self._wanted(mode, hierarchical, stats)
+        if (recommendation.mode, recommendation.hierarchical) == (mode, hierarchical):
+            self._recommendation, self._agreed = None, 0
             return None
-        if wish.mode == BYZANTINE:
-            return wish
-        key = (wish.mode, wish.hierarchical)
-        self._agreed = self._agreed + 1 if key == self._wish else 1
-        self._wish = key
+        if recommendation.mode == BYZANTINE:
+            return recommendation
+        key = (recommendation.mode, recommendation.hierarchical)
+        self._agreed = self._agreed + 1 if key == self._recommendation else 1
+        self._recommendation = key
         if self._agreed < self.rules.agree_windows or self._since < self.rules.rest_windows:
             return None
-        return wish
+        return recommendation
 
-    def _wanted(self, mode: int, hierarchical: bool, figures: GroupStats) -> ModeRecommendation:
+    def _wanted(self, mode: int, hierarchical: bool, stats: GroupStats) -> ModeRecommendation:
         rules = self.rules
-        if figures.wrong >= rules.byzantine_wrong and mode != BYZANTINE:
-            if figures.voters >= BYZANTINE_VOTERS:
-                return ModeRecommendation(BYZANTINE, hierarchical, f"{figures.wrong} wrong messages")
+        if stats.wrong >= rules.byzantine_wrong and mode != BYZANTINE:
+            if stats.voters >= BYZANTINE_VOTERS:
+                return ModeRecommendation(BYZANTINE, hierarchical, f"{stats.wrong} wrong messages")
         if mode == BYZANTINE and self._calm < rules.byzantine_calm_windows:
             return ModeRecommendation(BYZANTINE, hierarchical)
-        layered = self._layered(hierarchical, figures)
-        fast = self._fast(mode == FAST, figures)
+        layered = self._layered(hierarchical, stats)
+        fast = self._fast(mode == FAST, stats)
         chosen = FAST if fast else ORDERED
-        why = f"conflicts {figures.conflicts:.1%}, round trip {figures.rtt_s * 1000:.1f} ms, loss {figures.loss:.1%}"
+        why = f"conflicts {stats.conflicts:.1%}, round trip {stats.rtt_s * 1000:.1f} ms, loss {stats.loss:.1%}"
         return ModeRecommendation(chosen, layered, f"{NAMES[chosen]}{' by region' if layered else ''}: {why}")
 
-    def _fast(self, is_fast: bool, figures: GroupStats) -> bool:
+    def _fast(self, is_fast: bool, stats: GroupStats) -> bool:
         rules = self.rules
         if is_fast:
             return (
-                figures.conflicts <= rules.fast_conflicts_leave
-                and figures.rtt_s >= rules.fast_rtt_leave_s
-                and figures.loss <= rules.fast_loss_leave
+                stats.conflicts <= rules.fast_conflicts_leave
+                and stats.rtt_s >= rules.fast_rtt_leave_s
+                and stats.loss <= rules.fast_loss_leave
             )
-        return figures.conflicts <= rules.fast_conflicts and figures.rtt_s >= rules.fast_rtt_s and figures.loss <= rules.fast_loss
+        return stats.conflicts <= rules.fast_conflicts and stats.rtt_s >= rules.fast_rtt_s and stats.loss <= rules.fast_loss
 
-    def _layered(self, is_layered: bool, figures: GroupStats) -> bool:
+    def _layered(self, is_layered: bool, stats: GroupStats) -> bool:
         rules = self.rules
-        local = 1.0 - figures.cross_region
-        if figures.regions < 2:
+        local = 1.0 - stats.cross_region
+        if stats.regions < 2:
             return False
         if is_layered:
             return local >= rules.hierarchical_local_leave
-        return local >= rules.hierarchical_local and figures.rtt_s >= rules.hierarchical_rtt_s
+        return local >= rules.hierarchical_local and stats.rtt_s >= rules.hierarchical_rtt_s
 
 
 WINDOW_S: Final = 10.0

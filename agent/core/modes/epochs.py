@@ -64,8 +64,8 @@ class Epochs:
     def __init__(self, me: int, make: Make, recovered: Recovered, now: float, first: EpochState | None = None) -> None:
         self.me = me
         self._make = make
-        self._paper = paper = EpochStorage(recovered, first)
-        state = paper.state
+        self._epoch_storage = epoch_storage = EpochStorage(recovered, first)
+        state = epoch_storage.state
         self.members = recovered.snapshot.members if recovered.snapshot.index > state.index else state.members
         self.switches = 0
         self._last = Entry(recovered.snapshot.term, recovered.snapshot.index, NOOP, b"")
@@ -78,16 +78,16 @@ class Epochs:
         self._tagged: Tagged | None = None
         """The last one: the same message often goes to several."""
         self._later: list[io.Input] = []
-        self._belief = EndNotices()
+        self._end_notices = EndNotices()
         self._out: list[Effect] = []
         self._waking = True
         self._plain = False
         """Everything may pass, as `plain` says."""
-        self._opening = opened(paper, recovered)
+        self._opening = opened(epoch_storage, recovered)
         self._snapshot_due = self._opening.snapshot_due
         if self._opening.rest:
-            paper.ends.write(self._opening.rest)
-        self.core = make(state, self._opening.recovered, now, paper.blank, RESTARTED)
+            epoch_storage.ends.write(self._opening.rest)
+        self.core = make(state, self._opening.recovered, now, epoch_storage.blank, RESTARTED)
 
     # -- the contract, and what is known
 
@@ -101,15 +101,15 @@ class Epochs:
 
     @property
     def state(self) -> EpochState:
-        return self._paper.state
+        return self._epoch_storage.state
 
     @property
     def blank(self) -> bool:
-        return self._paper.blank
+        return self._epoch_storage.blank
 
     @property
     def mode(self) -> int:
-        return self._paper.state.mode
+        return self._epoch_storage.state.mode
 
     @property
     def roomy(self) -> bool:
@@ -117,19 +117,19 @@ class Epochs:
         return self.mode != BYZANTINE or bool(self.core.roomy)  # type: ignore[attr-defined]
 
     def next_wake(self) -> float:
-        return -inf if self._waking or self._paper.dirty else self.core.next_wake()
+        return -inf if self._waking or self._epoch_storage.dirty else self.core.next_wake()
 
     def step(self, now: float, event: io.Input) -> tuple[Effect, ...]:
         if self._plain and passes(event, self._tickets):
             return self._pass(now, self.core.step(now, event))
         if self._waking:
             self._wake_up(now)
-        if self._paper.dirty:
+        if self._epoch_storage.dirty:
             self._note()
         if isinstance(event, Receive):
             self._receive(now, event)
         elif isinstance(event, io.Stored):
-            inner = self._paper.stored(event.number)
+            inner = self._epoch_storage.stored(event.number)
             if inner:
                 self._feed(now, io.Stored(inner))
         elif isinstance(event, Propose):
@@ -145,7 +145,7 @@ class Epochs:
         return self._end_step()
 
     def _pass(self, now: float, effects: tuple[Effect, ...]) -> tuple[Effect, ...]:
-        count, last = passed(effects, self._tickets, self._paper)
+        count, last = passed(effects, self._tickets, self._epoch_storage)
         if last is not None:
             self._last = last
         if count == len(effects):
@@ -155,7 +155,9 @@ class Epochs:
         return self._end_step()
 
     def _end_step(self) -> tuple[Effect, ...]:
-        self._plain = self._paper.is_plain and self._paper.is_same and not self._paper.ends and self._closing is None
+        self._plain = (
+            self._epoch_storage.is_plain and self._epoch_storage.is_same and not self._epoch_storage.ends and self._closing is None
+        )
         out = tuple(self._out)
         self._out.clear()
         return out
@@ -172,11 +174,11 @@ class Epochs:
         self._feed(now, io.Wake())
 
     def _began(self, *, switched: bool) -> None:
-        state, paper = self.state, self._paper
-        if not paper.blank and self._snapshot_due:
+        state, epoch_storage = self.state, self._epoch_storage
+        if not epoch_storage.blank and self._snapshot_due:
             self._out.append(io.TakeSnapshot(state.index, state.members, state.number))
             self._snapshot_due = False
-        self._out.append(Began(state.number, state.mode, state.index, switched, paper.blank, state.why))
+        self._out.append(Began(state.number, state.mode, state.index, switched, epoch_storage.blank, state.why))
         if state.mode == BYZANTINE:
             self._out.append(first_view(state, self.me, self.core.leader))
 
@@ -191,7 +193,7 @@ class Epochs:
             self._switch(now, entry, epoch)
 
     def _receive(self, now: float, event: Receive) -> None:
-        message, state = event.message, self._paper.state
+        message, state = event.message, self._epoch_storage.state
         if isinstance(message, Tagged):
             if message.epoch == state.number and message.mode == state.mode:
                 if not isinstance(message.message, FastRecord) or self._may_order():
@@ -210,7 +212,7 @@ class Epochs:
             self._feed(now, event)
 
     def _tell(self, now: float, to: int, message: Ended | Ask) -> None:
-        if self._belief.may_tell(now, to):
+        if self._end_notices.may_tell(now, to):
             self._out.append(Send(to, message))
 
     def _propose(self, now: float, event: Propose) -> None:
@@ -219,7 +221,7 @@ class Epochs:
         elif self.is_closed(ends_only=True):
             self._out += [Refused(ticket, "transferring", self.leader) for ticket, _ in event.items]
         else:
-            if self._paper.state.mode == BYZANTINE:  # Raft answers at once
+            if self._epoch_storage.state.mode == BYZANTINE:  # Raft answers at once
                 self._tickets.update([ticket for ticket, _ in event.items])
             self._feed(now, event)
 
@@ -257,13 +259,13 @@ class Epochs:
         """Is there an entry in the log, committed or not, after which the fast path (or anything) may take nothing?"""
         if self._ending is not None or self.mode == BYZANTINE:
             return self._ending is not None
-        return self._paper.ends.has_any(closing_too=not ends_only) or (self._paper.closed and not ends_only)
+        return self._epoch_storage.ends.has_any(closing_too=not ends_only) or (self._epoch_storage.closed and not ends_only)
 
     # -- effects
 
     def _carry(self, now: float, effects: tuple[Effect, ...]) -> None:
         """The core's effects as the host's; what follows an epoch's end is dropped."""
-        out, state = self._out, self._paper.state
+        out, state = self._out, self._epoch_storage.state
         tags = bool(state.number or state.mode)
         for effect in effects:
             if type(effect) is Proposed and effect.ticket:
@@ -276,7 +278,7 @@ class Epochs:
                 self._persist(effect)
             elif isinstance(effect, Deliver):
                 self._deliver(now, effect.entries)
-                if self._paper.state is not state:
+                if self._epoch_storage.state is not state:
                     return
             elif isinstance(effect, Proposed | Refused | io.ReadReady | io.FastDecided | io.FastUndecided):
                 if effect.ticket:
@@ -300,10 +302,10 @@ class Epochs:
             self._closing = None
 
     def _persist(self, effect: Persist) -> None:
-        self._out.append(self._paper.batch(effect))
+        self._out.append(self._epoch_storage.batch(effect))
 
     def _note(self) -> None:
-        self._out.append(self._paper.note())
+        self._out.append(self._epoch_storage.note())
 
     def _deliver(self, now: float, entries: tuple[Entry, ...]) -> None:
         for at, entry in enumerate(entries):
@@ -316,7 +318,7 @@ class Epochs:
                 if epoch is None or wrong_with(epoch, self.state, self.members):
                     continue
                 if epoch.close:
-                    self._paper.close()
+                    self._epoch_storage.close()
                     self._note()
                     self._close_done()
                     continue
@@ -331,7 +333,7 @@ class Epochs:
 
     def _hand_on(self, entries: tuple[Entry, ...]) -> None:
         self._last = entries[-1]
-        self._paper.ends.delivered(self._last.index)
+        self._epoch_storage.ends.delivered(self._last.index)
         self._out.append(Deliver(entries))
 
     def _close_done(self) -> None:
@@ -358,17 +360,17 @@ class Epochs:
         self._tickets.clear()
         self._ending = self._closing = None
         self._later.clear()
-        self._belief.clear()
+        self._end_notices.clear()
         # What the old log has after the end is not of the new epoch: an entry that is written again takes the place of all of it.
         committed = self._last.index
         cut = unwritten(self.core, committed, again=not blank)
         if blank:
-            committed = max(committed, self._paper.committed)
+            committed = max(committed, self._epoch_storage.committed)
             cut = (*cut, Entry(self._last.term, committed + 1, NOOP, b""))
         self.members = state.members
         self.switches += 1
-        self._paper.begin(state, blank, committed)
-        self._out.append(self._paper.note(cut))
+        self._epoch_storage.begin(state, blank, committed)
+        self._out.append(self._epoch_storage.note(cut))
         self.core = self._make(state, following(state, blank), now, blank, LED if led else SWITCHED)
         self._snapshot_due = True
         self._began(switched=True)
@@ -391,22 +393,22 @@ class Epochs:
         if entry is not None and self._ending is not None:
             self._feed(now, io.Wake())  # it lacked the proof alone
             return
-        found = self._belief.in_proof(self.state, self.members, entry, said.proof)
+        found = self._end_notices.in_proof(self.state, self.members, entry, said.proof)
         if found is None:
-            found = self._belief.in_words(self.state, sender, said)
+            found = self._end_notices.in_words(self.state, sender, said)
         if found is not None:
             self._begin(now, found, blank=True, led=False)
 
     def _snapshot_stored(self, meta: SnapshotMeta) -> None:
         """The state is here, unless it is one of the epoch before, which was under way when that ended."""
         self._last = Entry(meta.term, meta.index, NOOP, b"")
-        self._paper.ends.delivered(meta.index)
+        self._epoch_storage.ends.delivered(meta.index)
         if meta.index >= self.state.index:
             self.members = meta.members
-            if self._paper.blank:
-                self._paper.filled()
+            if self._epoch_storage.blank:
+                self._epoch_storage.filled()
             if self.mode == FAST and meta.index > self.state.index:
                 # A closing entry may be among what it took the place of: who cannot know takes nothing the fast way.
-                self._paper.close()
-        if self._paper.dirty:
+                self._epoch_storage.close()
+        if self._epoch_storage.dirty:
             self._note()

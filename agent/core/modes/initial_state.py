@@ -30,13 +30,13 @@ class InitialState(Struct, frozen=True):
     snapshot_due: bool = False
 
 
-def opened(paper: EpochStorage, recovered: Recovered) -> InitialState:
+def opened(epoch_storage: EpochStorage, recovered: Recovered) -> InitialState:
     """After a start of the process. Raises ValueError for a log that does not reach its epoch's beginning."""
-    state, snapshot, hard = paper.state, recovered.snapshot, paper.hard
-    if paper.blank and snapshot.index < state.index:
+    state, snapshot, hard = epoch_storage.state, recovered.snapshot, epoch_storage.hard
+    if epoch_storage.blank and snapshot.index < state.index:
         return InitialState(Recovered(hard, beginning(state, blank=True)))
-    if paper.blank and state.mode != BYZANTINE:
-        paper.filled()
+    if epoch_storage.blank and state.mode != BYZANTINE:
+        epoch_storage.filled()
     first = tuple(entry for entry in recovered.entries if entry.index <= state.index)
     rest = recovered.entries[len(first) :]
     if snapshot.index > state.index or not state.number:

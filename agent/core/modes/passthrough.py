@@ -32,7 +32,7 @@ def passes(event: io.Input, tickets: set[int]) -> bool:
     return False
 
 
-def passed(effects: tuple[Effect, ...], tickets: set[int], paper: EpochStorage) -> tuple[int, Entry | None]:
+def passed(effects: tuple[Effect, ...], tickets: set[int], epoch_storage: EpochStorage) -> tuple[int, Entry | None]:
     """How many of them go to the host as they are, up to the first that an epoch has to see; and the last entry that they deliver.
     What they answer and write is noted. While an entry about members or epochs is in the log and not delivered, nothing passes."""
     last = None
@@ -41,7 +41,7 @@ def passed(effects: tuple[Effect, ...], tickets: set[int], paper: EpochStorage) 
             for entry in effect.entries:
                 if entry.kind >= MEMBERS:
                     return at, last
-            paper.passed(effect)
+            epoch_storage.passed(effect)
         elif type(effect) is Deliver:
             last = effect.entries[-1]
         elif tickets and type(effect) in _ANSWERS:

@@ -167,36 +167,36 @@ def encode(record: Record) -> bytes:
     return b"".join(parts)
 
 
-def version_of(octets: bytes) -> Version:
+def version_of(data: bytes) -> Version:
     """The version alone of a record's octets. RecordError: they are none."""
-    if len(octets) < VERSION_AT or octets[0] != MAGIC or octets[1] != FORMAT:
+    if len(data) < VERSION_AT or data[0] != MAGIC or data[1] != FORMAT:
         raise RecordError("invalid record header")
     try:
-        return v.decode(octets, VERSION_AT)[0]
+        return v.decode(data, VERSION_AT)[0]
     except VersionError as error:
         raise RecordError(str(error)) from None
 
 
-def decode(octets: bytes) -> Record:
+def decode(data: bytes) -> Record:
     """The record that `encode` wrote. RecordError: octets that it cannot have written."""
-    if len(octets) < VERSION_AT or octets[0] != MAGIC or octets[1] != FORMAT:
+    if len(data) < VERSION_AT or data[0] != MAGIC or data[1] != FORMAT:
         raise RecordError("invalid record header")
-    flags = octets[2]
-    if flags & ~_FLAGS or octets[3]:
+    flags = data[2]
+    if flags & ~_FLAGS or data[3]:
         raise RecordError(f"a record with flags {flags} that this agent does not know")
     try:
-        version, at = v.decode(octets, VERSION_AT)
-        created, fresh, stale, cost = _TIMES.unpack_from(octets, at)
+        version, at = v.decode(data, VERSION_AT)
+        created, fresh, stale, cost = _TIMES.unpack_from(data, at)
         at += _TIMES.size
-        kind, at = _short(octets, at)
-        place, at = _short(octets, at)
-        count = octets[at]
+        kind, at = _short(data, at)
+        place, at = _short(data, at)
+        count = data[at]
         at += 1
         tags: list[bytes] = []
         for _ in range(count):
-            tag, at = _short(octets, at)
+            tag, at = _short(data, at)
             tags.append(tag)
-        record = Record(version, octets[at:], created, fresh, stale, flags, tuple(tags), kind.decode(), place.decode(), cost)
+        record = Record(version, data[at:], created, fresh, stale, flags, tuple(tags), kind.decode(), place.decode(), cost)
     except RecordError:
         raise
     except Exception as error:  # struct.error, IndexError, UnicodeDecodeError, VersionError
@@ -212,11 +212,11 @@ def _tags_fit(tags: tuple[bytes, ...]) -> bool:
     return len(tags) <= TAGS_MAX and all(0 < len(tag) <= TAG_BYTES_MAX for tag in tags)
 
 
-def _short(octets: bytes, at: int) -> tuple[bytes, int]:
-    end = at + 1 + octets[at]
-    if end > len(octets):
+def _short(data: bytes, at: int) -> tuple[bytes, int]:
+    end = at + 1 + data[at]
+    if end > len(data):
         raise RecordError("a record that is cut off")
-    return octets[at + 1 : end], end
+    return data[at + 1 : end], end
 
 
 def packed(record: Record, above: int, compress: Callable[[bytes], bytes]) -> Record:

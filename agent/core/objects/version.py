@@ -138,21 +138,21 @@ def encode(version: Version) -> bytes:
     return _HEAD.pack(version.newest, len(block)) + block
 
 
-def decode(octets: bytes, start: int = 0) -> tuple[Version, int]:
+def decode(data: bytes, start: int = 0) -> tuple[Version, int]:
     """The version that `encode` wrote at `start`, and where it ends. VersionError: anything else is there."""
     try:
-        newest, length = _HEAD.unpack_from(octets, start)
+        newest, length = _HEAD.unpack_from(data, start)
         at = start + HEAD_BYTES
         end = at + length
-        if end > len(octets):
-            raise VersionError(f"truncated version: expected {length} bytes, found {len(octets) - at}")
-        origin, at = _name(octets, at)
-        count = octets[at]
+        if end > len(data):
+            raise VersionError(f"truncated version: expected {length} bytes, found {len(data) - at}")
+        origin, at = _name(data, at)
+        count = data[at]
         at += 1
         stamps: list[tuple[str, int]] = []
         for _ in range(count):
-            region, at = _name(octets, at)
-            (stamp,) = _STAMP.unpack_from(octets, at)
+            region, at = _name(data, at)
+            (stamp,) = _STAMP.unpack_from(data, at)
             at += 8
             stamps.append((region, stamp))
     except VersionError:
@@ -198,11 +198,11 @@ def _octets(pair: tuple[str, int]) -> bytes:
         raise VersionError("the name cannot be encoded as UTF-8") from None
 
 
-def _name(octets: bytes, at: int) -> tuple[str, int]:
-    end = at + 1 + octets[at]
-    if end > len(octets):
+def _name(data: bytes, at: int) -> tuple[str, int]:
+    end = at + 1 + data[at]
+    if end > len(data):
         raise VersionError("a name that is cut off")
-    return octets[at + 1 : end].decode(), end
+    return data[at + 1 : end].decode(), end
 
 
 def _check(pairs: tuple[tuple[str, int], ...], origin: str) -> None:

@@ -116,19 +116,19 @@ def record_of(slot: Slot) -> Record:
     )
 
 
-def encode_extra(board: ReplicaState) -> bytes:
-    records = tuple(record_of(slot) for slot in board.slots.in_order() if slot.proposal or slot.cert or slot.decided)
+def encode_extra(replica_state: ReplicaState) -> bytes:
+    records = tuple(record_of(slot) for slot in replica_state.slots.in_order() if slot.proposal or slot.cert or slot.decided)
     return _encoder.encode(
         Extra(
             VERSION,
-            board.view,
-            board.active,
-            board.reserved,
-            mark_of(board.stable),
-            board.proof,
+            replica_state.view,
+            replica_state.active,
+            replica_state.reserved,
+            mark_of(replica_state.stable),
+            replica_state.proof,
             records,
-            tuple(map(mark_of, board.marks)),
-            None if board.incoming is None else mark_of(board.incoming),
+            tuple(map(mark_of, replica_state.marks)),
+            None if replica_state.incoming is None else mark_of(replica_state.incoming),
         )
     )
 
@@ -144,53 +144,53 @@ def decode_extra(data: bytes) -> Extra:
     return extra
 
 
-def restore(board: ReplicaState, extra: Extra, recovered: Recovered) -> None:
+def restore(replica_state: ReplicaState, extra: Extra, recovered: Recovered) -> None:
     """Bring a new board to where the old one was. Raises ValueError where log and state do not belong together."""
-    board.view, board.active, board.reserved = extra.view, extra.active, extra.reserved
-    board.proof = extra.proof
-    board.marks = tuple(map(state_of, extra.marks))
+    replica_state.view, replica_state.active, replica_state.reserved = extra.view, extra.active, extra.reserved
+    replica_state.proof = extra.proof
+    replica_state.marks = tuple(map(state_of, extra.marks))
     snapshot = recovered.snapshot.index
     commit = max(recovered.hard.commit, snapshot)
     by_index = {entry.index: entry for entry in recovered.entries}
-    board.stable = board.executed = state = state_of(extra.stable)
-    board.slots.raise_low(state.seq)
-    board.accepted, board.last_checkpoint = state.seq, state.index
+    replica_state.stable = replica_state.executed = state = state_of(extra.stable)
+    replica_state.slots.raise_low(state.seq)
+    replica_state.accepted, replica_state.last_checkpoint = state.seq, state.index
     for record in extra.records:
-        slot = board.slots.at(record.seq)
+        slot = replica_state.slots.at(record.seq)
         slot.proposal, slot.cert, slot.decided, slot.digest = record.proposal, record.cert, record.decided, record.digest
         slot.batch = record.kept
         if record.placed and record.seq == state.seq + 1:
-            _restore_slot(board, slot, record, state, by_index)
-            if slot.decided and board.executed is state and (state.index < snapshot or slot.after.index <= commit):  # type: ignore[union-attr]
-                board.executed = slot.after  # type: ignore[assignment]
-                board.note_end(state.chain, slot.entries)
-                if slot.seq % board.config.checkpoint_interval == 0:
-                    board.last_checkpoint = board.executed.index
+            _restore_slot(replica_state, slot, record, state, by_index)
+            if slot.decided and replica_state.executed is state and (state.index < snapshot or slot.after.index <= commit):  # type: ignore[union-attr]
+                replica_state.executed = slot.after  # type: ignore[assignment]
+                replica_state.note_end(state.chain, slot.entries)
+                if slot.seq % replica_state.config.checkpoint_interval == 0:
+                    replica_state.last_checkpoint = replica_state.executed.index
             state = slot.after  # type: ignore[assignment]
-            board.accepted = record.seq
+            replica_state.accepted = record.seq
         slot.cert_batch = record.kept_cert
         if slot.cert is not None and slot.cert_batch is None and slot.cert.digest == slot.digest:
             slot.cert_batch = slot.batch
-    if snapshot > board.executed.index:
-        _take_snapshot(board, extra, snapshot)
-    board.accepted = max(board.accepted, board.executed.seq)
-    board.next_seq = board.accepted + 1
-    _restore_history(board, recovered)
+    if snapshot > replica_state.executed.index:
+        _take_snapshot(replica_state, extra, snapshot)
+    replica_state.accepted = max(replica_state.accepted, replica_state.executed.seq)
+    replica_state.next_seq = replica_state.accepted + 1
+    _restore_history(replica_state, recovered)
 
 
-def _restore_history(board: ReplicaState, recovered: Recovered) -> None:
+def _restore_history(replica_state: ReplicaState, recovered: Recovered) -> None:
     snapshot = recovered.snapshot.index
-    entries = tuple(entry for entry in recovered.entries if snapshot < entry.index <= board.executed.index)
-    if not board.blank and snapshot + len(entries) < board.executed.index:
-        raise ValueError(f"the log ends at index {snapshot + len(entries)}, and {board.executed.index} was committed")
-    board.history.restart(snapshot + 1)
-    board.history.extend(entries)
+    entries = tuple(entry for entry in recovered.entries if snapshot < entry.index <= replica_state.executed.index)
+    if not replica_state.blank and snapshot + len(entries) < replica_state.executed.index:
+        raise ValueError(f"the log ends at index {snapshot + len(entries)}, and {replica_state.executed.index} was committed")
+    replica_state.history.restart(snapshot + 1)
+    replica_state.history.extend(entries)
 
 
-def _restore_slot(board: ReplicaState, slot: Slot, record: Record, state: State, by_index: dict[int, Entry]) -> None:
+def _restore_slot(replica_state: ReplicaState, slot: Slot, record: Record, state: State, by_index: dict[int, Entry]) -> None:
     """Give it its place again: a batch that was executed in part gives other entries than its requests, and stands whole in the record."""
     if record.kept is not None:
-        slot.entries, slot.after, slot.placed = render(state, record.seq, record.kept, board.ends)
+        slot.entries, slot.after, slot.placed = render(state, record.seq, record.kept, replica_state.ends)
         return
     table, index, complete = state.table, state.index, True
     requests, placed = [], []
@@ -207,15 +207,15 @@ def _restore_slot(board: ReplicaState, slot: Slot, record: Record, state: State,
     slot.after = State(record.seq, record.index, record.term, record.chain, table, record.ended)
 
 
-def _take_snapshot(board: ReplicaState, extra: Extra, snapshot: int) -> None:
+def _take_snapshot(replica_state: ReplicaState, extra: Extra, snapshot: int) -> None:
     """The newest snapshot is beyond what the records reach: it was fetched, or taken just before the crash."""
-    known = [*board.marks, *([state_of(extra.incoming)] if extra.incoming is not None else [])]
+    known = [*replica_state.marks, *([state_of(extra.incoming)] if extra.incoming is not None else [])]
     state = next((one for one in known if one.index == snapshot), None)
     if state is None:
         # Nobody told what it is: promises hold, and the state is fetched anew.
-        board.blank = True
+        replica_state.blank = True
         return
-    board.executed = state
-    board.marks = (*[mark for mark in board.marks if mark.index != snapshot], state)[-2:]
-    board.last_checkpoint = state.index
-    board.unplace_below(state.seq)
+    replica_state.executed = state
+    replica_state.marks = (*[mark for mark in replica_state.marks if mark.index != snapshot], state)[-2:]
+    replica_state.last_checkpoint = state.index
+    replica_state.unplace_below(state.seq)

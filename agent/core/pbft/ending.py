@@ -24,14 +24,14 @@ def encode_end(proof: EndProof) -> bytes:
     return msgspec.msgpack.encode(proof)
 
 
-def checked_end(desk: PbftContext, data: bytes) -> EndProof | None:
+def checked_end(context: PbftContext, data: bytes) -> EndProof | None:
     """None for what proves nothing."""
     try:
         proof = _decoder.decode(data)
         check_proof(proof.checkpoints)
     except (msgspec.MsgspecError, WireError):
         return None
-    if not proof.checkpoints or wrong_with_proof(desk, proof.checkpoints):
+    if not proof.checkpoints or wrong_with_proof(context, proof.checkpoints):
         return None
     said, entry = proof.checkpoints[0], proof.entry
     if entry.kind != EPOCH or entry.index != said.index or link(proof.before, entry) != said.chain:

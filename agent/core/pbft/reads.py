@@ -41,17 +41,17 @@ def decide(answers: list[int], quorum: int, faults: int) -> int | None:
 class Reads:
     """Tickets of one step share a question. `order(nonce)` puts a mark into the log, whose execution calls `ordered`."""
 
-    def __init__(self, board: ReplicaState, first_nonce: int) -> None:
-        self._board = board
-        self._desk = board.desk
+    def __init__(self, replica_state: ReplicaState, first_nonce: int) -> None:
+        self._replica_state = replica_state
+        self._context = replica_state.context
         self._nonce = first_nonce
         self._asked: dict[int, Asked] = {}
         self._gathering: list[int] = []
         self._tickets = 0
 
     def ask(self, ticket: int) -> None:
-        if self._tickets >= self._board.config.reads_max:
-            self._desk.out.append(Refused(ticket, "busy"))
+        if self._tickets >= self._replica_state.config.reads_max:
+            self._context.out.append(Refused(ticket, "busy"))
             return
         self._tickets += 1
         self._gathering.append(ticket)
@@ -60,52 +60,52 @@ class Reads:
         """At the end of a step: one question for all that was asked in it."""
         if self._gathering:
             self._nonce += 1
-            self._asked[self._nonce] = Asked(self._gathering, self._desk.now + self._board.config.read_s, {})
+            self._asked[self._nonce] = Asked(self._gathering, self._context.now + self._replica_state.config.read_s, {})
             self._gathering = []
-            self._desk.send_all(ReadAsk(self._nonce))
-            own = self._board.prepared_index() if self._desk.voting else None
+            self._context.send_all(ReadAsk(self._nonce))
+            own = self._replica_state.prepared_index() if self._context.voting else None
             if own is not None:
-                self._note(self._nonce, self._desk.me, own)
+                self._note(self._nonce, self._context.me, own)
 
     def on_ask(self, sender: int, message: ReadAsk) -> None:
-        index = self._board.prepared_index()
-        if index is not None and self._desk.voting:
-            self._desk.send(sender, self._desk.signed(ReadAnswer(message.nonce, index, self._desk.me)))
+        index = self._replica_state.prepared_index()
+        if index is not None and self._context.voting:
+            self._context.send(sender, self._context.signed(ReadAnswer(message.nonce, index, self._context.me)))
 
     def on_answer(self, sender: int, message: ReadAnswer) -> None:
         asked = self._asked.get(message.nonce)
-        if asked is None or message.sender not in self._desk.voters or message.sender in asked.answers:
+        if asked is None or message.sender not in self._context.voters or message.sender in asked.answers:
             return
-        if self._desk.proves(message.sender, message):
+        if self._context.proves(message.sender, message):
             self._note(message.nonce, message.sender, message.index)
         else:
-            self._desk.blame(sender, "signature", message)
+            self._context.blame(sender, "signature", message)
 
     def _note(self, nonce: int, sender: int, index: int) -> None:
         asked = self._asked[nonce]
         asked.answers[sender] = index
         if asked.index < 0:
-            found = decide(list(asked.answers.values()), self._desk.quorum, self._desk.f)
+            found = decide(list(asked.answers.values()), self._context.quorum, self._context.f)
             if found is not None:
                 asked.index = found
                 self.settle()
 
     def settle(self) -> None:
         """Answer those whose index is executed."""
-        executed = self._board.executed.index
+        executed = self._replica_state.executed.index
         for nonce in [nonce for nonce, asked in self._asked.items() if 0 <= asked.index <= executed]:
             self._answer(nonce, self._asked[nonce].index)
 
     def _answer(self, nonce: int, index: int) -> None:
         asked = self._asked.pop(nonce)
         self._tickets -= len(asked.tickets)
-        self._desk.out += [ReadReady(ticket, index) for ticket in asked.tickets]
+        self._context.out += [ReadReady(ticket, index) for ticket in asked.tickets]
 
     def overdue(self) -> list[int]:
         """Questions to order instead, each given once."""
         late = []
         for nonce, asked in self._asked.items():
-            if not asked.ordered and asked.until <= self._desk.now:
+            if not asked.ordered and asked.until <= self._context.now:
                 asked.ordered = True
                 asked.until = inf
                 late.append(nonce)
@@ -115,7 +115,7 @@ class Reads:
         asked = self._asked.pop(nonce, None)
         if asked is not None:
             self._tickets -= len(asked.tickets)
-            self._desk.out += [Refused(ticket, reason) for ticket in asked.tickets]
+            self._context.out += [Refused(ticket, reason) for ticket in asked.tickets]
 
     def ordered(self, nonce: int, index: int) -> None:
         """The mark of this question stands at this index."""

@@ -18,9 +18,9 @@ class ReplicaState:
     """`accepted`: every number up to it has its proposal accepted in this view, or is executed. `offers`: what the new view proposes by
     itself (O), by number. `next_seq`: what a primary proposes next."""
 
-    def __init__(self, desk: PbftContext, stable: State, ends: Ends = never) -> None:
-        config = desk.config
-        self.desk = desk
+    def __init__(self, context: PbftContext, stable: State, ends: Ends = never) -> None:
+        config = context.config
+        self.context = context
         self.ends = ends
         self.end: tuple[bytes, Entry] | None = None
         """The hash chain before the epoch's last entry, and that entry, once it is executed."""
@@ -54,7 +54,7 @@ class ReplicaState:
 
     @property
     def is_primary(self) -> bool:
-        return self.active and self.desk.voting and self.desk.primary(self.view) == self.desk.me
+        return self.active and self.context.voting and self.context.primary(self.view) == self.context.me
 
     def write(self, entries: tuple[Entry, ...]) -> None:
         """To the log at the end of this step, in the place of whatever stands there and after."""
@@ -63,7 +63,7 @@ class ReplicaState:
             while writes and writes[-1].index >= entries[0].index:
                 writes.pop()
             writes.extend(entries)
-            self.desk.dirty = True
+            self.context.dirty = True
 
     def state_at(self, seq: int) -> State | None:
         """The state after this batch, if it is executed and remembered."""
@@ -125,16 +125,16 @@ class ReplicaState:
     def want(self, seq: int, digest: bytes) -> None:
         known = self.wants.get(seq)
         if known is None or known[0] != digest:
-            self.wants[seq] = (digest, self.desk.now + self.config.fetch_s)
-            self.desk.send_all(FetchBatch(seq, digest))
+            self.wants[seq] = (digest, self.context.now + self.config.fetch_s)
+            self.context.send_all(FetchBatch(seq, digest))
 
     def ask_again(self) -> None:
         for seq, (digest, when) in list(self.wants.items()):
             if not self.slots.has(seq) or self.slots.at(seq).content(digest) is not None:
                 del self.wants[seq]
-            elif when <= self.desk.now:
-                self.wants[seq] = (digest, self.desk.now + self.config.fetch_s)
-                self.desk.send_all(FetchBatch(seq, digest))
+            elif when <= self.context.now:
+                self.wants[seq] = (digest, self.context.now + self.config.fetch_s)
+                self.context.send_all(FetchBatch(seq, digest))
 
     def wants_due(self) -> float:
         return min((when for _, when in self.wants.values()), default=inf)

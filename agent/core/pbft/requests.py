@@ -25,9 +25,9 @@ COMMAND_BYTES = 32
 
 
 class Requests:
-    def __init__(self, board: ReplicaState, normal: Normal, views: Views) -> None:
-        self._board = board
-        self._desk = board.desk
+    def __init__(self, replica_state: ReplicaState, normal: Normal, views: Views) -> None:
+        self._replica_state = replica_state
+        self._context = replica_state.context
         self._normal = normal
         self._views = views
         self._number = 0
@@ -40,9 +40,9 @@ class Requests:
     # -- one's own
 
     def begin(self) -> None:
-        self._number = self._board.reserved
-        self._board.reserved += RESERVED
-        self._desk.dirty = True
+        self._number = self._replica_state.reserved
+        self._replica_state.reserved += RESERVED
+        self._context.dirty = True
 
     def stored(self) -> None:
         if not self.ready:
@@ -51,14 +51,14 @@ class Requests:
 
     def propose(self, items: tuple[tuple[int, bytes], ...], kind: int) -> None:
         """As few requests as the bounds allow."""
-        config = self._board.config
+        config = self._replica_state.config
         tickets: list[int] = []
         commands: list[bytes] = []
         size = 0
         for ticket, command in items:
             cost = len(command) + COMMAND_BYTES
             if cost > config.max_batch_bytes:
-                self._desk.out.append(Refused(ticket, "too_large", self._board.desk.primary(self._board.view)))
+                self._context.out.append(Refused(ticket, "too_large", self._replica_state.context.primary(self._replica_state.view)))
                 continue
             if commands and (size + cost > config.max_batch_bytes or len(commands) >= config.max_request_items):
                 self._request(tuple(tickets), tuple(commands), kind)
@@ -70,18 +70,18 @@ class Requests:
             self._request(tuple(tickets), tuple(commands), kind)
 
     def _request(self, tickets: tuple[int, ...], commands: tuple[bytes, ...], kind: int) -> int:
-        board, desk = self._board, self._desk
-        if not board.pending.room(desk.me) or self._number + 1 >= board.reserved:
-            desk.out += [Refused(ticket, "busy", desk.primary(board.view)) for ticket in tickets]
+        replica_state, context = self._replica_state, self._context
+        if not replica_state.pending.room(context.me) or self._number + 1 >= replica_state.reserved:
+            context.out += [Refused(ticket, "busy", context.primary(replica_state.view)) for ticket in tickets]
             return 0
         self._number += 1
-        if self._number + RESERVED // 2 > board.reserved:
-            board.reserved += RESERVED
-            desk.dirty = True
-        request = desk.signed(Request(desk.me, self._number, kind, commands))
-        board.pending.add(request, desk.now, tickets)
-        if self.ready and board.active:
-            desk.send(desk.primary(board.view), request)
+        if self._number + RESERVED // 2 > replica_state.reserved:
+            replica_state.reserved += RESERVED
+            context.dirty = True
+        request = context.signed(Request(context.me, self._number, kind, commands))
+        replica_state.pending.add(request, context.now, tickets)
+        if self.ready and replica_state.active:
+            context.send(context.primary(replica_state.view), request)
         return self._number
 
     def mark(self, nonce: int, ordered: Callable[[int, int], None], refuse: Callable[[int, str], None]) -> None:
@@ -94,101 +94,113 @@ class Requests:
 
     def entered(self) -> None:
         """A view begins: its primary gets what waits here."""
-        board, desk = self._board, self._desk
-        if board.active and self.ready:
-            for waiting in board.pending.mine(desk.me):
-                desk.send(desk.primary(board.view), waiting.request)
+        replica_state, context = self._replica_state, self._context
+        if replica_state.active and self.ready:
+            for waiting in replica_state.pending.mine(context.me):
+                context.send(context.primary(replica_state.view), waiting.request)
 
     # -- others'
 
     def on_request(self, sender: int, request: Request) -> None:
-        board, desk = self._board, self._desk
-        if request.origin not in desk.everyone:
-            desk.blame(sender, "malformed")
+        replica_state, context = self._replica_state, self._context
+        if request.origin not in context.everyone:
+            context.blame(sender, "malformed")
             return
-        if is_done(board.executed.table, request.origin, request.number):
+        if is_done(replica_state.executed.table, request.origin, request.number):
             return
-        if board.pending.get(request.origin, request.number) is not None or not board.pending.room(request.origin):
+        if replica_state.pending.get(request.origin, request.number) is not None or not replica_state.pending.room(request.origin):
             return
         if not self._normal.is_authentic(request):
-            desk.blame(sender, "signature", request)
+            context.blame(sender, "signature", request)
             return
-        board.pending.add(request, desk.now)
-        if board.active and not board.is_primary and sender == request.origin:
+        replica_state.pending.add(request, context.now)
+        if replica_state.active and not replica_state.is_primary and sender == request.origin:
             # Shown to all because the primary did not take it up: perhaps it never got it (4.1).
-            desk.send(desk.primary(board.view), request)
+            context.send(context.primary(replica_state.view), request)
 
     # -- answers
 
     def executed(self, placed: Placed) -> None:
         for origin, number, index in placed:
-            if origin == self._desk.me and number in self._reads:
+            if origin == self._context.me and number in self._reads:
                 nonce, ordered = self._reads.pop(number)
                 ordered(nonce, index)
 
     def caught_up(self, state: State, entries: tuple[Entry, ...]) -> None:
         """What was executed elsewhere: one's own commands are found by their octets, or, behind a snapshot, not at all."""
-        board, desk = self._board, self._desk
+        replica_state, context = self._replica_state, self._context
         where = {entry.data: entry for entry in entries}
-        for waiting in board.pending.all():
+        for waiting in replica_state.pending.all():
             request = waiting.request
             if not is_done(state.table, request.origin, request.number):
                 continue
-            board.pending.done(request.origin, request.number)
-            if request.origin == desk.me and request.number in self._reads:
+            replica_state.pending.done(request.origin, request.number)
+            if request.origin == context.me and request.number in self._reads:
                 nonce, ordered = self._reads.pop(request.number)
                 ordered(nonce, state.index)
             for ticket, item in zip(waiting.tickets, request.items, strict=False):
                 entry = where.get(item)
-                desk.out.append(Refused(ticket, "lost") if entry is None else Proposed(ticket, entry.index, entry.term))
+                context.out.append(Refused(ticket, "lost") if entry is None else Proposed(ticket, entry.index, entry.term))
 
     # -- time
 
     def tick(self) -> None:
-        board, desk = self._board, self._desk
+        replica_state, context = self._replica_state, self._context
         # To everybody also where this member waits for a view that nobody else wants: theirs goes on, and serves it.
-        for waiting in board.pending.mine(desk.me) if self.ready else ():
-            if waiting.show_at(board.config.relay_s) <= desk.now:
-                waiting.shown = desk.now
-                desk.send_all(waiting.request)
-        if desk.voting and board.active and board.pending.oldest() + self._views.timeout_s() <= desk.now:
-            desk.blame(desk.primary(board.view), "silence")
+        for waiting in replica_state.pending.mine(context.me) if self.ready else ():
+            if waiting.show_at(replica_state.config.relay_s) <= context.now:
+                waiting.shown = context.now
+                context.send_all(waiting.request)
+        if context.voting and replica_state.active and replica_state.pending.oldest() + self._views.timeout_s() <= context.now:
+            context.blame(context.primary(replica_state.view), "silence")
             self._views.give_up("a request waited too long")
 
     def next_wake(self) -> float:
-        board = self._board
-        show = min((one.show_at(board.config.relay_s) for one in board.pending.mine(self._desk.me)), default=inf) if self.ready else inf
-        return min(show, board.pending.oldest() + self._views.timeout_s()) if self._desk.voting and board.active else show
+        replica_state = self._replica_state
+        show = (
+            min((one.show_at(replica_state.config.relay_s) for one in replica_state.pending.mine(self._context.me)), default=inf)
+            if self.ready
+            else inf
+        )
+        return (
+            min(show, replica_state.pending.oldest() + self._views.timeout_s()) if self._context.voting and replica_state.active else show
+        )
 
     # -- what was lost on the way
 
     def catch_up(self, sender: int, status: Status, views: Views, giver: StateSender) -> None:
         """What the sender lacks, at most twice in `status_s`."""
-        board, desk = self._board, self._desk
-        if desk.now - self._answered.get(sender, -inf) < board.config.status_s / 2:
+        replica_state, context = self._replica_state, self._context
+        if context.now - self._answered.get(sender, -inf) < replica_state.config.status_s / 2:
             return
-        self._answered[sender] = desk.now
-        if status.view < board.view or (status.view == board.view and not status.active):
-            if board.active and views.new_view is not None:
-                desk.send(sender, views.new_view)
-            elif not board.active and views.own is not None:
-                desk.send(sender, views.own)
-        if status.stable < board.best_proof():
-            desk.send(sender, StableProof(board.proof))
+        self._answered[sender] = context.now
+        if status.view < replica_state.view or (status.view == replica_state.view and not status.active):
+            if replica_state.active and views.new_view is not None:
+                context.send(sender, views.new_view)
+            elif not replica_state.active and views.own is not None:
+                context.send(sender, views.own)
+        if status.stable < replica_state.best_proof():
+            context.send(sender, StableProof(replica_state.proof))
         giver.resend(sender)
-        same = board.active and status.active and status.view == board.view
+        same = replica_state.active and status.active and status.view == replica_state.view
         for seq in range(status.executed + 1, status.executed + 1 + RESENT):
-            slot = board.slots.find(seq)
+            slot = replica_state.slots.find(seq)
             if slot is None:
                 continue
-            if same and board.is_primary and slot.proposal is not None and slot.batch is not None and slot.batch.view == board.view:
-                desk.send(sender, PrePrepare(slot.proposal, slot.batch))
-            if same and (prepare := slot.prepares.get(desk.me)) is not None:
-                desk.send(sender, prepare)
+            if (
+                same
+                and replica_state.is_primary
+                and slot.proposal is not None
+                and slot.batch is not None
+                and slot.batch.view == replica_state.view
+            ):
+                context.send(sender, PrePrepare(slot.proposal, slot.batch))
+            if same and (prepare := slot.prepares.get(context.me)) is not None:
+                context.send(sender, prepare)
             if slot.decision is not None:
-                desk.send(sender, slot.decision)
-            elif (commit := slot.commits.get(desk.me)) is not None:
-                desk.send(sender, commit)
-        for checkpoint in board.checkpoints.of(desk.me):
+                context.send(sender, slot.decision)
+            elif (commit := slot.commits.get(context.me)) is not None:
+                context.send(sender, commit)
+        for checkpoint in replica_state.checkpoints.of(context.me):
             if checkpoint.seq > status.stable:
-                desk.send(sender, checkpoint)
+                context.send(sender, checkpoint)

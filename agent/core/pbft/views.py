@@ -16,14 +16,14 @@ class Views:
 
     def __init__(
         self,
-        board: ReplicaState,
+        replica_state: ReplicaState,
         members: Members,
         on_proof: Callable[[tuple[Checkpoint, ...]], None],
         on_stable: Callable[[State, tuple[Checkpoint, ...]], None],
         on_entered: Callable[[], None],
     ) -> None:
-        self._board = board
-        self._desk = board.desk
+        self._replica_state = replica_state
+        self._context = replica_state.context
         self._members = members
         self._on_proof = on_proof
         self._on_stable = on_stable
@@ -38,7 +38,7 @@ class Views:
         """By when the new view must have come; set once a quorum has asked for it."""
 
     def timeout_s(self) -> float:
-        config = self._board.config
+        config = self._replica_state.config
         return min(config.timeout_max_s, config.request_timeout_s * 2.0 ** min(max(0, self.tries - 1), 30))
 
     def progressed(self) -> None:
@@ -47,132 +47,135 @@ class Views:
     # -- leaving
 
     def give_up(self, why: str) -> None:
-        self.start(self._board.view + 1, why)
+        self.start(self._replica_state.view + 1, why)
 
     def start(self, view: int, why: str) -> None:
         """Stop taking part in the view; say what is prepared here."""
-        board, desk = self._board, self._desk
-        if not desk.voting or view <= board.view:
+        replica_state, context = self._replica_state, self._context
+        if not context.voting or view <= replica_state.view:
             return
         self.tries += 1
-        board.view, board.active = view, False
-        board.offers.clear()
+        replica_state.view, replica_state.active = view, False
+        replica_state.offers.clear()
         self.own = None
         self.deadline = inf
         self.ask()
-        desk.out.append(Changed("follower", view, 0, self._members, why))
+        context.out.append(Changed("follower", view, 0, self._members, why))
 
     def ask(self) -> None:
         """VIEW-CHANGE with n, C and P. C may prove a checkpoint that is still being fetched: it is stable all the same."""
-        board, desk = self._board, self._desk
-        stable = board.best_proof()
-        certificates = tuple(slot.cert for slot in board.slots.in_order() if slot.cert is not None and slot.seq > stable)
-        desk.hold(desk.signed(ViewChange(board.view, stable, board.proof, certificates, desk.me)))
+        replica_state, context = self._replica_state, self._context
+        stable = replica_state.best_proof()
+        certificates = tuple(slot.cert for slot in replica_state.slots.in_order() if slot.cert is not None and slot.seq > stable)
+        context.hold(context.signed(ViewChange(replica_state.view, stable, replica_state.proof, certificates, context.me)))
 
     def expire(self) -> None:
         """Time has come: the next view, if this one does not begin (4.5.2)."""
-        if self._desk.now >= self.deadline:
-            self._desk.blame(self._desk.primary(self._board.view), "silence")
-            self.start(self._board.view + 1, "no new view in time")
+        if self._context.now >= self.deadline:
+            self._context.blame(self._context.primary(self._replica_state.view), "silence")
+            self.start(self._replica_state.view + 1, "no new view in time")
 
     # -- asking
 
     def on_view_change(self, sender: int, message: ViewChange) -> None:
-        board, desk = self._board, self._desk
-        if message.view < board.view or (message.view == board.view and board.active):
+        replica_state, context = self._replica_state, self._context
+        if message.view < replica_state.view or (message.view == replica_state.view and replica_state.active):
             return
-        if sender == desk.me:
-            self.own = self.changes[desk.me] = message
+        if sender == context.me:
+            self.own = self.changes[context.me] = message
         else:
             known = self.changes.get(message.sender)
             if known is not None and known.view >= message.view:
                 return
-            wrong = wrong_with_view_change(desk, message)
+            wrong = wrong_with_view_change(context, message)
             if wrong:
-                is_own = message.sender in desk.voters and desk.proves(message.sender, message)
-                desk.blame(message.sender if is_own else sender, "view_change" if is_own else "signature", message)
+                is_own = message.sender in context.voters and context.proves(message.sender, message)
+                context.blame(message.sender if is_own else sender, "view_change" if is_own else "signature", message)
                 return
             self.changes[message.sender] = message
-            if message.stable > board.executed.seq:
+            if message.stable > replica_state.executed.seq:
                 self._on_proof(message.proof)
         self.follow()
 
     def follow(self) -> None:
         """f + 1 who want on take one along (4.5.2); so does a primary that gives up its own view."""
-        board, desk = self._board, self._desk
+        replica_state, context = self._replica_state, self._context
         above = sorted(
-            (change.view for sender, change in self.changes.items() if sender != desk.me and change.view > board.view), reverse=True
+            (change.view for sender, change in self.changes.items() if sender != context.me and change.view > replica_state.view),
+            reverse=True,
         )
-        if len(above) > desk.f:
-            self.start(above[desk.f], "f + 1 members want another view")
+        if len(above) > context.f:
+            self.start(above[context.f], "f + 1 members want another view")
             return
-        given = self.changes.get(desk.primary(board.view))
-        if board.active and given is not None and given.view > board.view:
-            self.start(board.view + 1, "the primary gives way")
+        given = self.changes.get(context.primary(replica_state.view))
+        if replica_state.active and given is not None and given.view > replica_state.view:
+            self.start(replica_state.view + 1, "the primary gives way")
             return
-        if board.active:
+        if replica_state.active:
             return
-        asked = [sender for sender in sorted(self.changes) if self.changes[sender].view >= board.view]
-        if len(asked) >= desk.quorum and self.deadline == inf:
-            self.deadline = desk.now + self.timeout_s()
-        exact = tuple(self.changes[sender] for sender in asked if self.changes[sender].view == board.view)
-        if desk.voting and desk.primary(board.view) == desk.me and len(exact) >= desk.quorum and self.own is not None:
-            self._begin(exact[: desk.quorum])
+        asked = [sender for sender in sorted(self.changes) if self.changes[sender].view >= replica_state.view]
+        if len(asked) >= context.quorum and self.deadline == inf:
+            self.deadline = context.now + self.timeout_s()
+        exact = tuple(self.changes[sender] for sender in asked if self.changes[sender].view == replica_state.view)
+        if context.voting and context.primary(replica_state.view) == context.me and len(exact) >= context.quorum and self.own is not None:
+            self._begin(exact[: context.quorum])
 
     def _begin(self, changes: tuple[ViewChange, ...]) -> None:
         """The new primary's part."""
-        board, desk = self._board, self._desk
+        replica_state, context = self._replica_state, self._context
         made = plan(changes)
-        proposals = tuple(desk.signed(Proposal(board.view, seq, digest)) for seq, digest in enumerate(made.digests, made.stable + 1))
-        new = desk.signed(NewView(board.view, changes, proposals))
-        desk.send_all(new)
+        proposals = tuple(
+            context.signed(Proposal(replica_state.view, seq, digest)) for seq, digest in enumerate(made.digests, made.stable + 1)
+        )
+        new = context.signed(NewView(replica_state.view, changes, proposals))
+        context.send_all(new)
         self._enter(new, made)
 
     # -- entering
 
     def on_new_view(self, sender: int, message: NewView) -> None:
-        board, desk = self._board, self._desk
-        if message.view < board.view or (message.view == board.view and board.active):
+        replica_state, context = self._replica_state, self._context
+        if message.view < replica_state.view or (message.view == replica_state.view and replica_state.active):
             return
         wrong = self.wrong_with(message)
         if not wrong:
             self._enter(message, plan(message.changes))
             return
-        primary = desk.primary(message.view)
-        if desk.proves(primary, message):
-            desk.blame(primary, "new_view", message)
-            if message.view == board.view:
-                self.start(board.view + 1, f"the new view is wrong: {wrong}")
+        primary = context.primary(message.view)
+        if context.proves(primary, message):
+            context.blame(primary, "new_view", message)
+            if message.view == replica_state.view:
+                self.start(replica_state.view + 1, f"the new view is wrong: {wrong}")
         else:
-            desk.blame(sender, "signature", message)
+            context.blame(sender, "signature", message)
 
     def wrong_with(self, message: NewView) -> str:
-        return wrong_with_new_view(self._desk, message, self.changes)
+        return wrong_with_new_view(self._context, message, self.changes)
 
     def _enter(self, new: NewView, made: Plan) -> None:
-        board, desk = self._board, self._desk
-        board.view, board.active = new.view, True
+        replica_state, context = self._replica_state, self._context
+        replica_state.view, replica_state.active = new.view, True
         self.new_view, self.own, self.deadline = new, None, inf
         for sender in [sender for sender, change in self.changes.items() if change.view <= new.view]:
             del self.changes[sender]
-        for slot in board.slots.in_order():
+        for slot in replica_state.slots.in_order():
             slot.new_view()
-            if slot.seq > board.executed.seq:
+            if slot.seq > replica_state.executed.seq:
                 slot.unplace()
-        board.wants.clear()
-        board.offers = {proposal.seq: proposal for proposal in new.proposals}
-        board.next_seq = made.stable + len(made.digests) + 1
-        if made.stable > board.stable.seq:
-            state = board.state_at(made.stable)
+        replica_state.wants.clear()
+        replica_state.offers = {proposal.seq: proposal for proposal in new.proposals}
+        replica_state.next_seq = made.stable + len(made.digests) + 1
+        if made.stable > replica_state.stable.seq:
+            state = replica_state.state_at(made.stable)
             if state is not None:
                 self._on_stable(state, made.proof)
             else:
                 self._on_proof(made.proof)
-        board.accepted = max(made.stable, board.stable.seq)
-        board.next_seq = max(board.next_seq, board.accepted + 1)
-        board.pending.new_view(desk.now)
-        desk.dirty = True
-        primary = desk.primary(new.view)
-        role = "leader" if primary == desk.me else "follower" if desk.voting else "learner"
-        desk.out.append(Changed(role, new.view, primary, self._members, "a new view"))
+        replica_state.accepted = max(made.stable, replica_state.stable.seq)
+        replica_state.next_seq = max(replica_state.next_seq, replica_state.accepted + 1)
+        replica_state.pending.new_view(context.now)
+        context.dirty = True
+        primary = context.primary(new.view)
+        role = "leader" if primary == context.me else "follower" if context.voting else "learner"
+        context.out.append(Changed(role, new.view, primary, self._members, "a new view"))
         self._on_entered()

@@ -121,9 +121,9 @@ class Copy:
         self.asked = asked
 
 
-def decode(octets: bytes, shift_s: float = 0.0) -> Copy | tuple[bytes, ...]:
+def decode(data: bytes, shift_s: float = 0.0) -> Copy | tuple[bytes, ...]:
     """The response, or the names that it varies on. shift_s: what to add to its times to have them by our clock. Raises Unreadable."""
-    kind, rest = octets[:1], memoryview(octets)[1:]
+    kind, rest = data[:1], memoryview(data)[1:]
     try:
         if kind == _SIGNPOST:
             signpost = _signposts.decode(rest)

@@ -90,8 +90,8 @@ def _hash(key: bytes) -> int:
 @lru_cache(maxsize=2_048)
 def _points_of(name: str) -> tuple[int, ...]:
     """A member's points; eight hashes for the price of one."""
-    octets = name.encode()
+    data = name.encode()
     points: list[int] = []
     for number in range(POINTS // 8):
-        points.extend(_EIGHT.unpack(blake2b(b"%b/%d" % (octets, number)).digest()))
+        points.extend(_EIGHT.unpack(blake2b(b"%b/%d" % (data, number)).digest()))
     return tuple(points)

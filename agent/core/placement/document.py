@@ -98,15 +98,15 @@ def encode(shard_map: ShardMap) -> bytes:
     return plain if len(plain) < PACKED_FROM else compress(plain, 6)
 
 
-def decode(octets: bytes) -> ShardMap:
+def decode(data: bytes) -> ShardMap:
     """Raises MapError."""
     try:
-        if octets[:1] != b"{":
+        if data[:1] != b"{":
             unpacker = decompressobj()
-            octets = unpacker.decompress(octets, DOCUMENT_BYTES_MAX)
+            data = unpacker.decompress(data, DOCUMENT_BYTES_MAX)
             if unpacker.unconsumed_tail:
                 raise MapError(f"found more than {DOCUMENT_BYTES_MAX} bytes")
-        found = _decoder.decode(octets)
+        found = _decoder.decode(data)
     except (error, msgspec.MsgspecError, UnicodeDecodeError) as problem:
         raise MapError(f"found no shard map: {problem}") from None
     at = 0

@@ -10,10 +10,10 @@ class ModelError(Exception):
     """What is there is no ranker; the text says why."""
 
 
-def parse(octets: bytes) -> Forest:
+def parse(data: bytes) -> Forest:
     """Raises ModelError."""
     try:
-        forest = msgspec.json.decode(octets, type=Forest)
+        forest = msgspec.json.decode(data, type=Forest)
     except msgspec.DecodeError as error:
         raise ModelError(str(error)) from None
     problem = problem_with(forest)

@@ -101,7 +101,7 @@ class Planner:
         named: bool = False,
         likely_least: float = 0.0,
     ) -> None:
-        self.figures = PrefetchStats()
+        self.stats = PrefetchStats()
         self.samples = Reservoir(samples_max, random_below)
         self.use(ranker)
         self._believed = Calibration()
@@ -137,8 +137,8 @@ class Planner:
     def visit(self, visitor: bytes, key: bytes, now: float, *, held: bool, size: int, cost_ms: float, learn: bool = True) -> list[bytes]:
         """Somebody asked for a key. held: it was here. size, cost_ms: octets, and what a miss costs; 0 where that is not known. learn: all
         that the visitor asks for is told of. What is to be fetched ahead now, each of which is to be followed by `fetched`."""
-        figures = self.figures
-        figures.visits += 1
+        stats = self.stats
+        stats.visits += 1
         self._settle(now)
         watched = self._watched.pop(key, None)
         if watched is not None:
@@ -147,10 +147,10 @@ class Planner:
         kind = key.replace(visitor, MARK, 1) if self._named else key
         if fetched is not None:
             if held:
-                figures.used += 1
-                figures.saved_ms += self._known[kind].cost_ms if kind in self._known else cost_ms
+                stats.used += 1
+                stats.saved_ms += self._known[kind].cost_ms if kind in self._known else cost_ms
             else:
-                figures.late += 1
+                stats.late += 1
         self._note(kind, now, size, cost_ms)
         trail: tuple[bytes, ...] = ()
         counts = True
@@ -169,10 +169,10 @@ class Planner:
             likely = guess.key.replace(MARK, visitor, 1) if self._named else guess.key
             if likely == key or likely in self._fetched or self._holds(likely):
                 continue
-            figures.guesses += 1
+            stats.guesses += 1
             known = self._known.get(guess.key)
             if known is None or known.cost_ms <= 0.0:
-                figures.unknown += 1
+                stats.unknown += 1
                 continue
             features = Features(
                 guess.probability,
@@ -209,9 +209,9 @@ class Planner:
         pays = gain > 0.0 and believed >= self._likely_least and not banned
         act = pays and self.budget.take(features.size, now, visitor)
         if not pays:
-            self.figures.unworthy += 1
+            self.stats.unworthy += 1
         elif not act:
-            self.figures.over_budget += 1
+            self.stats.over_budget += 1
         if counts and (act or self._random_below(SHADOW) == 0) and key not in self._watched and len(self._watched) < WATCHED_MAX:
             self._watched[key] = _Watched(now + self.keep_s, likely, row, self.ranker)
         if act:
@@ -222,13 +222,13 @@ class Planner:
         """It came (or did not: size 0). kept: it can be answered with; what cannot is not fetched ahead again for a while."""
         expected = self._fetched.get(key)
         self.budget.end(expected[1] if expected is not None else size, size)
-        self.figures.fetched += 1
-        self.figures.fetched_bytes += size
+        self.stats.fetched += 1
+        self.stats.fetched_bytes += size
         if kept:
             if expected is not None:
                 self._fetched[key] = (now + self.keep_s, size)
             return
-        self.figures.failed += 1
+        self.stats.failed += 1
         self._fetched.pop(key, None)
         if len(self._banned) >= BANNED_MAX:
             del self._banned[next(iter(self._banned))]
@@ -262,8 +262,8 @@ class Planner:
             if until > now:
                 break
             del self._fetched[key]
-            self.figures.wasted += 1
-            self.figures.wasted_bytes += size
+            self.stats.wasted += 1
+            self.stats.wasted_bytes += size
 
     def _came(self, watched: _Watched, came: bool) -> None:
         chain = watched.row[0]
@@ -272,6 +272,6 @@ class Planner:
             self._ranked.learn(watched.probability, came)
             if self.contest.lost:
                 self.use(None)
-                self.figures.dismissed += 1
+                self.stats.dismissed += 1
         self._believed.learn(chain, came)
         self.samples.add(watched.row, came)

@@ -60,10 +60,10 @@ PATIENT_S: Final = 60.0
 
 
 class RaftContext:
-    def __init__(self, me: int, config: RaftConfig, chance: Rng, recovered: Recovered, now: float) -> None:
+    def __init__(self, me: int, config: RaftConfig, rng: Rng, recovered: Recovered, now: float) -> None:
         self.me = me
         self.config = config
-        self.chance = chance
+        self.rng = rng
         self.now = now
         self.log = RaftLog(recovered)
         # Entries and term are written in order, but a crash between two files may show the entries first.

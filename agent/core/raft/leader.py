@@ -23,13 +23,13 @@ PATIENCE: Final = 0.1
 
 
 class Leader:
-    def __init__(self, desk: RaftContext, replication: Replication, reads: Reads, handover: Handover) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext, replication: Replication, reads: Reads, handover: Handover) -> None:
+        self._context = context
         self._replication = replication
         self._reads = reads
         self._handover = handover
-        self._ordering = Ordering(desk)
-        self.membership = Membership(desk, replication, self._append_one)
+        self._ordering = Ordering(context)
+        self.membership = Membership(context, replication, self._append_one)
         self._term_start = 0
         """The index of this term's first entry."""
         self._round = 0
@@ -47,22 +47,22 @@ class Leader:
 
     def begin(self, held: dict[int, tuple[Held, ...]]) -> None:
         """We are elected: a first entry of this term, for everybody, and what our voters hold for us of the fast path."""
-        desk = self._desk
-        desk.role = LEADER
-        desk.leader = desk.me
+        context = self._context
+        context.role = LEADER
+        context.leader = context.me
         self._replication.begin()
         self._handover.begin()
         self._round = 0
         self._acked_round = {}
         self._near = ()
-        self._members = desk.members
-        self._heartbeat_at = desk.now + desk.config.heartbeat_s
+        self._members = context.members
+        self._heartbeat_at = context.now + context.config.heartbeat_s
         self._notice_at = inf
-        self._quorum_check_at = desk.now + desk.election_s
-        self._term_start = desk.log.last + 1
+        self._quorum_check_at = context.now + context.election_s
+        self._term_start = context.log.last + 1
         self.membership.begin()
         replayed = self._ordering.begin(held)
-        desk.log.extend((Entry(desk.term, self._term_start, NOOP, b""), *replayed))
+        context.log.extend((Entry(context.term, self._term_start, NOOP, b""), *replayed))
         self._replication.send_all()
 
     def end(self) -> None:
@@ -83,34 +83,34 @@ class Leader:
 
     def on_propose(self, event: Propose) -> None:
         """All of it is one batch: one write, one message to each."""
-        desk = self._desk
-        log = desk.log
-        config = desk.config
+        context = self._context
+        log = context.log
+        config = context.config
         reason = ""
         if self._handover.target:
             reason = "transferring"
-        elif not desk.writable:
+        elif not context.writable:
             reason = "read_only"
-        elif desk.me not in desk.members.voters and desk.me not in desk.members.outgoing:
+        elif context.me not in context.members.voters and context.me not in context.members.outgoing:
             reason = "not_leader"
-        elif log.bytes_after(desk.commit) >= config.max_uncommitted_bytes:
+        elif log.bytes_after(context.commit) >= config.max_uncommitted_bytes:
             reason = "busy"
         if reason:
             for ticket, _ in event.items:
-                desk.refuse(ticket, reason)
+                context.refuse(ticket, reason)
             return
-        term, kind, most, index = desk.term, event.kind, config.max_command_bytes, log.last
-        room = config.max_uncommitted_bytes - log.bytes_after(desk.commit)
-        out = desk.out
+        term, kind, most, index = context.term, event.kind, config.max_command_bytes, log.last
+        room = config.max_uncommitted_bytes - log.bytes_after(context.commit)
+        out = context.out
         entries = []
         for ticket, command in event.items:
             size = len(command)
             if size > most:
-                desk.refuse(ticket, "too_large")
+                context.refuse(ticket, "too_large")
                 continue
             room -= size
             if room < 0:
-                desk.refuse(ticket, "busy")
+                context.refuse(ticket, "busy")
                 continue
             index += 1
             entries.append(Entry(term, index, kind, command))
@@ -124,31 +124,31 @@ class Leader:
 
     def on_record(self, sender: int, message: FastRecord) -> None:
         """Commands of the fast path: they are ordered like others, and perhaps answered before they are committed."""
-        desk = self._desk
-        open_to_new = not self._handover.target and desk.writable
+        context = self._context
+        open_to_new = not self._handover.target and context.writable
         reply, grown = self._ordering.on_record(message, open_to_new)
-        desk.counters.fast_records += len(reply.answers)
-        desk.counters.fast_refused += sum(not answer.accepted for answer in reply.answers)
+        context.counters.fast_records += len(reply.answers)
+        context.counters.fast_refused += sum(not answer.accepted for answer in reply.answers)
         if grown:
-            if desk.witness.changed:
-                desk.hard_dirty = True
-            desk.say_when_stored(sender, reply)
+            if context.witness.changed:
+                context.hard_dirty = True
+            context.say_when_stored(sender, reply)
             self._replication.send_all()
         else:
-            desk.send(sender, reply)
+            context.send(sender, reply)
 
     def _append_one(self, kind: int, data: bytes) -> int:
-        desk = self._desk
-        index = desk.log.last + 1
-        desk.log.extend((Entry(desk.term, index, kind, data),))
-        if desk.members is not self._members:
+        context = self._context
+        index = context.log.last + 1
+        context.log.extend((Entry(context.term, index, kind, data),))
+        if context.members is not self._members:
             self._on_members()
         self._replication.send_all()
         return index
 
     def _on_members(self) -> None:
-        desk = self._desk
-        self._members = desk.members
+        context = self._context
+        self._members = context.members
         self._near = ()
         self._replication.follow_members()
         self._acked_round = {member: number for member, number in self._acked_round.items() if member in self.progress}
@@ -158,36 +158,36 @@ class Leader:
     # -- commitment
 
     def _quorum_index(self) -> int:
-        members = self._desk.members
-        return quorum.jointly(members.voters, members.outgoing, self._replication.match, 0, self._desk.log.last)
+        members = self._context.members
+        return quorum.jointly(members.voters, members.outgoing, self._replication.match, 0, self._context.log.last)
 
     def advance(self) -> None:
         """Commit what a majority has, if it is of this term: older entries are committed by what stands behind them (3.6.2)."""
-        desk = self._desk
+        context = self._context
         index = self._quorum_index()
-        if index <= desk.commit or desk.log.term(index) != desk.term:
+        if index <= context.commit or context.log.term(index) != context.term:
             return
-        first = desk.commit < self._term_start
-        desk.commit_to(index)
-        if desk.config.commit_notice_s <= 0:
+        first = context.commit < self._term_start
+        context.commit_to(index)
+        if context.config.commit_notice_s <= 0:
             self._replication.send_commit()
         elif self._notice_at == inf and self.progress:
-            self._notice_at = desk.now + desk.config.commit_notice_s
+            self._notice_at = context.now + context.config.commit_notice_s
         self._reads.on_commit()
         self.membership.on_commit()
         if first:
             for asker in self._reads.take_early():
                 self.on_read(asker)
-        members = desk.members
-        if desk.me not in members.voters and desk.me not in members.outgoing and desk.log.members_index <= desk.commit:
+        members = context.members
+        if context.me not in members.voters and context.me not in members.outgoing and context.log.members_index <= context.commit:
             # The group is without us from here on (4.2.2).
             self._replication.send_commit()
             self._handover.say_good_bye()
-            desk.resign = "no longer a member of the group"
+            context.resign = "no longer a member of the group"
 
     def on_stored(self) -> None:
-        desk = self._desk
-        self._replication.match[desk.me] = desk.log.stable
+        context = self._context
+        self._replication.match[context.me] = context.log.stable
         self.advance()
 
     def on_append_reply(self, sender: int, message: AppendReply) -> None:
@@ -209,52 +209,52 @@ class Leader:
             self._replication.on_snapshot_reply(sender, progress, message)
 
     def _heard(self, sender: int) -> Progress | None:
-        desk = self._desk
+        context = self._context
         progress = self.progress.get(sender)
         if progress is None:
-            desk.counters.ignored += 1
+            context.counters.ignored += 1
             return None
-        if desk.now - progress.heard_at > LATE_FACTOR * desk.config.heartbeat_s:
-            progress.well_since = desk.now
-        progress.heard_at = desk.now
+        if context.now - progress.heard_at > LATE_FACTOR * context.config.heartbeat_s:
+            progress.well_since = context.now
+        progress.heard_at = context.now
         progress.heard = True
         return progress
 
     # -- heartbeats
 
     def on_wake(self) -> None:
-        desk = self._desk
-        config = desk.config
-        if desk.now >= self._notice_at:
+        context = self._context
+        config = context.config
+        if context.now >= self._notice_at:
             self._notice_at = inf
             self._replication.send_commit()
-        if desk.now < self._heartbeat_at:
-            if desk.now >= self._overdue_at:
+        if context.now < self._heartbeat_at:
+            if context.now >= self._overdue_at:
                 self._near = ()
                 self._beat()
             return
-        if desk.now - self._heartbeat_at > LATE_FACTOR * config.heartbeat_s:
-            self._quorum_check_at = max(self._quorum_check_at, desk.now + config.election_s / 2)
-        self._heartbeat_at = desk.now + config.heartbeat_s
-        if desk.now >= self._quorum_check_at and self._quorum_heard_at() < desk.now - desk.election_s:
+        if context.now - self._heartbeat_at > LATE_FACTOR * config.heartbeat_s:
+            self._quorum_check_at = max(self._quorum_check_at, context.now + config.election_s / 2)
+        self._heartbeat_at = context.now + config.heartbeat_s
+        if context.now >= self._quorum_check_at and self._quorum_heard_at() < context.now - context.election_s:
             if not any(progress.heard for progress in self.progress.values()):
-                desk.came_late()
-            desk.resign = "lost contact with the majority"
+                context.came_late()
+            context.resign = "lost contact with the majority"
             return
         self._beat()
         self._near = self._quickest()
         self._replication.repeat_offers()
         self._handover.on_tick()
         self.membership.on_tick()
-        desk.save_commit()
+        context.save_commit()
 
     def _quorum_heard_at(self) -> float:
         heard = {member: progress.heard_at for member, progress in self.progress.items()}
-        return self._jointly(heard, self._desk.now)
+        return self._jointly(heard, self._context.now)
 
     def _jointly(self, times: dict[int, float], own: float) -> float:
-        members = self._desk.members
-        times[self._desk.me] = own
+        members = self._context.members
+        times[self._context.me] = own
         return quorum.jointly(members.voters, members.outgoing, times, -inf, own)
 
     def _beat(self) -> None:
@@ -273,40 +273,40 @@ class Leader:
 
     def _patient_until(self) -> float:
         slowest = max([self.progress[member].rtt_s for member in self._near])
-        return self._desk.now + max(PATIENCE * self._desk.config.heartbeat_s, 2 * slowest)
+        return self._context.now + max(PATIENCE * self._context.config.heartbeat_s, 2 * slowest)
 
     def _say_round(self, to: Iterable[int]) -> None:
-        desk = self._desk
+        context = self._context
         self._round += 1
         self._reads.begin_round(self._round)
-        commit, match = desk.commit, self._replication.match
+        commit, match = context.commit, self._replication.match
         for member in to:
-            desk.send(member, Heartbeat(desk.term, min(commit, match[member]), self._round, desk.now))
+            context.send(member, Heartbeat(context.term, min(commit, match[member]), self._round, context.now))
 
     def _quickest(self) -> tuple[int, ...]:
-        desk, members = self._desk, self._desk.members
-        recent = desk.now - 2 * desk.config.heartbeat_s
+        context, members = self._context, self._context.members
+        recent = context.now - 2 * context.config.heartbeat_s
         heard = [(one.rtt_s, member) for member, one in self.progress.items() if one.rtt_s and one.heard_at >= recent]
-        chosen = {desk.me: 1}
+        chosen = {context.me: 1}
         for _, member in sorted(heard):
             if quorum.jointly(members.voters, members.outgoing, chosen, 0, 1):
                 break
             if member in members.voters or member in members.outgoing:
                 chosen[member] = 1
         enough = quorum.jointly(members.voters, members.outgoing, chosen, 0, 1)
-        return tuple([member for member in chosen if member != desk.me]) if enough else ()
+        return tuple([member for member in chosen if member != context.me]) if enough else ()
 
     def on_heartbeat_reply(self, sender: int, message: HeartbeatReply) -> None:
-        desk = self._desk
+        context = self._context
         progress = self._heard(sender)
         if progress is None or message.round > self._round:
             return
         progress.acked_sent = max(progress.acked_sent, message.sent)
-        progress.note_round_trip(desk.now - message.sent)
+        progress.note_round_trip(context.now - message.sent)
         progress.disk_s = message.disk_s
         progress.writable = message.writable
-        if not message.writable or message.disk_s >= desk.config.disk_slow_s / 2:
-            progress.well_since = desk.now
+        if not message.writable or message.disk_s >= context.config.disk_slow_s / 2:
+            progress.well_since = context.now
         if message.round > self._acked_round.get(sender, 0):
             self._acked_round[sender] = message.round
             self._confirm_reads()
@@ -317,17 +317,17 @@ class Leader:
     @property
     def lease_until(self) -> float:
         """Until when no other can have been elected: a majority has promised, by heartbeats sent then or later, not to vote."""
-        desk = self._desk
+        context = self._context
         if self._handover.lease_given_up:
             return -inf
         sent = {member: progress.acked_sent for member, progress in self.progress.items() if progress.acked_sent >= 0}
-        return self._jointly(sent, desk.now) + desk.config.election_s * (1 - desk.config.clock_drift)
+        return self._jointly(sent, context.now) + context.config.election_s * (1 - context.config.clock_drift)
 
     def on_read(self, asker: Asker) -> None:
-        desk = self._desk
-        own_term = desk.commit >= self._term_start
+        context = self._context
+        own_term = context.commit >= self._term_start
         led = own_term and self._makes_majority(asker[0])
-        lease = own_term and not led and asker[2] and desk.now < self.lease_until
+        lease = own_term and not led and asker[2] and context.now < self.lease_until
         if self._reads.ask(asker, own_term, led, lease) and self._reads.wants_round:
             self._ask()
             self._confirm_reads()
@@ -335,13 +335,13 @@ class Leader:
     def _makes_majority(self, member: int) -> bool:
         """Whether that member and we are one. Who asks in our term, after its reads came, has voted for no later leader before: that is
         what its answer to a heartbeat would say."""
-        members = self._desk.members
-        return member != 0 and quorum.jointly(members.voters, members.outgoing, {self._desk.me: 1, member: 1}, 0, 1) == 1
+        members = self._context.members
+        return member != 0 and quorum.jointly(members.voters, members.outgoing, {self._context.me: 1, member: 1}, 0, 1) == 1
 
     def _confirm_reads(self) -> None:
         if self._reads.waiting:
-            members = self._desk.members
-            acked = {**self._acked_round, self._desk.me: self._round}
+            members = self._context.members
+            acked = {**self._acked_round, self._context.me: self._round}
             if self._reads.confirm(quorum.jointly(members.voters, members.outgoing, acked, 0, self._round)):
                 self._overdue_at = self._patient_until() if self._near and self._reads.under_way else inf
             if self._reads.wants_round:
@@ -351,8 +351,8 @@ class Leader:
 
     def on_stranger(self, sender: int) -> None:
         """Someone stands for election who is not of the group, as all its voters know: tell it so."""
-        desk = self._desk
-        members = desk.members
+        context = self._context
+        members = context.members
         known = sender in members.voters or sender in members.outgoing or sender in members.learners
-        if not known and desk.log.members_index <= desk.commit:
-            desk.send(sender, Gone(desk.term, desk.log.members_index))
+        if not known and context.log.members_index <= context.commit:
+            context.send(sender, Gone(context.term, context.log.members_index))

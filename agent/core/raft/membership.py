@@ -21,8 +21,8 @@ replace = msgspec.structs.replace
 class Membership:
     """`append(kind, data)`: put an entry into the log, send it; its index."""
 
-    def __init__(self, desk: RaftContext, replication: Replication, append: Callable[[int, bytes], int]) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext, replication: Replication, append: Callable[[int, bytes], int]) -> None:
+        self._context = context
         self._replication = replication
         self._append = append
         self.why = ""
@@ -31,18 +31,18 @@ class Membership:
         self._begin_rounds()
 
     def on_change(self, event: Change) -> None:
-        desk = self._desk
-        now = desk.members
-        if now.outgoing or desk.log.members_index > desk.commit:
-            desk.refuse(event.ticket, "pending_change")
+        context = self._context
+        now = context.members
+        if now.outgoing or context.log.members_index > context.commit:
+            context.refuse(event.ticket, "pending_change")
             return
         following = plan(now, event.members)
         if following is None:
-            desk.refuse(event.ticket, "invalid")
+            context.refuse(event.ticket, "invalid")
             return
         self._forget_rounds()
         index = self._put(following)
-        desk.out.append(Proposed(event.ticket, index, desk.term))
+        context.out.append(Proposed(event.ticket, index, context.term))
 
     def _put(self, members: Members) -> int:
         return self._append(MEMBERS, msgspec.msgpack.encode(members))
@@ -53,15 +53,15 @@ class Membership:
 
     def on_commit(self) -> None:
         """Once the joint configuration is committed, the outgoing part may go."""
-        desk = self._desk
-        members = desk.members
-        if members.outgoing and desk.log.members_index <= desk.commit:
+        context = self._context
+        members = context.members
+        if members.outgoing and context.log.members_index <= context.commit:
             self._put(confchange.leave_joint(members))
 
     # -- rounds of replication (4.2.1)
 
     def _waited_for(self) -> list[int]:
-        members = self._desk.members
+        members = self._context.members
         return [member for member in members.target if member in members.learners]
 
     def _begin_rounds(self) -> None:
@@ -69,8 +69,8 @@ class Membership:
             progress = self._replication.progress.get(member)
             if progress is not None and not progress.rounds:
                 progress.rounds = 1
-                progress.round_goal = self._desk.log.last
-                progress.round_began = self._desk.now
+                progress.round_goal = self._context.log.last
+                progress.round_began = self._context.now
 
     def _forget_rounds(self) -> None:
         for progress in self._replication.progress.values():
@@ -78,20 +78,20 @@ class Membership:
 
     def on_progress(self) -> None:
         """Someone's log has grown: has everybody caught up whom we wait for?"""
-        desk = self._desk
-        members = desk.members
-        if not members.target or members.outgoing or desk.log.members_index > desk.commit:
+        context = self._context
+        members = context.members
+        if not members.target or members.outgoing or context.log.members_index > context.commit:
             return
         ready = True
         for member in self._waited_for():
             progress = self._replication.progress[member]
             if progress.match < progress.round_goal:
                 ready = False
-            elif desk.now - progress.round_began >= desk.config.election_s:
+            elif context.now - progress.round_began >= context.config.election_s:
                 ready = False
                 progress.rounds += 1
-                progress.round_goal = desk.log.last
-                progress.round_began = desk.now
+                progress.round_goal = context.log.last
+                progress.round_began = context.now
         if ready:
             changes = [(confchange.VOTER, member) for member in members.target]
             going = [member for member in members.voters if member not in members.target]
@@ -101,15 +101,15 @@ class Membership:
 
     def on_tick(self) -> None:
         """Give up on learners that do not catch up: they stay learners."""
-        desk = self._desk
-        members = desk.members
-        if not members.target or members.outgoing or desk.log.members_index > desk.commit:
+        context = self._context
+        members = context.members
+        if not members.target or members.outgoing or context.log.members_index > context.commit:
             return
-        config = desk.config
+        config = context.config
         for member in self._waited_for():
             progress = self._replication.progress[member]
-            if progress.rounds > config.promotion_rounds_max or desk.now - progress.round_began >= config.promotion_timeout_s:
-                desk.why = f"{member} does not catch up"
+            if progress.rounds > config.promotion_rounds_max or context.now - progress.round_began >= config.promotion_timeout_s:
+                context.why = f"{member} does not catch up"
                 self._forget_rounds()
                 self._put(replace(members, target=(), learners_next=()))
                 return

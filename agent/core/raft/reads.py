@@ -16,8 +16,8 @@ Asker = tuple[int, int, bool]
 
 
 class Reads:
-    def __init__(self, desk: RaftContext) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext) -> None:
+        self._context = context
         self._early: list[Asker] = []
         self._gathering: list[Asker] = []
         self._open: deque[tuple[int, int, list[Asker]]] = deque()
@@ -25,7 +25,7 @@ class Reads:
         self._asked: dict[int, tuple[int, bool, float, float]] = {}
         """What we asked the leader: our number to the host's ticket, lease, when, and when to ask again."""
         # Not from 0: an answer from before a crash must not fit a question from after it.
-        self._number = int(desk.chance.random() * (1 << 48))
+        self._number = int(context.rng.random() * (1 << 48))
         self._unsynced: deque[tuple[int, Asker]] = deque()
         """Right, but what they must see is not committed yet (the fast path answers before)."""
         self.waiting = 0
@@ -39,14 +39,14 @@ class Reads:
     def ask(self, asker: Asker, own_term: bool, led: bool, lease: bool) -> bool:
         """`own_term`: an entry of this term is committed. `led`: nobody else led when it asked. `lease`: the lease holds now. True: a
         round is wanted."""
-        if self.waiting >= self._desk.config.max_reads:
+        if self.waiting >= self._context.config.max_reads:
             self._refuse(asker, "busy")
         elif not own_term:
             self.waiting += 1
             self._early.append(asker)
         elif led or lease:
-            self._desk.counters.reads += led
-            self._desk.counters.lease_reads += lease
+            self._context.counters.reads += led
+            self._context.counters.lease_reads += lease
             self.waiting += 1
             self._settle(asker, self._index)
         else:
@@ -63,7 +63,7 @@ class Reads:
 
     @property
     def wants_round(self) -> bool:
-        return bool(self._gathering) and len(self._open) < self._desk.config.max_read_rounds
+        return bool(self._gathering) and len(self._open) < self._context.config.max_read_rounds
 
     def begin_round(self, number: int) -> None:
         """The heartbeats of this round go out now: they answer for all reads that came before."""
@@ -84,18 +84,18 @@ class Reads:
         while opened and opened[0][0] <= number:
             _, index, askers = opened.popleft()
             for asker in askers:
-                self._desk.counters.reads += 1
+                self._context.counters.reads += 1
                 self._settle(asker, index)
         return True
 
     @property
     def _index(self) -> int:
         """What a read that comes now must see."""
-        return max(self._desk.commit, self._desk.fast_index)
+        return max(self._context.commit, self._context.fast_index)
 
     def _settle(self, asker: Asker, index: int) -> None:
         """Not before it is committed: another leader's log may have something else at that index."""
-        if index <= self._desk.commit:
+        if index <= self._context.commit:
             self.waiting -= 1
             self._answer(asker, index)
         else:
@@ -103,7 +103,7 @@ class Reads:
 
     def on_commit(self) -> None:
         unsynced = self._unsynced
-        while unsynced and unsynced[0][0] <= self._desk.commit:
+        while unsynced and unsynced[0][0] <= self._context.commit:
             index, asker = unsynced.popleft()
             self.waiting -= 1
             self._answer(asker, index)
@@ -120,59 +120,59 @@ class Reads:
 
     def _answer(self, asker: Asker, index: int) -> None:
         member, number, _ = asker
-        desk = self._desk
+        context = self._context
         if member:
-            desk.send(member, ReadReply(desk.term, number, index))
+            context.send(member, ReadReply(context.term, number, index))
         else:
-            desk.out.append(ReadReady(number, index))
+            context.out.append(ReadReady(number, index))
 
     def _refuse(self, asker: Asker, reason: str) -> None:
         member, number, _ = asker
-        desk = self._desk
+        context = self._context
         if member:
-            desk.send(member, ReadReply(desk.term, number, 0, False))
+            context.send(member, ReadReply(context.term, number, 0, False))
         else:
-            desk.refuse(number, reason)
+            context.refuse(number, reason)
 
     # -- a follower's part
 
     def forward(self, read: Read) -> None:
-        desk = self._desk
-        if not desk.leader:
-            desk.refuse(read.ticket, "not_leader")
+        context = self._context
+        if not context.leader:
+            context.refuse(read.ticket, "not_leader")
             return
-        if len(self._asked) >= desk.config.max_reads:
-            desk.refuse(read.ticket, "busy")
+        if len(self._asked) >= context.config.max_reads:
+            context.refuse(read.ticket, "busy")
             return
         self._number += 1
-        again = desk.now + 2 * desk.config.heartbeat_s
-        self._asked[self._number] = (read.ticket, read.lease, desk.now, again)
-        desk.send(desk.leader, ReadRequest(desk.term, self._number, read.lease))
+        again = context.now + 2 * context.config.heartbeat_s
+        self._asked[self._number] = (read.ticket, read.lease, context.now, again)
+        context.send(context.leader, ReadRequest(context.term, self._number, read.lease))
 
     def on_reply(self, message: ReadReply) -> None:
         asked = self._asked.pop(message.number, None)
         if asked is None:
             return
         if message.ok:
-            self._desk.out.append(ReadReady(asked[0], message.index))
+            self._context.out.append(ReadReady(asked[0], message.index))
         else:
-            self._desk.refuse(asked[0], "lost")
+            self._context.refuse(asked[0], "lost")
 
     def on_leader_changed(self) -> None:
         asked = self._asked
         self._asked = {}
         for one in asked.values():
-            self._desk.refuse(one[0], "lost")
+            self._context.refuse(one[0], "lost")
 
     def on_wake(self) -> None:
         """Ask again what is not answered; give up after `election_s`."""
-        desk = self._desk
-        if desk.role == LEADER or desk.now < self.wake_at:
+        context = self._context
+        if context.role == LEADER or context.now < self.wake_at:
             return
         for number, (ticket, lease, when, again) in list(self._asked.items()):
-            if desk.now >= when + desk.config.election_s:
+            if context.now >= when + context.config.election_s:
                 del self._asked[number]
-                desk.refuse(ticket, "lost")
-            elif desk.now >= again:
-                self._asked[number] = (ticket, lease, when, desk.now + 2 * desk.config.heartbeat_s)
-                desk.send(desk.leader, ReadRequest(desk.term, number, lease))
+                context.refuse(ticket, "lost")
+            elif context.now >= again:
+                self._asked[number] = (ticket, lease, when, context.now + 2 * context.config.heartbeat_s)
+                context.send(context.leader, ReadRequest(context.term, number, lease))

@@ -9,8 +9,8 @@ from agent.core.replica.io import Chunk, ReadChunk
 class Replication:
     """`progress`: of every other member. `match`: what each, ourselves among them, is known to have durably."""
 
-    def __init__(self, desk: RaftContext) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext) -> None:
+        self._context = context
         self.progress: dict[int, Progress] = {}
         self.match: dict[int, int] = {}
 
@@ -26,16 +26,16 @@ class Replication:
 
     def follow_members(self) -> None:
         """The members are others: begin with the new ones, forget those that went."""
-        desk = self._desk
-        members = desk.members
-        wanted = {*members.voters, *members.outgoing, *members.learners} - {desk.me}
+        context = self._context
+        members = context.members
+        wanted = {*members.voters, *members.outgoing, *members.learners} - {context.me}
         for member in [one for one in self.progress if one not in wanted]:
             del self.progress[member]
             self.match.pop(member, None)
         for member in sorted(wanted - self.progress.keys()):
-            self.progress[member] = Progress(desk.log.last + 1, desk.now)
+            self.progress[member] = Progress(context.log.last + 1, context.now)
             self.match[member] = 0
-        self.match[desk.me] = desk.log.stable
+        self.match[context.me] = context.log.stable
 
     # -- entries
 
@@ -46,9 +46,9 @@ class Replication:
 
     def send_entries(self, member: int, progress: Progress, empty: bool = False) -> None:
         """As much as the window allows. `empty`: a message in any case, to learn where the logs meet or to tell the commit index."""
-        desk = self._desk
-        log = desk.log
-        config = desk.config
+        context = self._context
+        log = context.log
+        config = context.config
         while progress.state != SNAPSHOT and not progress.paused:
             if progress.next <= log.offset:
                 self._offer_snapshot(member, progress)
@@ -61,16 +61,16 @@ class Replication:
             self._send(member, progress, 0)
 
     def _is_full(self, progress: Progress) -> bool:
-        config = self._desk.config
+        config = self._context.config
         return len(progress.inflight) >= config.max_inflight or progress.inflight_bytes >= config.max_inflight_bytes
 
     def _send(self, member: int, progress: Progress, bytes_max: int) -> None:
-        desk = self._desk
-        log = desk.log
+        context = self._context
+        log = context.log
         previous = progress.next - 1
         entries = log.batch(progress.next, bytes_max) if bytes_max else ()
-        desk.send(member, Append(desk.term, previous, log.term(previous), desk.commit, entries))
-        progress.commit_sent = desk.commit
+        context.send(member, Append(context.term, previous, log.term(previous), context.commit, entries))
+        progress.commit_sent = context.commit
         if progress.state == PROBE:
             progress.paused = True
         elif entries:
@@ -80,14 +80,14 @@ class Replication:
 
     def send_commit(self) -> None:
         """Tell the commit index to those who have not heard of it, and will not with the next entries."""
-        desk = self._desk
+        context = self._context
         for member, progress in self.progress.items():
-            if progress.commit_sent < desk.commit and progress.state == REPLICATE and not self._is_full(progress):
+            if progress.commit_sent < context.commit and progress.state == REPLICATE and not self._is_full(progress):
                 self._send(member, progress, 0)
 
     def on_reply(self, member: int, progress: Progress, message: AppendReply) -> bool:
         """True: it has more than was known."""
-        log = self._desk.log
+        log = self._context.log
         if not message.ok:
             hint = message.hint_index
             if message.hint_term > 0:
@@ -117,7 +117,7 @@ class Replication:
         if progress.state == SNAPSHOT:
             return
         progress.paused = False
-        if progress.match < self._desk.log.last or progress.state == PROBE:
+        if progress.match < self._context.log.last or progress.state == PROBE:
             self.send_entries(member, progress, empty=True)
 
     def on_unreachable(self, member: int) -> None:
@@ -132,21 +132,21 @@ class Replication:
     def _offer_snapshot(self, member: int, progress: Progress) -> None:
         """To those only who are there to take it."""
         if progress.heard:
-            progress.become_snapshot(self._desk.log.snapshot)
-            self._desk.counters.snapshots_sent += 1
+            progress.become_snapshot(self._context.log.snapshot)
+            self._context.counters.snapshots_sent += 1
             self._offer(member, progress)
 
     def _offer(self, member: int, progress: Progress) -> None:
-        desk = self._desk
+        context = self._context
         meta = progress.meta
         assert meta is not None
-        progress.chunk_at = desk.now
+        progress.chunk_at = context.now
         progress.asked = -1
-        desk.send(member, SnapshotChunk(desk.term, meta, 0, b"", last=not meta.size))
+        context.send(member, SnapshotChunk(context.term, meta, 0, b"", last=not meta.size))
 
     def on_snapshot_reply(self, member: int, progress: Progress, message: SnapshotReply) -> None:
         """It says from where on: ask the host for that piece."""
-        desk = self._desk
+        context = self._context
         meta = progress.meta
         if progress.state != SNAPSHOT or meta is None or meta.index != message.index:
             return
@@ -154,43 +154,43 @@ class Replication:
             # Answered already. Each answer that came twice would else bring a chunk twice, and each of these an answer: without end.
             return
         progress.offset = message.offset
-        progress.chunk_at = desk.now
+        progress.chunk_at = context.now
         if message.offset < meta.size:
             progress.asked = message.offset
-            size = min(desk.config.snapshot_chunk_bytes, meta.size - message.offset)
-            desk.out.append(ReadChunk(member, meta, message.offset, size))
+            size = min(context.config.snapshot_chunk_bytes, meta.size - message.offset)
+            context.out.append(ReadChunk(member, meta, message.offset, size))
         elif not meta.size and not message.offset:
             self._offer(member, progress)
 
     def on_chunk(self, event: Chunk) -> None:
         """The host read a piece."""
-        desk = self._desk
+        context = self._context
         progress = self.progress.get(event.to)
         if progress is None or progress.state != SNAPSHOT or progress.meta != event.meta or progress.offset != event.offset:
             return
-        progress.chunk_at = desk.now
+        progress.chunk_at = context.now
         if event.data is None:
             # That one is gone; the newest is offered when the time for repeats comes.
-            progress.become_snapshot(desk.log.snapshot)
-            progress.chunk_at = desk.now
+            progress.become_snapshot(context.log.snapshot)
+            progress.chunk_at = context.now
             return
         last = event.offset + len(event.data) >= event.meta.size
-        desk.send(event.to, SnapshotChunk(desk.term, event.meta, event.offset, event.data, last))
+        context.send(event.to, SnapshotChunk(context.term, event.meta, event.offset, event.data, last))
 
     def repeat_offers(self) -> None:
         """Chunks without an answer."""
-        desk = self._desk
+        context = self._context
         for member, progress in self.progress.items():
-            if progress.state == SNAPSHOT and desk.now - progress.chunk_at >= desk.config.snapshot_retry_s:
+            if progress.state == SNAPSHOT and context.now - progress.chunk_at >= context.config.snapshot_retry_s:
                 self._offer(member, progress)
 
     def compaction_floor(self, point: int, index: int) -> int:
         """Up to where to forget at most: followers that we hear are waited for, within bounds."""
-        desk = self._desk
-        config = desk.config
+        context = self._context
+        config = context.config
         lowest = point
         for progress in self.progress.values():
-            if desk.now - progress.heard_at <= config.election_s and progress.heard:
+            if context.now - progress.heard_at <= config.election_s and progress.heard:
                 has = progress.meta.index if progress.meta is not None else progress.match
                 lowest = min(lowest, has)
-        return max(lowest, desk.log.compaction_point(index, 4 * config.margin_entries, 4 * config.margin_bytes))
+        return max(lowest, context.log.compaction_point(index, 4 * config.margin_entries, 4 * config.margin_bytes))

@@ -10,8 +10,8 @@ BACKOFF_MAX = 64
 
 
 class Handover:
-    def __init__(self, desk: RaftContext, replication: Replication) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext, replication: Replication) -> None:
+        self._context = context
         self._replication = replication
         self.target = 0
         self._until = 0.0
@@ -30,93 +30,93 @@ class Handover:
         self.target = 0
 
     def on_transfer(self, event: Transfer) -> None:
-        desk = self._desk
+        context = self._context
         if self.target:
-            desk.refuse(event.ticket, "transferring")
+            context.refuse(event.ticket, "transferring")
             return
         to = event.to or self.best(0.0)
-        if to == desk.me:
-            desk.out.append(Proposed(event.ticket, 0, desk.term))
-        elif to not in desk.members.voters or to not in self._replication.progress or not desk.priority(to):
-            desk.refuse(event.ticket, "invalid")
+        if to == context.me:
+            context.out.append(Proposed(event.ticket, 0, context.term))
+        elif to not in context.members.voters or to not in self._replication.progress or not context.priority(to):
+            context.refuse(event.ticket, "invalid")
         else:
-            desk.out.append(Proposed(event.ticket, 0, desk.term))
+            context.out.append(Proposed(event.ticket, 0, context.term))
             self._start(to, "asked to hand over")
 
     def _start(self, to: int, why: str) -> None:
-        desk = self._desk
-        desk.why = why
+        context = self._context
+        context.why = why
         self.target = to
-        self._until = desk.now + desk.config.election_s
+        self._until = context.now + context.config.election_s
         self.on_progress(to, self._replication.progress[to])
 
     def on_progress(self, member: int, progress: Progress) -> None:
         """Has the one who is to lead everything?"""
-        desk = self._desk
+        context = self._context
         if member != self.target:
             return
-        if progress.match == desk.log.last:
+        if progress.match == context.log.last:
             self.lease_given_up = True
-            desk.send(member, TimeoutNow(desk.term))
+            context.send(member, TimeoutNow(context.term))
         else:
             self._replication.send_entries(member, progress)
 
     def follow_members(self) -> None:
         """Whom we hand over to must still be a voter."""
-        if self.target and self.target not in self._desk.members.voters:
+        if self.target and self.target not in self._context.members.voters:
             self.target = 0
 
     def say_good_bye(self) -> None:
         """We are not of the group any more: whoever is best stands at once."""
         best = self.best(0.0)
         if best:
-            self._desk.send(best, TimeoutNow(self._desk.term))
+            self._context.send(best, TimeoutNow(self._context.term))
 
     def best(self, well_for_s: float, above: int = 0) -> int:
         """The voter to hand over to: heard, replicating, its disk well; of the highest priority, then the longest log. 0: nobody."""
-        desk = self._desk
+        context = self._context
         best, best_key = 0, (0, -1)
         for member, progress in self._replication.progress.items():
-            priority = desk.priority(member)
-            if member not in desk.members.voters or priority <= above or not self._is_well(progress, well_for_s):
+            priority = context.priority(member)
+            if member not in context.members.voters or priority <= above or not self._is_well(progress, well_for_s):
                 continue
             if (priority, progress.match) > best_key:
                 best, best_key = member, (priority, progress.match)
         return best
 
     def _is_well(self, progress: Progress, well_for_s: float) -> bool:
-        desk = self._desk
-        config = desk.config
+        context = self._context
+        config = context.config
         return (
             progress.heard
             and progress.state == REPLICATE
             and progress.writable
             and progress.disk_s < config.disk_slow_s / 2
-            and desk.now - progress.heard_at <= 3 * config.heartbeat_s
-            and desk.now - progress.well_since >= well_for_s
-            and progress.match >= desk.commit - config.margin_entries
+            and context.now - progress.heard_at <= 3 * config.heartbeat_s
+            and context.now - progress.well_since >= well_for_s
+            and progress.match >= context.commit - config.margin_entries
         )
 
     def on_tick(self) -> None:
         """Each heartbeat: end what did not succeed, and see whether another should lead."""
-        desk = self._desk
-        config = desk.config
+        context = self._context
+        config = context.config
         if self.target:
-            if desk.now < self._until:
+            if context.now < self._until:
                 return
             self.target = 0
-            self._next_try = desk.now + config.priority_settle_s * self._backoff
+            self._next_try = context.now + config.priority_settle_s * self._backoff
             self._backoff = min(2 * self._backoff, BACKOFF_MAX)
-        if not desk.writable or desk.disk_s >= config.disk_slow_s:
+        if not context.writable or context.disk_s >= config.disk_slow_s:
             to = self.best(0.0)
             if to:
-                self._start(to, "disk full or failed" if not desk.writable else "slow disk")
+                self._start(to, "disk full or failed" if not context.writable else "slow disk")
             return
-        mine = desk.priority(desk.me) if desk.me in desk.members.voters else -1
-        if desk.now >= self._next_try and self._any_above(mine):
+        mine = context.priority(context.me) if context.me in context.members.voters else -1
+        if context.now >= self._next_try and self._any_above(mine):
             to = self.best(config.priority_settle_s, above=mine)
-            if to and self._replication.progress[to].match >= desk.commit:
+            if to and self._replication.progress[to].match >= context.commit:
                 self._start(to, "another has a higher priority")
 
     def _any_above(self, mine: int) -> bool:
-        return any(peer.priority > mine for peer in self._desk.members.peers)
+        return any(peer.priority > mine for peer in self._context.members.peers)

@@ -21,16 +21,16 @@ class Window(Struct, frozen=True):
         return Window(self.requests + other.requests, self.errors + other.errors, self.slow + other.slow)
 
 
-def totals(figures: Mapping[str, Any], slow_from: int) -> Window:
+def totals(stats: Mapping[str, Any], slow_from: int) -> Window:
     """Of one agent's `ServiceReport` as they came."""
-    latency: Sequence[int] = figures.get("latency") or ()
-    return Window(int(figures.get("requests", 0)) - not_sent(figures), int(figures.get("errors", 0)), sum(latency[slow_from:]))
+    latency: Sequence[int] = stats.get("latency") or ()
+    return Window(int(stats.get("requests", 0)) - not_sent(stats), int(stats.get("errors", 0)), sum(latency[slow_from:]))
 
 
-def not_sent(figures: Mapping[str, Any]) -> int:
+def not_sent(stats: Mapping[str, Any]) -> int:
     """Requests that no upstream had. What the cache answered: the new side begins with an empty one. What the agent answered by itself, as
     redirects and refusals: it does so before a version is chosen, and all of that counts as the old one's."""
-    return int(figures.get("answered", 0)) + int(figures.get("own", 0))
+    return int(stats.get("answered", 0)) + int(stats.get("own", 0))
 
 
 class Meter:

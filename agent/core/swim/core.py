@@ -78,55 +78,55 @@ class Swim:
         self._lost_s = 0.0
         self._left_at = inf
         self._left = False
-        desk = SwimContext(config, own, uniform, now, sizer)
-        self._desk = desk
-        self._rules = Rules(desk)
-        self._prober = Prober(desk, self._rules)
-        self._exchange = Exchange(desk, self._rules, app_state)
-        self._gossip = Gossip(desk, self._exchange)
+        context = SwimContext(config, own, uniform, now, sizer)
+        self._context = context
+        self._rules = Rules(context)
+        self._prober = Prober(context, self._rules)
+        self._exchange = Exchange(context, self._rules, app_state)
+        self._gossip = Gossip(context, self._exchange)
         self._due = self._earliest()
 
     # -- what is known
 
     @property
     def own(self) -> NodeState:
-        return self._desk.own.node
+        return self._context.own.node
 
     @property
     def revision(self) -> int:
         """Grows when the member list changes."""
-        return self._desk.members.revision
+        return self._context.members.revision
 
     @property
     def counters(self) -> Counters:
-        return self._desk.counters
+        return self._context.counters
 
     @property
     def health(self) -> int:
         """Local health multiplier: 0 (well) to 7."""
-        return self._desk.awareness.level
+        return self._context.awareness.level
 
     @property
     def queued(self) -> tuple[int, int]:
         """Broadcasts that wait: about members, the application's."""
-        return self._desk.broadcasts.members.count, self._desk.broadcasts.users.count
+        return self._context.broadcasts.members.count, self._context.broadcasts.users.count
 
     @property
     def live_count(self) -> int:
         """Members alive or suspect, ourselves among them."""
-        return self._desk.members.count
+        return self._context.members.count
 
     def members(self) -> tuple[NodeState, ...]:
         """Everybody known, ourselves first. Immutable, and the same object until `revision` grows."""
-        return self._desk.members.view()
+        return self._context.members.view()
 
     def member(self, name: str) -> NodeState | None:
-        member = self._desk.members.by_name.get(name)
+        member = self._context.members.by_name.get(name)
         return None if member is None else member.node
 
     def rtt_s(self, name: str) -> float:
         """Smoothed round trip to a member, as its acks show; 0 if it has not been measured."""
-        member = self._desk.members.by_name.get(name)
+        member = self._context.members.by_name.get(name)
         return 0.0 if member is None else member.rtt_s
 
     def next_wake(self) -> float:
@@ -137,29 +137,29 @@ class Swim:
 
     def note_local_health(self, level: int) -> None:
         """How unwell the host finds itself (event-loop lag, CPU throttling), 0 to 7; holds until it says otherwise."""
-        self._desk.awareness.hint(level)
+        self._context.awareness.hint(level)
 
     def load(self, nodes: Iterable[NodeState]) -> None:
         """Take these as known, without news or events: a list that was kept over a restart. They hear of us when we join."""
-        self._desk.members.load(nodes, self._desk.now)
+        self._context.members.load(nodes, self._context.now)
         self._exchange.spread_start()
         self._due = self._earliest()
 
     # -- the step
 
     def step(self, now: float, event: Input) -> tuple[Effect, ...]:
-        desk = self._desk
+        context = self._context
         own_now = now - self._lost_s
         # What is due may already be late by less than a lag: time never goes back behind the last step.
-        expected = max(self._due, desk.now)
+        expected = max(self._due, context.now)
         if own_now > expected + self._config.lag_min_s and self._config.lag_forgiven:
             self._forgive(own_now - expected)
             own_now = now - self._lost_s
-        assert own_now >= desk.now - ROUNDING_S, "time went back"
+        assert own_now >= context.now - ROUNDING_S, "time went back"
         if own_now < self._due <= own_now + ROUNDING_S:
             # Taking away what was added before rounds: a wake-up in time must not come a hair too early, again and again.
             own_now = self._due
-        desk.now = max(desk.now, own_now)
+        context.now = max(context.now, own_now)
         if isinstance(event, PacketIn):
             self._on_packet(event.source, event.message)
         elif isinstance(event, Wake):
@@ -167,7 +167,7 @@ class Swim:
         else:
             self._on_other(event)
         self._due = self._earliest()
-        out = desk.out
+        out = context.out
         if not out:
             return ()
         effects = tuple(out)
@@ -177,39 +177,39 @@ class Swim:
     def _forgive(self, lag_s: float) -> None:
         """We were stopped or starved: nobody is to blame for what we could not hear (see `lag_forgiven`)."""
         self._lost_s += lag_s
-        counters = self._desk.counters
+        counters = self._context.counters
         counters.lags += 1
         counters.lag_s += lag_s
         if lag_s >= self._config.probe_timeout_s:
-            self._desk.awareness.apply(1)
+            self._context.awareness.apply(1)
 
     def _earliest(self) -> float:
-        desk = self._desk
+        context = self._context
         due = self._prober.wake_at
-        if desk.gossip_at < due:
-            due = desk.gossip_at
+        if context.gossip_at < due:
+            due = context.gossip_at
         if self._exchange.wake_at < due:
             due = self._exchange.wake_at
         if self._gossip.reconnect_at < due:
             due = self._gossip.reconnect_at
-        if desk.timers and desk.timers[0][0] < due:
-            due = desk.timers[0][0]
-        return min(due, self._left_at) if desk.leaving else due
+        if context.timers and context.timers[0][0] < due:
+            due = context.timers[0][0]
+        return min(due, self._left_at) if context.leaving else due
 
     def _on_wake(self) -> None:
-        desk = self._desk
-        now = desk.now
-        while (timer := desk.due()) is not None:
+        context = self._context
+        now = context.now
+        while (timer := context.due()) is not None:
             self._on_timer(timer[2], timer[3], timer[4])
         if self._prober.wake_at <= now:
             self._prober.on_wake()
-        if desk.gossip_at <= now:
+        if context.gossip_at <= now:
             self._gossip.on_wake()
         if self._exchange.wake_at <= now:
             self._exchange.on_wake()
         if self._gossip.reconnect_at <= now:
             self._gossip.on_reconnect_due()
-        if desk.leaving:
+        if context.leaving:
             self._see_whether_left()
 
     def _on_timer(self, kind: int, name: str, number: int) -> None:
@@ -242,7 +242,7 @@ class Swim:
             self._rules.on_dead(message, asker=source)
             self._gossip.watch_the_dead()
         elif isinstance(message, User):
-            self._desk.out.append(Deliver(source, message.payload))
+            self._context.out.append(Deliver(source, message.payload))
         elif isinstance(message, IndirectPing):
             known = self._prober.on_indirect_ping(source, message)
         elif isinstance(message, Nack):
@@ -250,10 +250,10 @@ class Swim:
         else:
             known = False
         if not known:
-            self._desk.counters.ignored += 1
+            self._context.counters.ignored += 1
 
     def _on_other(self, event: Input) -> None:
-        desk = self._desk
+        context = self._context
         if isinstance(event, StreamRequest):
             self._on_request(event)
         elif isinstance(event, StreamAnswer):
@@ -262,8 +262,8 @@ class Swim:
         elif isinstance(event, StreamFailed):
             self._exchange.on_failure(event.stream, event.reason)
         elif isinstance(event, Broadcast):
-            desk.broadcasts.user(event.key, event.payload, event.foreign)
-            desk.wake_gossip()
+            context.broadcasts.user(event.key, event.payload, event.foreign)
+            context.wake_gossip()
         elif isinstance(event, SendUser):
             self._send_user(event)
         elif isinstance(event, Join):
@@ -278,51 +278,51 @@ class Swim:
 
     def _on_request(self, request: StreamRequest) -> None:
         message = request.message
-        desk = self._desk
+        context = self._context
         if isinstance(message, PushPull):
             self._exchange.on_request(request.stream, message)
         elif isinstance(message, Ping):
-            ours = message.node in ("", desk.name)
-            desk.out.append(StreamReply(request.stream, Ack(message.seq) if ours else None))
+            ours = message.node in ("", context.name)
+            context.out.append(StreamReply(request.stream, Ack(message.seq) if ours else None))
         elif isinstance(message, User):
-            desk.out.append(StreamReply(request.stream, None))
-            desk.out.append(Deliver(request.source, message.payload))
+            context.out.append(StreamReply(request.stream, None))
+            context.out.append(Deliver(request.source, message.payload))
         else:
-            desk.counters.ignored += 1
-            desk.out.append(StreamReply(request.stream, Error("not a request")))
+            context.counters.ignored += 1
+            context.out.append(StreamReply(request.stream, Error("not a request")))
 
     def _send_user(self, send: SendUser) -> None:
-        desk = self._desk
-        member: Member | None = desk.members.by_name.get(send.node)
+        context = self._context
+        member: Member | None = context.members.by_name.get(send.node)
         if member is None:
-            desk.counters.unknown_members += 1
+            context.counters.unknown_members += 1
             return
         message = User(send.payload)
         if send.reliable or size_of(message) + PACKED_BYTES > self._config.packet_bytes:
-            desk.open_stream(member.place, message, answered=False)
+            context.open_stream(member.place, message, answered=False)
         else:
-            desk.out.append(SendPacket(member.place, (message,)))
+            context.out.append(SendPacket(member.place, (message,)))
 
     # -- leaving
 
     def _leave(self) -> None:
         """Say so as a death of our own telling, and wait until it has been sent as often as needed."""
-        desk = self._desk
-        if desk.leaving:
+        context = self._context
+        if context.leaving:
             return
-        desk.leaving = True
-        self._left_at = desk.now + self._config.leave_timeout_s
-        incarnation = desk.own.node.incarnation
-        desk.members.set_state(desk.own, LEFT, incarnation, desk.now)
-        desk.broadcasts.about(desk.name, Dead(incarnation, desk.name, desk.name))
-        desk.gossip_at = desk.now
+        context.leaving = True
+        self._left_at = context.now + self._config.leave_timeout_s
+        incarnation = context.own.node.incarnation
+        context.members.set_state(context.own, LEFT, incarnation, context.now)
+        context.broadcasts.about(context.name, Dead(incarnation, context.name, context.name))
+        context.gossip_at = context.now
         self._gossip.watch_the_dead()
 
     def _see_whether_left(self) -> None:
-        desk = self._desk
+        context = self._context
         if self._left:
             return
-        if desk.now >= self._left_at or not desk.members.live or not desk.broadcasts.members.count:
+        if context.now >= self._left_at or not context.members.live or not context.broadcasts.members.count:
             self._left = True
             self._left_at = inf
-            desk.tell("leave", desk.own.node)
+            context.tell("leave", context.own.node)

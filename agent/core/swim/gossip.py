@@ -9,8 +9,8 @@ from agent.core.swim.pushpull import Exchange
 
 
 class Gossip:
-    def __init__(self, desk: SwimContext, exchange: Exchange) -> None:
-        self._desk = desk
+    def __init__(self, context: SwimContext, exchange: Exchange) -> None:
+        self._context = context
         self._exchange = exchange
         self.reconnect_at = inf
         self._asked_seq = 0
@@ -18,38 +18,38 @@ class Gossip:
 
     def on_wake(self) -> None:
         """A round of gossip: packets full of news for some members, the recently dead among them."""
-        desk = self._desk
-        config = desk.config
-        broadcasts = desk.broadcasts
-        limit = desk.retransmit_limit()
-        desk.gossiped_at = desk.now
-        for member in desk.members.some(config.gossip_nodes, None, dead_too=True):
+        context = self._context
+        config = context.config
+        broadcasts = context.broadcasts
+        limit = context.retransmit_limit()
+        context.gossiped_at = context.now
+        for member in context.members.some(config.gossip_nodes, None, dead_too=True):
             news = broadcasts.fill(config.packet_bytes, limit)
             if not news:
                 break
-            desk.out.append(SendPacket(member.place, tuple(news)))
+            context.out.append(SendPacket(member.place, tuple(news)))
         more = broadcasts.members.count or broadcasts.users.count
-        desk.gossip_at = desk.now + config.gossip_interval_s if more and (desk.members.live or desk.members.recent) else inf
+        context.gossip_at = context.now + config.gossip_interval_s if more and (context.members.live or context.members.recent) else inf
 
     def watch_the_dead(self) -> None:
         """Members died, or none are dead any more: whether to look after them."""
-        desk = self._desk
-        if not desk.members.dead or desk.leaving:
+        context = self._context
+        if not context.members.dead or context.leaving:
             self.reconnect_at = inf
         elif self.reconnect_at == inf:
-            self.reconnect_at = desk.now + desk.config.reconnect_interval_s * (0.5 + desk.uniform())
+            self.reconnect_at = context.now + context.config.reconnect_interval_s * (0.5 + context.uniform())
 
     def on_reconnect_due(self) -> None:
         """Ask one of the dead, telling it first what is said of it."""
-        desk = self._desk
-        self.reconnect_at = desk.now + desk.config.reconnect_interval_s
-        member = desk.members.any_dead()
+        context = self._context
+        self.reconnect_at = context.now + context.config.reconnect_interval_s
+        member = context.members.any_dead()
         if member is None:
             return
         node = member.node
-        self._asked_seq = desk.number()
+        self._asked_seq = context.number()
         self._asked_place = member.place
-        desk.post(member.place, Dead(node.incarnation, node.name, desk.name), Ping(self._asked_seq, node.name, b"", 0, desk.name))
+        context.post(member.place, Dead(node.incarnation, node.name, context.name), Ping(self._asked_seq, node.name, b"", 0, context.name))
 
     def on_ack(self, seq: int) -> bool:
         """One of the dead answered: tell each other all that we know. It refutes for itself; whoever is with it is found so."""

@@ -19,7 +19,7 @@ def place_of(address: bytes, port: int) -> Place:
 class Member:
     """One member as we know it. `node` is what others are told of it; a change makes another one."""
 
-    __slots__ = ("changed_at", "node", "place", "recent_seat", "rtt_s", "seat", "suspicion")
+    __slots__ = ("changed_at", "node", "place", "recent_info", "rtt_s", "seat", "suspicion")
 
     def __init__(self, node: NodeState, now: float) -> None:
         self.node = node
@@ -30,7 +30,7 @@ class Member:
         """Smoothed round trip of its direct acks; 0 before the first."""
         self.seat = -1
         """Where it is in `live` or in `dead`; -1 in neither."""
-        self.recent_seat = -1
+        self.recent_info = -1
 
 
 class Members:
@@ -92,8 +92,8 @@ class Members:
             self._seat(member)
             if node.state <= SUSPECT:
                 self.drop_recent(member)
-            elif member.recent_seat < 0:
-                member.recent_seat = len(self.recent)
+            elif member.recent_info < 0:
+                member.recent_info = len(self.recent)
                 self.recent.append(member)
         self.revision += 1
 
@@ -110,14 +110,14 @@ class Members:
 
     def drop_recent(self, member: Member) -> None:
         """It is no longer told the news as one of the dead."""
-        seat = member.recent_seat
+        seat = member.recent_info
         if seat < 0:
             return
         last = self.recent.pop()
         if last is not member:
             self.recent[seat] = last
-            last.recent_seat = seat
-        member.recent_seat = -1
+            last.recent_info = seat
+        member.recent_info = -1
 
     def next_target(self) -> Member | None:
         """Whom to probe: everybody once in a round, in an order shuffled anew each round, a step of the shuffle at a time."""

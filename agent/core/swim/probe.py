@@ -50,19 +50,19 @@ class Relay:
 
 
 class Prober:
-    def __init__(self, desk: SwimContext, rules: Rules) -> None:
-        self._desk = desk
+    def __init__(self, context: SwimContext, rules: Rules) -> None:
+        self._context = context
         self._rules = rules
         self._probe: Probe | None = None
         self._relays: dict[int, Relay] = {}
-        self.phi = PhiDetector(desk.config.phi_threshold) if desk.config.phi_threshold > 0 else None
+        self.phi = PhiDetector(context.config.phi_threshold) if context.config.phi_threshold > 0 else None
         # Members that start together must not probe together.
-        self.wake_at = desk.now + desk.uniform() * desk.config.probe_interval_s
+        self.wake_at = context.now + context.uniform() * context.config.probe_interval_s
         self._next_at = self.wake_at
 
     def on_wake(self) -> None:
         """`wake_at` has come: the probe under way is at an end of a stage, or it is time for the next."""
-        now = self._desk.now
+        now = self._context.now
         probe = self._probe
         if probe is not None and probe.deadline <= now and not probe.indirect:
             self._ask_others(probe)
@@ -76,16 +76,16 @@ class Prober:
         self.wake_at = self._next_at if probe is None else min(probe.deadline, self._next_at)
 
     def _begin(self) -> None:
-        desk = self._desk
-        config = desk.config
-        if desk.leaving:
+        context = self._context
+        config = context.config
+        if context.leaving:
             self._next_at = inf
             return
-        stretch = 1 + desk.awareness.level
+        stretch = 1 + context.awareness.level
         interval_s = config.probe_interval_s * stretch
-        self._next_at = desk.now + interval_s
+        self._next_at = context.now + interval_s
         assert self._probe is None
-        member = desk.members.next_target()
+        member = context.members.next_target()
         if member is None:
             return
         timeout_s = config.probe_timeout_s * stretch
@@ -93,57 +93,57 @@ class Prober:
         if self.phi is not None:
             # The relays' way is two round trips, and a nack is NACK_SHARE of a timeout of its own.
             timeout_s = self.phi.timeout_s(config.probe_timeout_s) * stretch
-            end = min(end, desk.now + timeout_s + config.probe_timeout_s * stretch)
-        probe = Probe(member, desk.number(), desk.now, timeout_s, end)
+            end = min(end, context.now + timeout_s + config.probe_timeout_s * stretch)
+        probe = Probe(member, context.number(), context.now, timeout_s, end)
         self._probe = probe
-        desk.counters.probes += 1
+        context.counters.probes += 1
         self._ping(member, probe.seq)
 
     def _ping(self, member: Member, seq: int) -> None:
-        desk = self._desk
+        context = self._context
         node = member.node
-        ping = Ping(seq, node.name, b"", 0, desk.name)
-        if node.state == SUSPECT and desk.config.buddy:
+        ping = Ping(seq, node.name, b"", 0, context.name)
+        if node.state == SUSPECT and context.config.buddy:
             # First, so that its ack carries the refutation already.
-            desk.post(member.place, Suspect(node.incarnation, node.name, desk.name), ping)
+            context.post(member.place, Suspect(node.incarnation, node.name, context.name), ping)
         else:
-            desk.post(member.place, ping)
+            context.post(member.place, ping)
 
     def _ask_others(self, probe: Probe) -> None:
         """The direct ping was not answered in time."""
-        desk = self._desk
-        config = desk.config
+        context = self._context
+        config = context.config
         probe.indirect = True
         probe.deadline = probe.end
-        desk.counters.probes_indirect += 1
+        context.counters.probes_indirect += 1
         node = probe.member.node
-        for peer in desk.members.some(config.indirect_checks, probe.member):
+        for peer in context.members.some(config.indirect_checks, probe.member):
             nack = config.nacks and peer.node.versions[1] >= NACK_PROTOCOL
             probe.nacks_due += nack
-            desk.post(peer.place, IndirectPing(probe.seq, node.address, node.port, node.name, nack, b"", 0, desk.name))
+            context.post(peer.place, IndirectPing(probe.seq, node.address, node.port, node.name, nack, b"", 0, context.name))
         if config.stream_probe:
-            timeout_s = max(0.001, probe.end - desk.now)
-            probe.stream = desk.open_stream(probe.place, Ping(probe.seq, node.name, b"", 0, desk.name), timeout_s=timeout_s)
+            timeout_s = max(0.001, probe.end - context.now)
+            probe.stream = context.open_stream(probe.place, Ping(probe.seq, node.name, b"", 0, context.name), timeout_s=timeout_s)
 
     def _fail(self, probe: Probe) -> None:
         """Neither it nor anybody else has told us that it lives."""
-        desk = self._desk
-        desk.counters.probes_failed += 1
+        context = self._context
+        context.counters.probes_failed += 1
         missed = probe.nacks_due - probe.nacks
         if probe.nacks_due:
             # Those that we asked were silent too: more likely it is us (Lifeguard).
-            desk.counters.nacks_missed += missed
-            desk.awareness.apply(missed)
+            context.counters.nacks_missed += missed
+            context.awareness.apply(missed)
         else:
-            desk.awareness.apply(1)
+            context.awareness.apply(1)
         node = probe.member.node
-        self._rules.on_suspect(Suspect(node.incarnation, node.name, desk.name))
+        self._rules.on_suspect(Suspect(node.incarnation, node.name, context.name))
 
     def on_ack(self, ack: Ack) -> bool:
         """Whether somebody waited for it."""
         probe = self._probe
         if probe is not None and probe.seq == ack.seq:
-            delay_s = self._desk.now - probe.sent_at
+            delay_s = self._context.now - probe.sent_at
             if not probe.indirect:
                 member = probe.member
                 member.rtt_s += (delay_s - member.rtt_s) * (RTT_WEIGHT if member.rtt_s else 1.0)
@@ -154,7 +154,7 @@ class Prober:
         relay = self._relays.pop(ack.seq, None)
         if relay is None:
             return False
-        self._desk.post(relay.origin, Ack(relay.seq))
+        self._context.post(relay.origin, Ack(relay.seq))
         return True
 
     def on_nack(self, nack: Nack) -> None:
@@ -166,47 +166,47 @@ class Prober:
         """The stream was answered. Datagrams were not, which is no reason to think well of ourselves."""
         probe = self._probe
         if probe is not None and probe.stream == stream and probe.seq == ack.seq:
-            self._desk.counters.probes_stream += 1
+            self._context.counters.probes_stream += 1
             self._succeed(0)
 
     def _succeed(self, delta: int) -> None:
-        self._desk.awareness.apply(delta)
+        self._context.awareness.apply(delta)
         self._probe = None
         self.wake_at = self._next_at
 
     def on_ping(self, source: Place, ping: Ping) -> bool:
         """Answer, if it is us who is meant: another process may have had this address before."""
-        desk = self._desk
-        if ping.node and ping.node != desk.name:
+        context = self._context
+        if ping.node and ping.node != context.name:
             return False
         accusation = self._rules.accusation(ping.source_node) if ping.source_node else None
         if accusation is None:
-            desk.post(source, Ack(ping.seq))
+            context.post(source, Ack(ping.seq))
         else:
-            desk.post(source, accusation, Ack(ping.seq))
+            context.post(source, accusation, Ack(ping.seq))
         return True
 
     def on_indirect_ping(self, source: Place, asked: IndirectPing) -> bool:
         """Ping for another. Not beyond a bound, nor for addresses that cannot be."""
-        desk = self._desk
-        config = desk.config
+        context = self._context
+        config = context.config
         if len(self._relays) >= config.relays_max or len(asked.target) not in (4, 16):
             return False
-        seq = desk.number()
+        seq = context.number()
         self._relays[seq] = Relay(source, asked.seq, asked.nack)
-        desk.remind(desk.now + config.probe_timeout_s * NACK_SHARE, NACK, "", seq)
-        desk.remind(desk.now + config.probe_interval_s, RELAY, "", seq)
-        target = desk.members.by_name.get(asked.node)
-        if target is not None and target is not desk.own and target.node.address == asked.target and target.node.port == asked.port:
+        context.remind(context.now + config.probe_timeout_s * NACK_SHARE, NACK, "", seq)
+        context.remind(context.now + config.probe_interval_s, RELAY, "", seq)
+        target = context.members.by_name.get(asked.node)
+        if target is not None and target is not context.own and target.node.address == asked.target and target.node.port == asked.port:
             self._ping(target, seq)
         else:
-            desk.post(place_of(asked.target, asked.port), Ping(seq, asked.node, b"", 0, desk.name))
+            context.post(place_of(asked.target, asked.port), Ping(seq, asked.node, b"", 0, context.name))
         return True
 
     def on_nack_due(self, number: int) -> None:
         relay = self._relays.get(number)
         if relay is not None and relay.nack:
-            self._desk.out.append(SendPacket(relay.origin, (Nack(relay.seq),)))
+            self._context.out.append(SendPacket(relay.origin, (Nack(relay.seq),)))
 
     def on_relay_due(self, number: int) -> None:
         self._relays.pop(number, None)

@@ -123,6 +123,6 @@ def _shown(record: records.Record) -> str:
     if record.entries:
         first, last = record.entries[0], record.entries[-1]
         kinds = sorted({KINDS[entry.kind] if entry.kind < len(KINDS) else str(entry.kind) for entry in record.entries})
-        octets = sum(len(entry.data) for entry in record.entries)
-        parts.append(f"entries {first.index} to {last.index} of term {last.term}, {octets} bytes, {', '.join(kinds)}")
+        data = sum(len(entry.data) for entry in record.entries)
+        parts.append(f"entries {first.index} to {last.index} of term {last.term}, {data} bytes, {', '.join(kinds)}")
     return f"batch     {'; '.join(parts)}"

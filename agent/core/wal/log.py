@@ -117,9 +117,9 @@ class Log:
                         raise ValueError(f"an entry at index {batch.entries[0].index}, up to {hard.commit} is committed")
                     last, terms = extended(last, terms, batch.entries)
                 hard = batch.hard or hard
-            octets, crc = frame.encode(kind, payload, end, crc, synced, salt)
-            parts.append(octets)
-            end += len(octets)
+            data, crc = frame.encode(kind, payload, end, crc, synced, salt)
+            parts.append(data)
+            end += len(data)
         filled = at.filled
         if end > filled:
             filled = end + -end % self.config.fill_bytes
@@ -200,11 +200,11 @@ def begins_anew(snapshot: Place, last: Place, terms: tuple[Place, ...]) -> bool:
 
 def begin_segment(head: Head, terms: tuple[Place, ...], config: WalConfig) -> tuple[Position, tuple[Op, ...]]:
     """Written aside and renamed: a segment under its own name begins with a whole head."""
-    octets, crc = frame.encode(HEAD, records.encode(head), 0, 0, 0, 0)
+    data, crc = frame.encode(HEAD, records.encode(head), 0, 0, 0, 0)
     name = segment_name(head.sequence)
-    filled = len(octets) + -len(octets) % config.fill_bytes
-    ops = (Write(name + ASIDE, 0, octets + bytes(filled - len(octets))), Rename(name + ASIDE, name), SyncFolder())
-    return Position(head.sequence, crc, len(octets), crc, filled, head.hard, head.last, terms), ops
+    filled = len(data) + -len(data) % config.fill_bytes
+    ops = (Write(name + ASIDE, 0, data + bytes(filled - len(data))), Rename(name + ASIDE, name), SyncFolder())
+    return Position(head.sequence, crc, len(data), crc, filled, head.hard, head.last, terms), ops
 
 
 def plan_snapshot(meta: SnapshotMeta) -> tuple[Op, ...]:

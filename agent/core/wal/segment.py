@@ -83,5 +83,5 @@ class SegmentReader:
 
 
 def _shown(data: bytes, offset: int) -> str:
-    octets = data[offset : offset + 16]
-    return octets.hex(" ", 4) if octets else "the end of the file"
+    payload = data[offset : offset + 16]
+    return payload.hex(" ", 4) if payload else "the end of the file"

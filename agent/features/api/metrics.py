@@ -18,6 +18,6 @@ def api_metrics(families: Families, server: "ApiServer") -> None:
     for methods in server.router.routes.values():
         for route in methods.values():
             families.add("pilotfish_api_requests", (route.label,), route.count)
-    for code, count in sorted(server.figures.errors.items()):
+    for code, count in sorted(server.stats.errors.items()):
         families.add("pilotfish_api_errors", (code,), count)
     families.add("pilotfish_api_connections", (), len(server.connections))

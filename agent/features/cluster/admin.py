@@ -28,9 +28,9 @@ class ClusterApi(AdminApi):
         self.ring: EventRing | None = None
         self._unsubscribe: Callable[[], None] = lambda: None
         self._mesh = agent.get(MESH)
-        if (fabric := agent.get(CLUSTER)) is not None:
+        if (node := agent.get(CLUSTER)) is not None:
             self.ring = EventRing(int(self.agent.started_at * 1000), EVENT_KINDS, ("member", "detail"))
-            self._unsubscribe = fabric.subscribe(self.ring.add)
+            self._unsubscribe = node.subscribe(self.ring.add)
 
     def close(self) -> None:
         """End the streams, so that the server can stop."""
@@ -38,26 +38,26 @@ class ClusterApi(AdminApi):
         if self.ring is not None:
             self.ring.close()
 
-    def _fabric(self) -> "ClusterNode":
-        fabric = self.agent.get(CLUSTER)
-        if fabric is None:
+    def _node(self) -> "ClusterNode":
+        node = self.agent.get(CLUSTER)
+        if node is None:
             raise RequestError(404, NO_CLUSTER)
-        return fabric
+        return node
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
-        found = self._fabric().snapshot()
+        found = self._node().snapshot()
         return json_response(
             {**found, "members": [views.member(row) for row in found["members"]], "counts": views.counts(found["members"])}
         )
 
     async def members(self, request: web.Request) -> web.StreamResponse:
-        return json_response([views.member(row) for row in self._fabric().snapshot()["members"]])
+        return json_response([views.member(row) for row in self._node().snapshot()["members"]])
 
     async def wan(self, request: web.Request) -> web.StreamResponse:
-        return json_response(await self._fabric().wan())
+        return json_response(await self._node().wan())
 
     async def holders(self, request: web.Request) -> web.StreamResponse:
-        self._fabric()
+        self._node()
         service, url = request.query.get("service", ""), request.query.get("url", "")
         try:
             host, target = subject("url", url)
@@ -67,7 +67,7 @@ class ClusterApi(AdminApi):
         return json_response({"service": service, "url": url, "members": members, "told_by": told_by})
 
     async def health(self, request: web.Request) -> web.StreamResponse:
-        found = self._fabric().snapshot()
+        found = self._node().snapshot()
         own, rows = found["self"], found["members"]
         return json_response(
             {
@@ -83,11 +83,11 @@ class ClusterApi(AdminApi):
         )
 
     async def keys(self, request: web.Request) -> web.StreamResponse:
-        found = self._fabric().snapshot()
+        found = self._node().snapshot()
         return json_response({"encrypted": found["self"]["encrypted"], "keys": found["keys"]})
 
     async def change_keys(self, request: web.Request) -> web.StreamResponse:
-        fabric = self._fabric()
+        node = self._node()
         body = await _body(request, {"op", "key"})
         op, key = body.get("op", ""), body.get("key", "")
         if op not in ("list", "install", "use", "remove"):
@@ -96,19 +96,19 @@ class ClusterApi(AdminApi):
             expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 bytes"
             raise RequestError(400, f"key: expected {expected}")  # what was found may be a key with a slip in it: it is not repeated
         try:
-            return json_response(await fabric.change_keys(op, key))
+            return json_response(await node.change_keys(op, key))
         except ValueError as error:
             raise RequestError(400, f"{op}: {str(error).replace(key, '(key)') if key else error}") from None
 
     async def leave(self, request: web.Request) -> web.StreamResponse:
-        await self._fabric().leave()
+        await self._node().leave()
         return json_response({"status": "left"})
 
     async def remove(self, request: web.Request) -> web.StreamResponse:
-        fabric = self._fabric()
+        node = self._node()
         name = await _member(request)
         try:
-            fabric.remove(name)
+            node.remove(name)
         except LookupError:
             raise RequestError(404, f"no member is called {name!r}") from None
         except ValueError as error:
@@ -116,10 +116,10 @@ class ClusterApi(AdminApi):
         return json_response({"member": name, "state": "left"})
 
     async def ping(self, request: web.Request) -> web.StreamResponse:
-        fabric = self._fabric()
+        node = self._node()
         name = await _member(request)
         try:
-            rtt_s = await fabric.ping(name)
+            rtt_s = await node.ping(name)
         except LookupError:
             raise RequestError(404, f"no member is called {name!r}") from None
         except TimeoutError:
@@ -127,12 +127,12 @@ class ClusterApi(AdminApi):
         return json_response({"member": name, "rtt_ms": round(rtt_s * 1000, 3)})
 
     async def events(self, request: web.Request) -> web.StreamResponse:
-        self._fabric()
+        self._node()
         assert self.ring is not None, "started"
         return await self.ring.stream(request)
 
     async def mesh(self, request: web.Request) -> web.StreamResponse:
-        found = self._fabric().snapshot()
+        found = self._node().snapshot()
         own, rows = found["self"], found["members"]
         now = self.agent.loop.time()
         clusters = [cluster.snapshot(now) for _, cluster in sorted(self.agent.path.clusters.items())]

@@ -67,13 +67,13 @@ class ClusterFeature(Feature):
 def make_node(agent: AgentContext, settings: Settings) -> ClusterNode:
     """The agent's part in its cluster, not started yet."""
     assert settings.cluster is not None
-    fabric = ClusterNode(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)
+    node = ClusterNode(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)
     if settings.cluster.wan is not None:
         from agent.cluster.gateway import Gateway  # only gateways load it
 
-        fabric.gateway = Gateway(fabric, settings.cluster.wan)
-    fabric.cache_use = lambda: _cache_use(agent)
-    return fabric
+        node.gateway = Gateway(node, settings.cluster.wan)
+    node.cache_use = lambda: _cache_use(agent)
+    return node
 
 
 def _cache_use(agent: AgentContext) -> CacheUse:

@@ -68,7 +68,7 @@ class Mesh:
 
     def __init__(self, agent: AgentContext, keep_s: float) -> None:
         self.agent = agent
-        self.fabric: MeshNode | None = None
+        self.node: MeshNode | None = None
         self.directory = Directory(keep_s)
         self.advice = Advice()
         self.remote = RemoteLoads()
@@ -101,15 +101,15 @@ class Mesh:
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def attach(self, fabric: MeshNode) -> None:
+    def attach(self, node: MeshNode) -> None:
         """Take part; to be called before the fabric starts."""
-        self.fabric = fabric
-        fabric.on_endpoints = self.on_endpoints
-        fabric.on_invalidation = self.on_invalidation
-        fabric.on_mark_stale = self.on_mark_stale
-        fabric.on_loads = self.on_loads
-        fabric.on_judgements = self.on_judgements
-        fabric.facts = self.facts
+        self.node = node
+        node.on_endpoints = self.on_endpoints
+        node.on_invalidation = self.on_invalidation
+        node.on_mark_stale = self.on_mark_stale
+        node.on_loads = self.on_loads
+        node.on_judgements = self.on_judgements
+        node.facts = self.facts
         self.agent.path.tell = self.tell
 
     def install(self, wanted: list[tuple[Announcement, EndpointSpec]]) -> None:
@@ -136,8 +136,8 @@ class Mesh:
 
     def _changed(self) -> None:
         """Our own announcements changed."""
-        if self.fabric is not None:
-            self.fabric.publish()
+        if self.node is not None:
+            self.node.publish()
         self._schedule()
 
     def _schedule(self) -> None:
@@ -179,10 +179,10 @@ class Mesh:
 
     @property
     def _running(self) -> bool:
-        return self.fabric is not None and self.fabric.running
+        return self.node is not None and self.node.running
 
     def _others(self) -> list["Row"]:
-        rows = self.fabric.members() if self._started and self.fabric is not None else []
+        rows = self.node.members() if self._started and self.node is not None else []
         return [row for row in rows if row.name != self.agent.agent_id]
 
     # -- what this agent says
@@ -229,11 +229,11 @@ class Mesh:
         table = self.agent.path.table
         keys = {key_of(service, host.lower(), target, DEFAULT_POLICY)}
         keys.update(key_of(shaped, host.lower(), target, policy) for shaped, policy in table.shaped if shaped.startswith(service))
-        return self.fabric.holders(tuple(sorted(keys))) if self.fabric is not None else ([], 0)
+        return self.node.holders(tuple(sorted(keys))) if self.node is not None else ([], 0)
 
     def withdraw(self) -> float:
         """Announce nothing any more; how long others need to see it."""
-        return WITHDRAW_S if self.announcer.withdraw() and self.fabric is not None else 0.0
+        return WITHDRAW_S if self.announcer.withdraw() and self.node is not None else 0.0
 
     # -- what others say
 
@@ -251,9 +251,9 @@ class Mesh:
                     stats.set_report({name: float(getattr(load, name)) for name in REPORTED}, now, False)
 
     async def _ask_load(self, member: str, wait_s: float) -> Load:
-        if self.fabric is None:
+        if self.node is None:
             raise LookupError(member)
-        return await self.fabric.ask_load(member, wait_s)
+        return await self.node.ask_load(member, wait_s)
 
     def on_judgements(self, judgements: dict[str, dict[str, EndpointReports]]) -> None:
         """Live members' judgements, by service."""
@@ -298,7 +298,7 @@ class Mesh:
         self._look_at = now + len(rows) / LOOK_MEMBERS_A_SECOND
         states = self._states(rows)
         self.advice.members(sum(state in PRESENT for state in states.values()), sum(state == FAILED for state in states.values()))
-        far = self.fabric.region_round_trips() if self.fabric is not None else {}
+        far = self.node.region_round_trips() if self.node is not None else {}
         nearest = {region: rtt_s * 1000.0 for region, rtt_s in far.items() if rtt_s}
         for row in rows:
             if row.state in PRESENT and row.rtt_ms and row.region:
@@ -357,16 +357,16 @@ class Mesh:
 
     def purge(self, kind: str, host: bytes, value: bytes, soft: bool) -> str:
         """Tell everyone what was purged here; the context. ValueError: it cannot be said."""
-        assert self.fabric is not None, "attached"
-        context = self.fabric.invalidate(kind, host, value, soft)
+        assert self.node is not None, "attached"
+        context = self.node.invalidate(kind, host, value, soft)
         self.sent[kind] = self.sent.get(kind, 0) + 1
         return context
 
     async def purge_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str) -> PurgeResult:
         """The same, and wait for who acknowledges. ValueError also where `after` is no context."""
-        assert self.fabric is not None, "attached"
+        assert self.node is not None, "attached"
         self.sent[kind] = self.sent.get(kind, 0) + 1
-        return await self.fabric.invalidate_and_wait(kind, host, value, soft, wait_s, after)
+        return await self.node.invalidate_and_wait(kind, host, value, soft, wait_s, after)
 
 
 def caches(cluster: Cluster) -> bool:

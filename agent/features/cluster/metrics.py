@@ -86,15 +86,15 @@ METRICS: Final[MetricDefinitions] = {
 }
 
 
-def cluster_metrics(families: Families, fabric: "ClusterNode") -> None:
-    figures = fabric.figures
-    gossip = figures.gossip()
-    counters = fabric.swim.counters
-    for state, count in figures.states().items():
+def cluster_metrics(families: Families, node: "ClusterNode") -> None:
+    stats = node.stats
+    gossip = stats.gossip()
+    counters = node.swim.counters
+    for state, count in stats.states().items():
         families.add(PREFIX + "members", (state,), count)
-    families.add(PREFIX + "health_score", (), fabric.swim.health)
-    round_trips = figures.round_trips()
-    gateway = fabric.gateway
+    families.add(PREFIX + "health_score", (), node.swim.health)
+    round_trips = stats.round_trips()
+    gateway = node.gateway
     if gateway is not None and gateway.wan is not None:
         _wan(families, gateway)
     for quantile in (0.5, 0.99, 1.0) if round_trips else ():
@@ -108,26 +108,26 @@ def cluster_metrics(families: Families, fabric: "ClusterNode") -> None:
         ("failed", counters.probes_failed),
     ):
         families.add(PREFIX + "probes", (result,), count)
-    for kind, count in sorted(fabric.events.counts.items()):
+    for kind, count in sorted(node.events.counts.items()):
         families.add(PREFIX + "events", (kind,), count)
     for unit in ("packets", "bytes", "streams"):
         for direction in ("in", "out"):
             families.add(PREFIX + unit, (direction,), gossip[f"{unit}_{direction}"])
-    for reason, count in sorted(figures.dropped().items()):
+    for reason, count in sorted(stats.dropped().items()):
         families.add(PREFIX + "dropped", (reason,), count)
     for queue in ("members", "users"):
         families.add(PREFIX + "queue", (queue,), gossip[f"queued_{queue}"])
     families.add(PREFIX + "queue", ("packets",), gossip["waiting_packets"])
-    for event, total in figures.invalidations().items():
+    for event, total in stats.invalidations().items():
         families.add(PREFIX + "invalidations", (event,), total)
-    for source, looked in fabric.discovery.looked.items():
+    for source, looked in node.discovery.looked.items():
         families.add(PREFIX + "discovery_failures", (source,), looked.failures)
     for name, value in (
         ("suspicions", counters.suspicions),
         ("refutations", counters.refutations),
         ("stream_failures", gossip["stream_failures"]),
         ("foreign", gossip["foreign"]),
-        ("send_errors", fabric.inlet.send_errors),
+        ("send_errors", node.throttle.send_errors),
         ("clock_skew_seconds", gossip["clock_skew_s"]),
         ("clocks_refused", gossip["clocks_refused"]),
         ("lost_time_seconds", counters.lag_s),
@@ -135,7 +135,7 @@ def cluster_metrics(families: Families, fabric: "ClusterNode") -> None:
         ("nodes", gossip["nodes"]),
         ("origins", gossip["origins"]),
         ("faults", gossip["faults"]),
-        ("trouble", fabric.standing.trouble != ""),
+        ("trouble", node.standing.trouble != ""),
     ):
         families.add(PREFIX + name, (), value)
 
@@ -143,13 +143,13 @@ def cluster_metrics(families: Families, fabric: "ClusterNode") -> None:
 def _wan(families: Families, gateway: "Gateway") -> None:
     wan = gateway.wan
     assert wan is not None
-    gossip = wan.figures.gossip()
-    for state, count in wan.figures.states().items():
+    gossip = wan.stats.gossip()
+    for state, count in wan.stats.states().items():
         families.add(PREFIX + "wan_members", (state,), count)
     for unit in ("packets", "bytes"):
         for direction in ("in", "out"):
             families.add(f"{PREFIX}wan_{unit}", (direction,), gossip[f"{unit}_{direction}"])
-    for event, total in {**wan.figures.invalidations(), "made_up": gateway.bridge.made_up}.items():
+    for event, total in {**wan.stats.invalidations(), "made_up": gateway.bridge.made_up}.items():
         families.add(PREFIX + "wan_invalidations", (event,), total)
 
 

@@ -67,39 +67,39 @@ class ConsensusFeature(Feature):
 
 
 async def start_consensus(
-    agent: AgentContext, config: "ConsensusConfig", fabric: "ClusterNode", server: "ApiServer"
+    agent: AgentContext, config: "ConsensusConfig", node: "ClusterNode", server: "ApiServer"
 ) -> tuple[Consensus, StateApi]:
     """This agent's part in its group, on its way, and what applications see of it. Raises OSError where it cannot listen."""
-    cluster = fabric.config
+    cluster = node.config
     tls = None
     if cluster.tls is not None:
         files = TlsFiles(cluster.tls.certificate, cluster.tls.key, cluster.tls.authorities)
-        tls = fabric.tls or MutualTls(files, cluster.tls.trust_domain, cluster.tls.paths)
-    place, own_place = places(fabric, config.bind, config.advertise)
-    board = GossipDirectory(fabric)
+        tls = node.tls or MutualTls(files, cluster.tls.trust_domain, cluster.tls.paths)
+    place, own_place = places(node, config.bind, config.advertise)
+    directory = GossipDirectory(node)
     wide = config.hierarchy
     own = config
     registry: Registry | None = None
     if wide is not None:
         from agent.core.hierarchy.part import global_part
 
-        own = replace(config, group=f"{config.group}-{fabric.region}")
+        own = replace(config, group=f"{config.group}-{node.region}")
         registry = Registry((*BUILT_IN, global_part()))
 
     def keys() -> tuple[bytes, ...]:
-        return fabric.keys.ring.keys if fabric.keys.ring is not None else ()
+        return node.keys.ring.keys if node.keys.ring is not None else ()
 
     consensus = Consensus(
         own,
         cluster.name,
         agent.agent_id,
-        board,
+        directory,
         agent.log,
         own_place,
         keys,
         tls,
         registry,
-        tell=lambda kind, text: fabric.events.tell(kind, fabric.name, text),
+        tell=lambda kind, text: node.events.tell(kind, node.name, text),
     )
     if config.model:
         from agent.core.modes.adviser import Adviser, parse
@@ -115,8 +115,8 @@ async def start_consensus(
     if wide is not None:
         from agent.cluster.hierarchy.service import Hierarchy
 
-        place, own_place = places(fabric, wide.bind, wide.advertise)
-        hierarchy = Hierarchy(consensus, wide, config.group, cluster.name, fabric.region, board, own_place, keys, tls)
+        place, own_place = places(node, wide.bind, wide.advertise)
+        hierarchy = Hierarchy(consensus, wide, config.group, cluster.name, node.region, directory, own_place, keys, tls)
         try:
             await hierarchy.start(place)
         except OSError as error:
@@ -127,7 +127,7 @@ async def start_consensus(
     return consensus, state_api
 
 
-def places(fabric: "ClusterNode", bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
+def places(node: "ClusterNode", bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
     """Where to listen, and what others are told of it once the port is known."""
     host, _, port = bind.rpartition(":")
     bound = host.strip("[]")
@@ -137,7 +137,7 @@ def places(fabric: "ClusterNode", bind: str, advertise: str) -> tuple[Place, Cal
             return advertised(advertise, (bound, listening))
         if bound not in WILDCARDS:
             return bound, listening
-        told = fabric.swim.member(fabric.name)
+        told = node.swim.member(node.name)
         return (place_of(told.address, told.port)[0] if told is not None else advertised("", (bound, listening))[0]), listening
 
     return (parse_place(bind, 0) if port != "0" else (bound, 0)), own_place

@@ -15,11 +15,11 @@ PREFIX: Final = "pilotfish_global_"
 def global_metrics(families: Families, hierarchy: "Hierarchy") -> None:
     status = hierarchy.status()
     group = (status["group"],)
-    figures = hierarchy.figures
+    stats = hierarchy.stats
     members = [row for row in status["regions"] if row["role"] in ("leader", "voter", "learner")]
     for name, value in (
         ("has_leader", float(status["ready"])),
-        ("acts", float(hierarchy.seat is not None)),
+        ("acts", float(hierarchy.replica is not None)),
         ("leads", float(hierarchy.leads)),
         ("term", status["term"]),
         ("commit_index", status["commit"]),
@@ -29,38 +29,38 @@ def global_metrics(families: Families, hierarchy: "Hierarchy") -> None:
         ("regions_connected", sum(row["connected"] for row in members)),
         ("under_way", status["under_way"]),
         ("proposals_again", hierarchy.forwarder.again),
-        ("elections", figures.elections),
-        ("acted", figures.acted),
-        ("kept", figures.kept),
-        ("kept_again", figures.kept_again),
+        ("elections", stats.elections),
+        ("acted", stats.acted),
+        ("kept", stats.kept),
+        ("kept_again", stats.kept_again),
         ("marks", hierarchy.reader.marks),
-        ("handed_on", figures.handed_on),
-        ("dial_failures", hierarchy.crossing.transport.counters.dial_failures),
+        ("handed_on", stats.handed_on),
+        ("dial_failures", hierarchy.region_transport.transport.counters.dial_failures),
     ):
         families.add(PREFIX + name, group, value)
     _ways(families, group, hierarchy)
-    add_histogram(families, PREFIX + "commit_seconds", group, figures.commit_s)
+    add_histogram(families, PREFIX + "commit_seconds", group, stats.commit_s)
 
 
 def _ways(families: Families, group: tuple[str], hierarchy: "Hierarchy") -> None:
-    forwarder, reader, figures, crossing = hierarchy.forwarder, hierarchy.reader, hierarchy.figures, hierarchy.crossing
-    counters = crossing.transport.counters
+    forwarder, reader, stats, region_transport = hierarchy.forwarder, hierarchy.reader, hierarchy.stats, hierarchy.region_transport
+    counters = region_transport.transport.counters
     for name, found in (
         (
             "proposals",
-            {"local": forwarder.local, "forwarded": forwarder.forwarded, "served": forwarder.served, "relayed": figures.relayed},
+            {"local": forwarder.local, "forwarded": forwarder.forwarded, "served": forwarder.served, "relayed": stats.relayed},
         ),
         ("proposals_failed", forwarder.failed_count),
-        ("refused", figures.refused),
+        ("refused", stats.refused),
         ("reads", reader.counts),
         ("reads_failed", reader.failed),
         (
             "messages_lost",
             {
-                "nobody": figures.lost,
-                "undecodable": figures.undecodable,
-                "stranger": crossing.strangers,
-                "unreachable": sum(crossing.unsent.values()) + counters.unsent,
+                "nobody": stats.lost,
+                "undecodable": stats.undecodable,
+                "stranger": region_transport.strangers,
+                "unreachable": sum(region_transport.unsent.values()) + counters.unsent,
                 "queue": counters.queue_drops,
             },
         ),

@@ -80,29 +80,29 @@ def _service(families: Families, group: tuple[str], consensus: "Consensus") -> N
         families.add(PREFIX + "reads", (*group, kind), count)
     for reason, count in sorted(reader.failed.items()):
         families.add(PREFIX + "reads_failed", (*group, reason), count)
-    if consensus.steward is not None:
-        families.add(PREFIX + "member_changes", group, consensus.steward.changes)
+    if consensus.leader_tasks is not None:
+        families.add(PREFIX + "member_changes", group, consensus.leader_tasks.changes)
 
 
 def _host(families: Families, group: tuple[str], member: "Membership") -> None:
-    figures, store = member.host.figures, member.store.figures
-    add_histogram(families, PREFIX + "commit_seconds", group, figures.commit_s)
-    add_histogram(families, PREFIX + "fast_seconds", group, figures.fast_s)
-    add_histogram(families, PREFIX + "batch_commands", group, figures.batch)
+    stats, store = member.host.stats, member.store.stats
+    add_histogram(families, PREFIX + "commit_seconds", group, stats.commit_s)
+    add_histogram(families, PREFIX + "fast_seconds", group, stats.fast_s)
+    add_histogram(families, PREFIX + "batch_commands", group, stats.batch)
     so_far = 0
     buckets: list[tuple[str, float]] = []
     for bound, count in zip((*map(str, SYNC_BUCKETS_S), "+Inf"), store.sync_counts, strict=True):
         so_far += count
         buckets.append((bound, so_far))
     families.add_histogram(PREFIX + "fsync_seconds", group, buckets, store.synced_s)
-    for reason, count in sorted(figures.refused.items()):
+    for reason, count in sorted(stats.refused.items()):
         families.add(PREFIX + "refused", (*group, reason), count)
     for name, value in (
-        ("elections", figures.elections),
-        ("applied", figures.applied),
-        ("faults", figures.faults),
-        ("snapshots", figures.snapshots),
-        ("snapshots_installed", figures.snapshots_installed),
+        ("elections", stats.elections),
+        ("applied", stats.applied),
+        ("faults", stats.faults),
+        ("snapshots", stats.snapshots),
+        ("snapshots_installed", stats.snapshots_installed),
         ("log_written_bytes", store.written_bytes),
         ("disk_full", store.full),
     ):

@@ -12,16 +12,16 @@ PREFIX = "pilotfish_state_"
 
 
 def state_metrics(families: Families, api: "StateApi") -> None:
-    figures = api.figures
+    stats = api.stats
     for name, value in (
         ("reads", api.reads.asked),
         ("read_rounds", api.reads.rounds),
-        ("replayed", figures.replayed),
+        ("replayed", stats.replayed),
         ("waiting", len(api.waits)),
-        ("watches", figures.watches),
-        ("watch_events", figures.events),
-        ("watches_compacted", figures.compacted),
-        ("watches_slow", figures.slow),
+        ("watches", stats.watches),
+        ("watch_events", stats.events),
+        ("watches_compacted", stats.compacted),
+        ("watches_slow", stats.slow),
     ):
         families.add(PREFIX + name, (), value)
     machine = api.service.machine

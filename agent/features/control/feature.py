@@ -63,19 +63,19 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
     """The agent's end of the stream, to be started once the agent's addresses are known. Raises OSError where a file cannot be read."""
     node = agent.get(CLUSTER)
     keys, tls = secured(config.security, node)
-    board = GossipDirectory(node) if node is not None else None
+    directory = GossipDirectory(node) if node is not None else None
     named = [parse_place(text, 1) for text in config.coordinators]
     shuffle(named)  # not everybody at the first one
 
     def places() -> list[Place]:
-        return named or (board.chairs() if board is not None else [])
+        return named or (directory.chairs() if directory is not None else [])
 
     def interval_s() -> float:
         return agent.settings.control.interval if agent.settings.control is not None else config.interval
 
     identity = Identity(agent.agent_id, agent.settings.agent.region, agent.settings.agent.zone, __version__, round(agent.started_at, 3))
-    shelf = DocumentCache(Path(config.directory), agent.log) if config.directory else None
-    control = ControlClient(identity, places, interval_s, agent.log, keys, tls, shelf=shelf)
+    document_cache = DocumentCache(Path(config.directory), agent.log) if config.directory else None
+    control = ControlClient(identity, places, interval_s, agent.log, keys, tls, document_cache=document_cache)
     mesh = agent.get(MESH)
     reports = Reports(agent, Vitals().read if mesh is None else lambda: mesh.meter.vitals.last)
     for section in ("vitals", "services", "replica", "cache", "config", "state"):

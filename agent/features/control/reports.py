@@ -78,12 +78,12 @@ class Reports:
         totals = {name: _Totals(path.counters.get(name)) for name in path.clusters}  # also of services that had no request yet
         before, self._before = self._before, totals
         busiest = sorted(totals, key=lambda name: (-totals[name].requests, name))[:SERVICES_MAX]
-        figures = {
+        stats = {
             name: _figures(totals[name], before.get(name) or _Totals(), passed_s, path.clusters[name], path.counters.get(name))
             for name in sorted(busiest)
         }
-        self._application = figures.get(APPLICATION)
-        return figures
+        self._application = stats.get(APPLICATION)
+        return stats
 
     def replica(self) -> ReplicaReport:
         """To be read after `services`."""

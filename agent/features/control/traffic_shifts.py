@@ -48,6 +48,6 @@ class TrafficShifts:
         path = agent.path
         table = self.table(agent.settings.services)
         path.install(table, path.clusters, path.shard_uses)
-        for gate in agent.gates:
-            if gate.kind != INGRESS:
-                gate.table = table
+        for listener_context in agent.listener_contexts:
+            if listener_context.kind != INGRESS:
+                listener_context.table = table

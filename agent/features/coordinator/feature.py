@@ -105,8 +105,8 @@ async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: 
         raise OSError(f"coordinator.agents: {error}") from None
     stream.address = f"[{told[0]}]:{told[1]}" if ":" in told[0] else f"{told[0]}:{told[1]}"
     if node is not None:
-        board = GossipDirectory(node)
-        stream.announce = lambda leads: board.tell_chair(told, leads)
+        directory = GossipDirectory(node)
+        stream.announce = lambda leads: directory.advertise_coordinator(told, leads)
     agent.addresses["agents"] = [stream.address]
     return stream
 

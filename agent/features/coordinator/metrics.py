@@ -62,14 +62,14 @@ def coordinator_metrics(families: Families, coordinator: "Coordinator") -> None:
     for code, count in sorted(coordinator.api.answers.items()):
         families.add(PREFIX + "requests", (code,), count)
     families.add(PREFIX + "forwarded", (), coordinator.forwarder.count)
-    for reason, count in coordinator.door.refused.items():
+    for reason, count in coordinator.access_control.refused.items():
         families.add(PREFIX + "refused", (reason,), count)
     families.add(PREFIX + "audit_records", (), coordinator.context.audit.written)
     families.add(PREFIX + "audit_archived", (), coordinator.archive.records)
     for name, count in sorted(coordinator.faults.items()):
         families.add(PREFIX + "faults", (name,), count)
     for part in coordinator.parts:
-        for name, labels, value in part.figures():
+        for name, labels, value in part.stats():
             families.add(f"pilotfish_{name}", labels, value)
 
 
@@ -91,8 +91,8 @@ def stream_metrics(families: Families, coordinator: "Coordinator") -> None:
     counters = stream.transport.counters
     families.add(PREFIX + "streams", (), stream.transport.incoming)
     families.add(PREFIX + "entries", (), counters.opened)
-    for way, octets, messages in (("in", counters.bytes_in, counters.frames_in), ("out", counters.bytes_out, counters.frames_out)):
-        families.add(PREFIX + "stream_bytes", (way,), octets)
+    for way, data, messages in (("in", counters.bytes_in, counters.frames_in), ("out", counters.bytes_out, counters.frames_out)):
+        families.add(PREFIX + "stream_bytes", (way,), data)
         families.add(PREFIX + "stream_messages", (way,), messages)
     for reason, count in sorted(counters.dropped.items()):
         families.add(PREFIX + "stream_refused", (reason,), count)

@@ -47,12 +47,12 @@ class ReplicaDiscovery:
         cluster = self._cluster
         while True:
             own = RegionEndpoint(address=self._advertised[0], port=self._advertised[1], leads=replicating())
-            self._directory.tell_door(GROUP, own)
+            self._directory.advertise_endpoint(GROUP, own)
             local = {
                 name: endpoint
                 for name, profile in cluster.peers.live.items()
                 if profile.region == cluster.region
                 and isinstance(endpoint := cluster.peers.facts(name).get(f"door:{GROUP}"), RegionEndpoint)
             }
-            self.network.connect({**self._directory.doors(GROUP), cluster.region: {**local, cluster.name: own}})
+            self.network.connect({**self._directory.endpoints(GROUP), cluster.region: {**local, cluster.name: own}})
             await asyncio.sleep(INTERVAL_S)

@@ -35,10 +35,10 @@ class IdentityFeature(Feature):
             except OSError as error:
                 raise OSError(f"identity: cannot load the certificate, key and authorities: {error}") from error
             agent.tasks.append(agent.loop.create_task(connector.workload.watch(agent.log)))
-        for gate in agent.gates:
-            if gate.kind == INGRESS:
-                self._ingress = gate
-                gate.authorizer = self._authorizer
+        for listener_context in agent.listener_contexts:
+            if listener_context.kind == INGRESS:
+                self._ingress = listener_context
+                listener_context.authorizer = self._authorizer
                 connector.hairpin = self._hairpin if config.all_ports else None
 
     async def _hairpin(self, host: str, port: int) -> socket.socket | None:

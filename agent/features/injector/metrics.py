@@ -28,23 +28,23 @@ METRICS: Final[MetricDefinitions] = {
 }
 
 
-def render_injector(figures: "WebhookStats") -> tuple[bytes, str]:
+def render_injector(stats: "WebhookStats") -> tuple[bytes, str]:
     """Prometheus' text, and its type. figures: of `agent.injector.server`."""
 
     class Injector(Collector):
         def collect(self) -> Iterable[Metric]:
             families = Families(METRICS)
-            for outcome, count in figures.reviews.items():
+            for outcome, count in stats.reviews.items():
                 families.add(PREFIX + "reviews", (outcome,), count)
-            if figures.certificate is not None:
-                families.add(PREFIX + "certificate_expiry_seconds", (), figures.certificate.expires)
-                families.add(PREFIX + "certificate_failures", (), figures.certificate.reload_failures)
-            if figures.discovery is not None:
-                families.add(PREFIX + "discovery_streams", (), len(figures.discovery.streams))
-                families.add(PREFIX + "discovery_synced", (), int(figures.discovery.current))
-            if figures.issuer is not None:
-                families.add(PREFIX + "issuer_roots", (), len(figures.issuer.authority.roots))
-                for result, count in figures.issuer.requests.items():
+            if stats.certificate is not None:
+                families.add(PREFIX + "certificate_expiry_seconds", (), stats.certificate.expires)
+                families.add(PREFIX + "certificate_failures", (), stats.certificate.reload_failures)
+            if stats.discovery is not None:
+                families.add(PREFIX + "discovery_streams", (), len(stats.discovery.streams))
+                families.add(PREFIX + "discovery_synced", (), int(stats.discovery.current))
+            if stats.issuer is not None:
+                families.add(PREFIX + "issuer_roots", (), len(stats.issuer.authority.roots))
+                for result, count in stats.issuer.requests.items():
                     families.add(PREFIX + "issuer_requests", (result,), count)
             return families.metrics()
 

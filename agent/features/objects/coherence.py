@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 def start_coherence(agent: AgentContext, config: "ObjectsConfig", service: ObjectService, region: str, origin: str) -> Coherence:
     """To be called before the tiers start: their connections ask for word of changes as they are made."""
-    mesh, fabric, state = agent.get(MESH), agent.get(CLUSTER), agent.get(STATE)
+    mesh, node, state = agent.get(MESH), agent.get(CLUSTER), agent.get(STATE)
     tiers = agent.get(TIERS) or []
 
     def tell(kind: str, host: bytes, value: bytes) -> None:
-        if fabric is not None:
-            fabric.invalidate(kind, host, value, True)
+        if node is not None:
+            node.invalidate(kind, host, value, True)
 
-    coherence = Coherence(service, tell if fabric is not None and config.coherence.gossip else None)
+    coherence = Coherence(service, tell if node is not None and config.coherence.gossip else None)
     if mesh is not None:
         mesh.on_objects = coherence.heard
         mesh.on_objects_missed = coherence.missed
@@ -59,16 +59,16 @@ def _join_regions(
     from agent.runtime.redis.sweep import sweep
 
     l3 = tiers["l3"]
-    figures = coherence.far = StreamStats()
+    stats = coherence.far = StreamStats()
 
     def told(event: str) -> None:
         if event == "gap":
-            agent.log.warning("regions' writes may have been missed: L2 is swept of what they share", region=region, place=figures.place)
+            agent.log.warning("regions' writes may have been missed: L2 is swept of what they share", region=region, place=stats.place)
         else:
             agent.log.info("reads other regions' writes", region=region)
 
-    figures.told = told
-    coherence.speaker = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, figures)
+    stats.told = told
+    coherence.speaker = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, stats)
     l2 = tiers.get("l2")
     if l2 is None:
         return  # every agent's reads are of L3 itself, which tells of changes
@@ -90,5 +90,5 @@ def _join_regions(
         partial(coherence.carry_out, l2),
         sweep_near,
         Random(),
-        figures,
+        stats,
     )

@@ -44,14 +44,14 @@ COHERENCE: Final[MetricDefinitions] = {
 
 
 def coherence_metrics(families: Families, coherence: "Coherence") -> None:
-    figures = coherence.figures
-    for metric, counts in (("invalidations_sent", figures.sent), ("invalidations_received", figures.received)):
+    stats = coherence.stats
+    for metric, counts in (("invalidations_sent", stats.sent), ("invalidations_received", stats.received)):
         for way, count in sorted(counts.items()):
             families.add(PREFIX + metric, (way,), count)
-    for way, histogram in sorted(figures.lags.items()):
+    for way, histogram in sorted(stats.lags.items()):
         families.add_histogram(PREFIX + "invalidation_lag_seconds", (way,), histogram.cumulative(), histogram.total)
-    families.add(PREFIX + "invalidations_malformed", (), figures.malformed)
-    families.add(PREFIX + "doubted", (), figures.doubted)
+    families.add(PREFIX + "invalidations_malformed", (), stats.malformed)
+    families.add(PREFIX + "doubted", (), stats.doubted)
     for watch in coherence.watches:
         guards, (trusted, count) = watch.tracker.guards, watch.tracker.standing()
         for metric, value in (
@@ -81,8 +81,8 @@ def coherence_row(coherence: "Coherence") -> dict[str, Any]:
     """For `/status`."""
     far, listener = coherence.far, coherence.listener
     return {
-        "sent": dict(sorted(coherence.figures.sent.items())),
-        "received": dict(sorted(coherence.figures.received.items())),
+        "sent": dict(sorted(coherence.stats.sent.items())),
+        "received": dict(sorted(coherence.stats.received.items())),
         "guards": {
             watch.tier: {"trusted": watch.tracker.standing()[0], "of": watch.tracker.standing()[1], "refused": watch.tracker.refusal}
             for watch in coherence.watches

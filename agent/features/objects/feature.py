@@ -79,5 +79,5 @@ def origin(agent_id: str) -> str:
     return f"{_fitting(agent_id, ORIGIN_BYTES)}.{os.urandom(4).hex()}"
 
 
-def _fitting(text: str, octets: int) -> str:
-    return text.encode("utf-8", "replace")[:octets].decode("utf-8", "ignore")
+def _fitting(text: str, size_bytes: int) -> str:
+    return text.encode("utf-8", "replace")[:size_bytes].decode("utf-8", "ignore")

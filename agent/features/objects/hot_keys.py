@@ -22,10 +22,10 @@ def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService"
     """Counts the service's reads, and treats what is hot, until the service stops."""
     hot = HotObjects(service, config, agent.random)
     service.observers.append(lambda namespace, key, layer, size, cost_ms: hot.observe(namespace, key, layer))
-    fabric = agent.get(CLUSTER)
-    if fabric is not None:
-        fabric.publisher.objects_asked = hot.told
-        _listen(agent, fabric, hot)
+    node = agent.get(CLUSTER)
+    if node is not None:
+        node.publisher.objects_asked = hot.told
+        _listen(agent, node, hot)
     if tiers := agent.get(TIERS):
         hot.tier_name = tiers[0].names.record
     service.hot = hot.shown
@@ -34,11 +34,11 @@ def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService"
     return hot
 
 
-def _listen(agent: AgentContext, fabric: "ClusterNode", hot: HotObjects) -> None:
+def _listen(agent: AgentContext, node: "ClusterNode", hot: HotObjects) -> None:
     def look() -> None:
         if hot.stopped:
             return
-        hot.hear(objects_asked(fabric))
-        agent.loop.call_later(max(LOOK_S, len(fabric.peers.live) / LOOK_MEMBERS_A_SECOND), look)
+        hot.hear(objects_asked(node))
+        agent.loop.call_later(max(LOOK_S, len(node.peers.live) / LOOK_MEMBERS_A_SECOND), look)
 
     agent.loop.call_later(LOOK_S, look)

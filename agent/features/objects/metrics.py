@@ -67,8 +67,8 @@ METRICS: Final = CACHE_METRICS | COHERENCE
 
 
 def object_metrics(families: Families, service: "ObjectService") -> None:
-    figures, store = service.figures, service.store
-    for name, space in sorted(figures.spaces.items()):
+    stats, store = service.stats, service.store
+    for name, space in sorted(stats.spaces.items()):
         labels = (name, space.data_type)
         for layer, count in sorted(space.reads.items()):
             families.add(PREFIX + "reads", (*labels, layer), count)
@@ -83,12 +83,12 @@ def object_metrics(families: Families, service: "ObjectService") -> None:
     for labels, counts in sorted(_parts(store).items()):
         for metric, value in counts.items():
             families.add(PREFIX + metric, labels, value)
-    for layer, histogram in sorted(figures.seconds.items()):
+    for layer, histogram in sorted(stats.seconds.items()):
         families.add_histogram(PREFIX + "read_duration_seconds", (layer,), histogram.cumulative(), histogram.total)
     for metric, value in _totals(service).items():
         families.add(PREFIX + metric, (), value)
-    families.add(PREFIX + "hot", (), figures.hot)
-    for outcome, count in figures.hot_fetches.items():
+    families.add(PREFIX + "hot", (), stats.hot)
+    for outcome, count in stats.hot_fetches.items():
         families.add(PREFIX + "hot_fetches", (outcome,), count)
     for name, queue in service.queues.items():
         families.add(PREFIX + "queued", (name,), len(queue))
@@ -107,9 +107,9 @@ def _parts(store: "ObjectStore") -> dict[tuple[str, str], dict[str, int]]:
 
 
 def _totals(service: "ObjectService") -> dict[str, int]:
-    figures, store, leases = service.figures, service.store, service.leases
+    stats, store, leases = service.stats, service.store, service.leases
     return {
-        "reads_joined": figures.joined,
+        "reads_joined": stats.joined,
         "used_bytes": store.used_bytes,
         "size_bytes": store.size_bytes,
         "marked_stale": store.demoted,
@@ -117,24 +117,24 @@ def _totals(service: "ObjectService") -> dict[str, int]:
         "leases_granted": leases.granted,
         "leases_expired": leases.expired,
         "leases_voided": leases.voided,
-        "fills": figures.fills,
-        "fills_void": figures.fills_void,
+        "fills": stats.fills,
+        "fills_void": stats.fills_void,
         "waiting": service.filler.waiting,
-        "waits": figures.waits,
-        "waits_over": figures.waits_over,
-        "promoted": figures.promoted,
-        "demoted": figures.demoted,
-        "malformed": figures.malformed,
-        "superseded": figures.superseded,
-        "writes_degraded": figures.writes_degraded,
-        "writes_lost": figures.writes_lost,
+        "waits": stats.waits,
+        "waits_over": stats.waits_over,
+        "promoted": stats.promoted,
+        "demoted": stats.demoted,
+        "malformed": stats.malformed,
+        "superseded": stats.superseded,
+        "writes_degraded": stats.writes_degraded,
+        "writes_lost": stats.writes_lost,
     }
 
 
 def object_row(service: "ObjectService") -> dict[str, Any]:
     """For `/status`."""
     reads: dict[str, int] = {}
-    for space in service.figures.spaces.values():
+    for space in service.stats.spaces.values():
         for layer, count in space.reads.items():
             reads[layer] = reads.get(layer, 0) + count
     return {
@@ -145,5 +145,5 @@ def object_row(service: "ObjectService") -> dict[str, Any]:
         "reads": dict(sorted(reads.items())),
         "waiting": service.filler.waiting,
         "queued": sum(len(queue) for queue in service.queues.values()),
-        "writes_lost": service.figures.writes_lost,
+        "writes_lost": service.stats.writes_lost,
     }

@@ -52,13 +52,13 @@ class PrefetchApi(AdminApi):
         prefetcher = self.agent.get(PREFETCHER)
         if prefetcher is None or service not in prefetcher.services:
             return error_response(f"service: found {service!r}, expected one with prefetch enabled")
-        octets = bytearray()
+        data = bytearray()
         async for piece in request.content.iter_any():
-            octets += piece
-            if len(octets) > MODEL_BYTES_MAX:
+            data += piece
+            if len(data) > MODEL_BYTES_MAX:
                 return error_response(f"body: found more than {MODEL_BYTES_MAX} bytes, expected a ranker")
         try:
-            forest = parse(bytes(octets)) if bytes(octets).strip() not in (b"", b"null") else None
+            forest = parse(bytes(data)) if bytes(data).strip() not in (b"", b"null") else None
         except ModelError as error:
             return error_response(f"body: no ranker: {error}")
         prefetcher.trained(service, forest)

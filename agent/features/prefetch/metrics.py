@@ -47,18 +47,18 @@ METRICS: Final[MetricDefinitions] = {
 def prefetch_metrics(families: Families, agent: AgentContext) -> None:
     """Of an agent's services that fetch ahead, and of its cache of objects."""
     for name, planner in _planners(agent).items():
-        figures = planner.figures
-        families.add(PREFIX + "visits", (name,), figures.visits)
+        stats = planner.stats
+        families.add(PREFIX + "visits", (name,), stats.visits)
         for outcome in ("fetched", "unknown", "unworthy", "over_budget"):
-            families.add(PREFIX + "guesses", (name, outcome), getattr(figures, outcome))
+            families.add(PREFIX + "guesses", (name, outcome), getattr(stats, outcome))
         for outcome in ("used", "late", "wasted", "failed"):
-            families.add(PREFIX + "fetches", (name, outcome), getattr(figures, outcome))
-        families.add(PREFIX + "fetched_bytes", (name,), figures.fetched_bytes)
-        families.add(PREFIX + "wasted_bytes", (name,), figures.wasted_bytes)
-        families.add(PREFIX + "saved_seconds", (name,), figures.saved_ms / 1000.0)
+            families.add(PREFIX + "fetches", (name, outcome), getattr(stats, outcome))
+        families.add(PREFIX + "fetched_bytes", (name,), stats.fetched_bytes)
+        families.add(PREFIX + "wasted_bytes", (name,), stats.wasted_bytes)
+        families.add(PREFIX + "saved_seconds", (name,), stats.saved_ms / 1000.0)
         families.add(PREFIX + "under_way", (name,), planner.budget.under_way)
         families.add(PREFIX + "ranker", (name,), int(planner.ranker is not None))
-        families.add(PREFIX + "trainings", (name, "dismissed"), figures.dismissed)
+        families.add(PREFIX + "trainings", (name, "dismissed"), stats.dismissed)
         families.add(PREFIX + "loss", (name, "chain"), planner.contest.chain)
         families.add(PREFIX + "loss", (name, "ranker"), planner.contest.ranker)
     prefetcher = agent.get(PREFETCHER)

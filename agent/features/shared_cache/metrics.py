@@ -52,22 +52,22 @@ METRICS: Final[MetricDefinitions] = {
 
 
 def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
-    figures, remote = sharing.beyond.figures, sharing.beyond.remote
-    for (service, where), waits in sorted(figures.searches.items()):
+    stats, remote = sharing.remote_cache.stats, sharing.remote_cache.remote
+    for (service, where), waits in sorted(stats.searches.items()):
         families.add_histogram(_BEYOND + "seconds", (service, where), waits.cumulative(), waits.total)
     for name, value in (
-        ("bytes", figures.bytes_in),
-        ("void", figures.void),
-        ("unreadable", figures.unreadable),
-        ("down", figures.down),
-        ("cap_waits", figures.cap_waits),
-        ("faults", figures.faults),
+        ("bytes", stats.bytes_in),
+        ("void", stats.void),
+        ("unreadable", stats.unreadable),
+        ("down", stats.down),
+        ("cap_waits", stats.cap_waits),
+        ("faults", stats.faults),
     ):
         families.add(_BEYOND + name, (), value)
     if remote is not None:
-        for (tier, outcome), count in sorted(figures.written.items()):
+        for (tier, outcome), count in sorted(stats.written.items()):
             families.add(_BEYOND + "writes", (tier, outcome), count)
-        families.add(_BEYOND + "writes_dropped", (), figures.write_drops)
+        families.add(_BEYOND + "writes_dropped", (), stats.write_drops)
         families.add(_BEYOND + "writes_waiting", (), remote.writes_waiting)
         families.add(_BEYOND + "purges_waiting", (), remote.purges_waiting)
     if sharing.fleet is not None:
@@ -81,18 +81,18 @@ def sharing_metrics(families: Families, sharing: "SharedCache") -> None:
 def _fleet(families: Families, fleet: "PeerCache") -> None:
     from agent.core.peer_cache.messages import KINDS, OUTCOMES
 
-    figures, home = fleet.figures, fleet.home
-    for (kind, outcome), count in sorted(figures.asks.items()):
+    stats, home = fleet.stats, fleet.home
+    for (kind, outcome), count in sorted(stats.asks.items()):
         families.add(_PEER + "asks", (KINDS[kind], outcome), count)
-    for kind, histogram in sorted(figures.latency.items()):
+    for kind, histogram in sorted(stats.latency.items()):
         families.add_histogram(_PEER + "seconds", (KINDS[kind],), histogram.cumulative(), histogram.total)
     for code, count in sorted(home.answered.items()):
         families.add(_PEER + "answers", (OUTCOMES[code],), count)
     for space in sorted(fleet.spaces):
         families.add(_PEER + "members", (space,), len(fleet.others(space)) + 1)
     for name, value in (
-        ("bytes_received", figures.bytes_in),
-        ("bytes_sent", figures.bytes_out + home.bytes_out),
+        ("bytes_received", stats.bytes_in),
+        ("bytes_sent", stats.bytes_out + home.bytes_out),
         ("leases", home.granted),
         ("leases_held", len(home.leases)),
         ("waiting", home.leases.waiting),

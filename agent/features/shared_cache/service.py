@@ -36,22 +36,24 @@ FLUSH_S: Final = 2.0
 class SharedCache:
     """The parts, and when they begin and end."""
 
-    def __init__(self, agent: AgentContext, settings: Settings, fabric: "ClusterNode | None") -> None:
+    def __init__(self, agent: AgentContext, settings: Settings, node: "ClusterNode | None") -> None:
         self._agent = agent
-        self._fabric = fabric
+        self._node = node
         self.peers = settings.cluster.peers if settings.cluster is not None else None
         self.tiers: list[Tier] = list(agent.get(TIERS) or ())
         self._objects = agent.get(OBJECTS)
         self.fleet = (
-            PeerCache(self.peers, fabric, self._own_place, random.SystemRandom()) if self.peers is not None and fabric is not None else None
+            PeerCache(self.peers, node, self._own_place, random.SystemRandom()) if self.peers is not None and node is not None else None
         )
         origin = f"{agent.agent_id[:48]}~{random.SystemRandom().getrandbits(40):x}"
-        self.beyond = RemoteCache(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
-        if self.beyond.remote is not None and self.peers is not None:
-            self.beyond.remote.lease_ms = int(self.peers.lease * 1000)
+        self.remote_cache = RemoteCache(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
+        if self.remote_cache.remote is not None and self.peers is not None:
+            self.remote_cache.remote.lease_ms = int(self.peers.lease * 1000)
         region = settings.agent.region
         self._hot_list = (
-            HotList(self.beyond.copies, self.tiers[0], region, origin, self.beyond.services, self._lists) if self.tiers else None
+            HotList(self.remote_cache.copies, self.tiers[0], region, origin, self.remote_cache.services, self._lists)
+            if self.tiers
+            else None
         )
         self._listing: asyncio.Task[None] | None = None
         self._warming: CacheWarmer | None = None
@@ -67,7 +69,7 @@ class SharedCache:
             except OSError as error:
                 raise OSError(f"cluster.peers.bind: {error}") from None
         warm = self.peers.warm if self.peers is not None else ClusterWarm()
-        if warm.enabled and (self.beyond.services() or (self.fleet is not None and self.fleet.spaces)):
+        if warm.enabled and (self.remote_cache.services() or (self.fleet is not None and self.fleet.spaces)):
             self._warming = CacheWarmer(self.fleet, warm, self._agent.log, self._hopes_for_peers, self._hot_list)
             self._warming.start()
         if self._hot_list is not None:
@@ -75,8 +77,8 @@ class SharedCache:
 
     def install(self) -> None:
         """The configuration has changed, or is there for the first time."""
-        shelves = self.beyond.shelves()
-        self._agent.path.beyond = self.beyond if shelves else None
+        shelves = self.remote_cache.shelves()
+        self._agent.path.remote_cache = self.remote_cache if shelves else None
         if self.fleet is not None and self.peers is not None:
             spaces: dict[str, Space] = dict(shelves)
             objects = self._objects
@@ -123,28 +125,28 @@ class SharedCache:
         if self._listing is not None:
             self._listing.cancel()
             await asyncio.gather(self._listing, return_exceptions=True)
-        if self._hot_list is not None and self._agent.path.beyond is not None:
+        if self._hot_list is not None and self._agent.path.remote_cache is not None:
             await self._hot_list.write_all()  # the last to go leaves it to the first to come
-        self._agent.path.beyond = None
+        self._agent.path.remote_cache = None
         if self._objects is not None and self._objects.peers is not None:
             self._objects.peers.stop()
-        if self.beyond.remote is not None:
-            await self.beyond.remote.flush(FLUSH_S)
-        await self.beyond.stop()
+        if self.remote_cache.remote is not None:
+            await self.remote_cache.remote.flush(FLUSH_S)
+        await self.remote_cache.stop()
         if self.fleet is not None:
             await self.fleet.stop()
 
     # -- what the parts ask
 
     def _own_place(self, listening: int) -> Place:
-        fabric, peers = self._fabric, self.peers
-        assert fabric is not None and peers is not None
+        node, peers = self._node, self.peers
+        assert node is not None and peers is not None
         bound = peers.bind.rpartition(":")[0].strip("[]")
         if peers.advertise:
             return advertised(peers.advertise, (bound, listening))
         if bound not in WILDCARDS:
             return bound, listening
-        told = fabric.swim.member(fabric.name)
+        told = node.swim.member(node.name)
         return (place_of(told.address, told.port)[0] if told is not None else advertised("", (bound, listening))[0]), listening
 
     def _lists(self, service: str) -> bool:
@@ -152,21 +154,21 @@ class SharedCache:
         return self.fleet is None or self.fleet.owner(f"http.{service}", PLACE) in ("", self.fleet.name)
 
     def _holders(self, key: bytes) -> list[str]:
-        fabric, fleet = self._fabric, self.fleet
-        if fabric is None or fleet is None or len(fabric.peers.live) > DIGEST_MEMBERS_MAX:
+        node, fleet = self._node, self.fleet
+        if node is None or fleet is None or len(node.peers.live) > DIGEST_MEMBERS_MAX:
             return []
         found = []
         for name in fleet.places:
-            hot = fabric.fact_of(name, "hot")
+            hot = node.fact_of(name, "hot")
             if isinstance(hot, HotKeys) and may_hold(hot, key):
                 found.append(name)
         return found
 
     def _hopes_for_peers(self) -> bool:
         """Whether there may be others at all."""
-        fabric = self._fabric
-        if fabric is None or self.fleet is None:
+        node = self._node
+        if node is None or self.fleet is None:
             return False
-        config = fabric.config
+        config = node.config
         found = config.discovery
         return bool(config.seeds or found.dns or found.srv or found.file or found.mdns)

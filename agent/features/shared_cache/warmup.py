@@ -120,9 +120,9 @@ class CacheWarmer:
                 return False
         return True
 
-    def _took(self, octets: int) -> None:
+    def _took(self, size_bytes: int) -> None:
         self.things += 1
-        self.bytes += octets
+        self.bytes += size_bytes
 
     def _keep(self, fleet: "PeerCache", peer: str, space: str, page: list[tuple[bytes, bytes]], shift_s: float) -> bool:
         """False: no more fits."""

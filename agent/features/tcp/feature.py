@@ -22,9 +22,11 @@ class TcpFeature(Feature):
             except OSError as error:
                 raise OSError(f"listen.tls: cannot load {tls.certificate}: {error}") from error
             agent.tasks.append(agent.loop.create_task(layer.tls.watch(agent.log)))
-        self._shortcuts = [HttpShortcut(layer, gate) for gate in agent.gates if gate.kind != EGRESS]
+        self._shortcuts = [
+            HttpShortcut(layer, listener_context) for listener_context in agent.listener_contexts if listener_context.kind != EGRESS
+        ]
         for shortcut in self._shortcuts:
-            shortcut.gate.acceptor = shortcut.protocol
+            shortcut.listener_context.acceptor = shortcut.protocol
 
     def reconfigure(self, settings: Settings) -> None:
         layer = self._layer
@@ -34,7 +36,7 @@ class TcpFeature(Feature):
         application = settings.application
         plain_ingress = not settings.identity and not layer.tls and application is not None and application.protocol != "tcp"
         for shortcut in self._shortcuts:
-            shortcut.enabled = {INGRESS: plain_ingress, TRANSPARENT: not layer.by_address}.get(shortcut.gate.kind, False)
+            shortcut.enabled = {INGRESS: plain_ingress, TRANSPARENT: not layer.by_address}.get(shortcut.listener_context.kind, False)
 
     def withdraw(self) -> float:
         for shortcut in self._shortcuts:

@@ -39,7 +39,7 @@ _STATES: Final = ("closed", "open", "half-open")
 
 def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
     for tier in tiers:
-        client, figures, name = tier.client, tier.figures, tier.name
+        client, stats, name = tier.client, tier.stats, tier.name
         for metric, value in (
             ("available", float(tier.available)),
             ("nodes", len(client.roster.serving)),
@@ -48,13 +48,13 @@ def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
             ("refreshes", client.roster.refreshed),
         ):
             families.add(PREFIX + metric, (name,), value)
-        for (operation, outcome), count in sorted(figures.operations.items()):
+        for (operation, outcome), count in sorted(stats.operations.items()):
             families.add(PREFIX + "operations", (name, operation, outcome), count)
-        for reason, count in sorted(figures.errors.items()):
+        for reason, count in sorted(stats.errors.items()):
             families.add(PREFIX + "errors", (name, reason), count)
-        families.add_histogram(PREFIX + "duration_seconds", (name,), figures.latency.cumulative(), figures.latency.total)
+        families.add_histogram(PREFIX + "duration_seconds", (name,), stats.latency.cumulative(), stats.latency.total)
         for node in client.roster.serving:
-            families.add(PREFIX + "connections", (name, node.name), len(node.lanes))
+            families.add(PREFIX + "connections", (name, node.name), len(node.connections))
             families.add(PREFIX + "connections_made", (name, node.name), node.connected)
             for calls, breaker in (("reads", node.reads), ("writes", node.writes)):
                 families.add(PREFIX + "breaker_state", (name, node.name, calls), breaker.state)
@@ -83,5 +83,5 @@ def _row(node: "Node") -> dict[str, Any]:
         "reads": _STATES[node.reads.state],
         "writes": _STATES[node.writes.state],
         "why": node.reads.why or node.writes.why or "",
-        "connections": len(node.lanes),
+        "connections": len(node.connections),
     }

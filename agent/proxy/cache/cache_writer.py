@@ -126,6 +126,6 @@ def _keeper_of_part(
     entry.status = 206
     entry.reason = b"Partial Content"
     entry.first, entry.last, entry.complete = span
-    keeper = CacheWriter(path, policy, head, entry, key)
-    keeper.framed = response.body != UNTIL_CLOSE
-    return keeper
+    cache_writer = CacheWriter(path, policy, head, entry, key)
+    cache_writer.framed = response.body != UNTIL_CLOSE
+    return cache_writer

@@ -60,8 +60,8 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
         return
     for host, target in invalidated_targets(head, response):
         path.store.purge_url(host, target)
-        if path.beyond is not None:
-            path.beyond.on_purge("url", host, target, False)
+        if path.remote_cache is not None:
+            path.remote_cache.on_purge("url", host, target, False)
         if path.tell is not None:
             path.tell(policy.cluster.name, host, target)
         if policy.cache.key_query != "whole":

@@ -123,9 +123,9 @@ class Fill(Flight):
 
     def _note(self, decision: Storage) -> None:
         leader = self.leader
-        if leader is not None and leader.story is not None:
-            leader.story.storage_at = self.path.now
-            leader.story.storage = decision
+        if leader is not None and leader.record is not None:
+            leader.record.storage_at = self.path.now
+            leader.record.storage = decision
 
     def _on_validated(self, stale: Entry, head: ResponseHead, now: float) -> None:
         merged = merge_304(stale, head, self.head, self.policy.cache, self.requested_at, now)

@@ -236,9 +236,9 @@ class Flight(Source):
         """It is there, for whoever else may have it."""
         ticket = self.ticket
         self.ticket = None
-        beyond = self.path.beyond
-        if beyond is not None and self.policy.cache.tiers:
-            beyond.kept(entry, ticket)
+        remote_cache = self.path.remote_cache
+        if remote_cache is not None and self.policy.cache.tiers:
+            remote_cache.kept(entry, ticket)
         elif ticket is not None:
             ticket.lost(True)
 

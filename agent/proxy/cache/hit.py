@@ -12,8 +12,8 @@ from agent.proxy.telemetry.request_record import RequestRecord, note_look
 
 def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> bool:
     """Answer a plain request from a fresh stored response, if there is one (RFC 9111 section 4)."""
-    gate = connection.gate
-    path = gate.path
+    listener_context = connection.listener_context
+    path = listener_context.path
     store = path.store
     slot = store.find(plan.key)
     if slot is None:
@@ -48,14 +48,14 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: Plan, started: f
     tracer = path.tracer
     traced = tracer is not None and tracer.wants(head)
     if traced or (head.flags & REQUEST_ID and path.tells):
-        story = RequestRecord(head, gate.table, started)
-        story.service = counters.name
-        story.status = entry.status
-        story.outcome = HIT
-        story.elapsed_s = elapsed
-        note_look(story, started, "fresh", "RFC 9111 4.2", now - entry.age_base, entry.fresh_until - now)
-        path.remember(story)
+        record = RequestRecord(head, listener_context.table, started)
+        record.service = counters.name
+        record.status = entry.status
+        record.outcome = HIT
+        record.elapsed_s = elapsed
+        note_look(record, started, "fresh", "RFC 9111 4.2", now - entry.age_base, entry.fresh_until - now)
+        path.remember(record)
         if traced and tracer is not None:
-            tracer.begin(story, True)
-            tracer.end(story, connection.client, gate.kind, policy.target.route, entry.length)
+            tracer.begin(record, True)
+            tracer.end(record, connection.client, listener_context.kind, policy.target.route, entry.length)
     return True

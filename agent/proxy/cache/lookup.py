@@ -85,8 +85,8 @@ class Lookup(Leaver):
         the background."""
         path = exchange.path
         verdict = evaluate(entry, exchange.head, now, policy.cache)
-        if exchange.story is not None:
-            note_look(exchange.story, exchange.started, verdict.rule, verdict.section, now - entry.age_base, entry.fresh_until - now)
+        if exchange.record is not None:
+            note_look(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, entry.fresh_until - now)
         if verdict.kind != HIT and (verdict.kind != HIT_STALE or not flight):
             return False
         path.store.on_hit(entry)
@@ -127,8 +127,8 @@ class Lookup(Leaver):
             if isinstance(flying, Fill):
                 if flying.join(exchange):
                     policy.counters.collapsed += 1
-                    if exchange.story is not None:
-                        exchange.story.note("collapsed", len(flying.readers))
+                    if exchange.record is not None:
+                        exchange.record.note("collapsed", len(flying.readers))
                     return
                 alone = True
         fill = Fill(path, self, flight, head, exchange.plan.key, policy)
@@ -141,8 +141,8 @@ class Lookup(Leaver):
         if not alone:
             path.fills[flight] = fill
         policy.counters.fills += 1
-        if path.beyond is not None and policy.cache.tiers and not alone and fill.part is None and not head.flags & _OWN_WISHES:
-            path.beyond.seek(fill, exchange)
+        if path.remote_cache is not None and policy.cache.tiers and not alone and fill.part is None and not head.flags & _OWN_WISHES:
+            path.remote_cache.seek(fill, exchange)
             return
         self._fly(fill, exchange, policy, stale)
 
@@ -160,7 +160,7 @@ class Lookup(Leaver):
             forward = Forward(fill.path, policy, policy.cluster, fill, fill.head, wire)
         else:
             forward = forward_of(fill.path, policy, fill, fill.head, wire, exchange.hash_key)
-        forward.story = exchange.story
+        forward.record = exchange.record
         forward.priority = exchange.priority
         forward.hash_key = exchange.hash_key
         fill.forward = forward
@@ -177,8 +177,8 @@ class Lookup(Leaver):
         fill.watch()
         path.fills[flight] = fill
         policy.counters.fills += 1
-        if path.beyond is not None and policy.cache.tiers:
-            path.beyond.seek(fill, exchange)
+        if path.remote_cache is not None and policy.cache.tiers:
+            path.remote_cache.seek(fill, exchange)
             return
         self._fly(fill, exchange, policy, entry)
 
@@ -209,8 +209,8 @@ class Lookup(Leaver):
 
 
 def _note_miss(exchange: Exchange, what: str, section: str) -> None:
-    if exchange.story is not None:
-        note_look(exchange.story, exchange.started, what, section)
+    if exchange.record is not None:
+        note_look(exchange.record, exchange.started, what, section)
 
 
 def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], strip_conditionals: bool) -> None:
@@ -222,7 +222,7 @@ def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
         forward = Forward(exchange.path, policy, policy.cluster, exchange, head, wire)
     else:
         forward = forward_of(exchange.path, policy, exchange, head, wire, exchange.hash_key)
-    forward.story = exchange.story
+    forward.record = exchange.record
     forward.deadline = exchange.deadline
     forward.priority = exchange.priority
     forward.hash_key = exchange.hash_key

@@ -215,10 +215,10 @@ class Prefetcher:
         found = {}
         for name, service in self.services.items():
             planner = service.planner
-            figures = planner.figures
+            stats = planner.stats
             found[name] = {
-                **{each: getattr(figures, each) for each in vars(figures)},
-                "precision": round(figures.used / figures.fetched, 4) if figures.fetched else None,
+                **{each: getattr(stats, each) for each in vars(stats)},
+                "precision": round(stats.used / stats.fetched, 4) if stats.fetched else None,
                 "under_way": planner.budget.under_way,
                 "contexts": len(planner.chain),
                 "visitors": len(planner.trails),

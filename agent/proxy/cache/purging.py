@@ -25,8 +25,8 @@ def purge(path: DataPath, kind: str, host: bytes, value: bytes, soft: bool, hear
     """Drop what these mean, or (soft) make it stale; how many stored responses that were. A kind that is not known here, of a newer
     agent, makes everything stale. heard: from another agent, which has told the tiers."""
     store = path.store
-    if path.beyond is not None:
-        path.beyond.on_purge(kind, host, value, heard)
+    if path.remote_cache is not None:
+        path.remote_cache.on_purge(kind, host, value, heard)
     if kind == "url":
         count = store.purge_url(host, value, soft)
         for keys, policy in path.table.shaped:

@@ -21,8 +21,8 @@ from agent.runtime.sockets import original_destination
 class ClientConnection(Downstream):
     """asyncio protocol (by duck typing, so that it compiles natively) of one client connection."""
 
-    def __init__(self, gate: ListenerContext) -> None:
-        super().__init__(gate)
+    def __init__(self, listener_context: ListenerContext) -> None:
+        super().__init__(listener_context)
         self.timer = ConnectionTimer(self)
         self.state = IDLE
         self.buffer = b""
@@ -64,29 +64,29 @@ class ClientConnection(Downstream):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        counters = self.gate.counters
+        counters = self.listener_context.counters
         counters.accepted += 1
         counters.open += 1
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple) and peer:
             self.client = str(peer[0]).encode("ascii", "replace")
-        too_many = max(counters.open - self.path.http.connections_max, len(self.path.connections) + 1 - self.path.crowd.clients_max)
-        if too_many > 0 and not self.path.crowd.make_room(self.path.connections, too_many, self.path.clock()):
+        too_many = max(counters.open - self.path.http.connections_max, len(self.path.connections) + 1 - self.path.limiter.clients_max)
+        if too_many > 0 and not self.path.limiter.make_room(self.path.connections, too_many, self.path.clock()):
             counters.refused += 1
             self._refuse(503, flags.CONNECTIONS_MAX, f"the listener has reached its limit of {self.path.http.connections_max} connections")
             return
-        if self.gate.kind == 2 and self.original_destination is None:
+        if self.listener_context.kind == 2 and self.original_destination is None:
             self.original_destination = original_destination(transport.get_extra_info("socket"))
         self.path.connections.add(self)
         if self.path.client_timeouts.keep_alive > 0.0:
             self.path.wheel.arm(self.timer, self.path.clock() + self.path.client_timeouts.keep_alive)
 
     def connection_lost(self, error: BaseException | None) -> None:
-        self.gate.counters.open -= 1
+        self.listener_context.counters.open -= 1
         self.path.connections.discard(self)
         self._charge(0)
-        self.path.crowd.whole(self)
-        self.path.crowd.gone(self)
+        self.path.limiter.whole(self)
+        self.path.limiter.gone(self)
         self.state = CLOSED
         self.path.wheel.drop(self.timer)
         if self.pinned is not None:
@@ -133,7 +133,7 @@ class ClientConnection(Downstream):
             self.buffer = b""
             self.state = IDLE
             if b"\r\n\r\n" in data:
-                self.path.crowd.whole(self)
+                self.path.limiter.whole(self)
             self._read(data)
         elif self.state == LINGER:
             self.lingered += len(data)
@@ -174,7 +174,7 @@ class ClientConnection(Downstream):
                     break
                 data = data[end:] if end < len(data) else b""
             self.blank = False
-            plan = pipeline.plan_for(self.gate, head)
+            plan = pipeline.plan_for(self.listener_context, head)
             if plan.plain and answer_hit(self, head, plan, started):
                 continue
             if not self._begin(head, plan, started, data):
@@ -212,7 +212,7 @@ class ClientConnection(Downstream):
         if complaint:
             reason = "the client does not speak HTTP, and there is no destination to relay to; see listen.tcp and application.protocol"
             self.path.connector.log.warning(
-                "connection refused", listener=self.gate.counters.name, client=self.client.decode(), reason=reason
+                "connection refused", listener=self.listener_context.counters.name, client=self.client.decode(), reason=reason
             )
             self._refuse(400, flags.DOWNSTREAM_PROTOCOL_ERROR, complaint)
             return
@@ -225,7 +225,7 @@ class ClientConnection(Downstream):
             if self.timer.deadline == 0.0 or not self.head_timed:
                 self._limit(self.path.client_timeouts.head)
                 self.head_timed = True  # one limit for the whole head, however it dribbles in
-        self.path.crowd.hold(self, len(data), http.heads_bytes_max)
+        self.path.limiter.hold(self, len(data), http.heads_bytes_max)
 
     def _limit(self, seconds: float) -> None:
         """The limit of what is waited for, from the clock's latest reading on."""
@@ -266,7 +266,7 @@ class ClientConnection(Downstream):
             if not self.body_complete:
                 self._limit(self.path.client_timeouts.body_idle)
             elif self.buffer:
-                self.path.crowd.hold_back(self)
+                self.path.limiter.hold_back(self)
             return False
         return self.state == IDLE
 
@@ -284,7 +284,7 @@ class ClientConnection(Downstream):
             return
         if self.body_complete:
             self.buffer = self.buffer + data if self.buffer else data
-            self.path.crowd.hold_back(self)
+            self.path.limiter.hold_back(self)
             return
         self.path.clock()
         self._limit(self.path.client_timeouts.body_idle)
@@ -325,7 +325,7 @@ class ClientConnection(Downstream):
     def _reject_body(self, status: int, reason: str) -> None:
         exchange = self.exchange
         flag = flags.BODY_TOO_LARGE if status == 413 else flags.DOWNSTREAM_PROTOCOL_ERROR
-        self.gate.counters.protocol_errors += 1
+        self.listener_context.counters.protocol_errors += 1
         if exchange is not None:
             exchange.cancel_upstream()
             exchange.fail(Failure(status, flag, reason))
@@ -353,7 +353,7 @@ class ClientConnection(Downstream):
         data = self.buffer
         if data:
             self.buffer = b""
-            self.path.crowd.whole(self)
+            self.path.limiter.whole(self)
             self._read(data)
         else:
             self._limit(self.path.client_timeouts.keep_alive)
@@ -374,7 +374,7 @@ class ClientConnection(Downstream):
         if self.buffer:
             data = self.buffer
             self.buffer = b""
-            self.path.crowd.whole(self)
+            self.path.limiter.whole(self)
             if self.exchange is not None:
                 self.exchange.on_tunnel_data(data)
 
@@ -382,7 +382,7 @@ class ClientConnection(Downstream):
 
     def _close_after_response(self) -> None:
         self.state = LINGER
-        self.path.crowd.whole(self)
+        self.path.limiter.whole(self)
         rest = self.buffer
         self.buffer = b""
         if self.eof or (self.body_complete and not rest):
@@ -398,7 +398,7 @@ class ClientConnection(Downstream):
 
     def _refuse(self, status: int, flag: str, reason: str) -> None:
         """Answer what is no request, and close."""
-        self.gate.counters.protocol_errors += 1
+        self.listener_context.counters.protocol_errors += 1
         path = self.path
         path.none.flag(flag)
         path.none.record(6, status, 0.0)

@@ -24,31 +24,31 @@ class ConnectionLimiter:
         """So many connections leave the process open files for everything else (agent.runtime.sockets.open_files)."""
         self.heads: dict[BufferingConnection, int] = {}
         """Octets of unfinished heads, and of requests sent ahead, by their connections, in the order in which they began."""
-        self.octets = 0
+        self.size_bytes = 0
         self.leaving: set[OpenConnection] = set()
         """Closed to make room, and not yet gone."""
         self.none_until = 0.0
         """Nobody could make room: it is not looked for anew with each newcomer."""
 
-    def hold(self, connection: BufferingConnection, octets: int, most: int) -> None:
+    def hold(self, connection: BufferingConnection, size_bytes: int, most: int) -> None:
         """So much of its head, or behind the request under way, is there now."""
-        self.octets += octets - self.heads.get(connection, 0)
-        self.heads[connection] = octets
-        while self.octets > most:
+        self.size_bytes += size_bytes - self.heads.get(connection, 0)
+        self.heads[connection] = size_bytes
+        while self.size_bytes > most:
             largest = max(self.heads, key=self.heads.__getitem__)  # of several, the first
             self.whole(largest)
             largest.give_way(f"incomplete request heads exceed {most} bytes in total, and this one is the largest")
 
     def hold_back(self, connection: BufferingConnection) -> None:
         """What it has sent ahead waits for its turn."""
-        octets = len(connection.buffer)
-        if octets > connection.path.http.buffer_bytes_max:
+        size_bytes = len(connection.buffer)
+        if size_bytes > connection.path.http.buffer_bytes_max:
             connection.pause_reading()
-        self.hold(connection, octets, connection.path.http.heads_bytes_max)
+        self.hold(connection, size_bytes, connection.path.http.heads_bytes_max)
 
     def whole(self, connection: BufferingConnection) -> None:
         """It holds nothing that waits."""
-        self.octets -= self.heads.pop(connection, 0)
+        self.size_bytes -= self.heads.pop(connection, 0)
 
     def gone(self, connection: OpenConnection) -> None:
         self.leaving.discard(connection)
@@ -69,6 +69,6 @@ class ConnectionLimiter:
             return False
         for _, _, connection in nsmallest(max(len(waited) // AT_ONCE, too_many), waited):
             self.leaving.add(connection)
-            connection.gate.counters.refused += 1
+            connection.listener_context.counters.refused += 1
             connection.transport.close()
         return len(self.leaving) >= too_many

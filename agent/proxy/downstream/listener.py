@@ -22,8 +22,8 @@ class ListenError(Exception):
 class Listener:
     """One address, served until it is closed."""
 
-    def __init__(self, gate: ListenerContext, host: str, port: int, reuse_port: bool, backlog: int) -> None:
-        self.gate = gate
+    def __init__(self, listener_context: ListenerContext, host: str, port: int, reuse_port: bool, backlog: int) -> None:
+        self.listener_context = listener_context
         self.host = host
         self.port = port
         self._reuse_port = reuse_port
@@ -59,8 +59,8 @@ class Listener:
             raise ListenError(f"cannot listen on {self.address()}: {error.strerror or error}") from error
 
     def _protocol(self) -> object:
-        acceptor = self.gate.acceptor
-        return ClientConnection(self.gate) if acceptor is None else acceptor()
+        acceptor = self.listener_context.acceptor
+        return ClientConnection(self.listener_context) if acceptor is None else acceptor()
 
     def address(self) -> str:
         """Where it listens, with the port that the kernel chose where the configuration said 0."""

@@ -179,8 +179,8 @@ class StreamExchange(Exchange):
                 self.grpc_status = self._implied_status()
             calls = (self.policy.counters if self.policy is not None else self.path.none).grpc_calls
             calls[self.grpc_status] = calls.get(self.grpc_status, 0) + 1
-            if self.story is not None:
-                self.story.grpc_status = self.grpc_status
+            if self.record is not None:
+                self.record.grpc_status = self.grpc_status
         super().finish(keep)
 
     def _implied_status(self) -> int:

@@ -25,7 +25,7 @@ class ServerStream(Downstream):
     """One request."""
 
     def __init__(self, session: "ServerSession", stream_id: int, ended: bool) -> None:
-        super().__init__(session.gate)
+        super().__init__(session.listener_context)
         self.session = session
         self.stream_id = stream_id
         self.output = StreamTransport(session, stream_id, session.encoder)
@@ -47,7 +47,7 @@ class ServerStream(Downstream):
             return
         self.head_bytes = self.session.decoder.size
         self.session.head_bytes += self.head_bytes
-        plan = pipeline.plan_for(self.gate, head)
+        plan = pipeline.plan_for(self.listener_context, head)
         if plan.plain and answer_hit(self, head, plan, started):
             self.exchange_done(True)
             return
@@ -157,7 +157,7 @@ class ServerSession(Session):
     def __init__(self, origin: Downstream) -> None:
         super().__init__(origin.path.loop, origin.transport, True, origin.path.http)
         self.origin = origin
-        self.gate = origin.gate
+        self.listener_context = origin.listener_context
         self.path = origin.path
         self.decoder = RequestDecoder()
         self.encoder = ResponseEncoder()
@@ -189,7 +189,7 @@ class ServerSession(Session):
 
     def record_error(self, failure: Failure) -> None:
         """Count and log input that never became a request."""
-        self.gate.counters.protocol_errors += 1
+        self.listener_context.counters.protocol_errors += 1
         self.path.none.flag(failure.flag)
         self.path.none.record(counters.LOCAL, failure.status, 0.0)
         if self.path.access_log is not None:
@@ -210,7 +210,7 @@ class ServerSession(Session):
     def connection_lost(self, error: BaseException | None) -> None:
         self.finished = True
         self.path.connections.discard(self)
-        self.path.crowd.gone(self)
+        self.path.limiter.gone(self)
         self.path.wheel.release(self.alarm)
         self._close_streams()
         self.origin.connection_lost(error)

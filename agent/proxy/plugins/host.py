@@ -160,7 +160,7 @@ class PluginHost:
 
     # -- hooks, as the data path calls them
 
-    def decide(self, head: RequestHead, client: bytes, service: str, route: str, listener: str, story: RequestRecord | None) -> Decision:
+    def decide(self, head: RequestHead, client: bytes, service: str, route: str, listener: str, record: RequestRecord | None) -> Decision:
         """What on_request and on_route make of a request. Raises `RequiredPluginFault`."""
         decision = Decision(head)
         sender = client.decode("latin-1")
@@ -172,27 +172,27 @@ class PluginHost:
             try:
                 if isinstance(result, Answer):
                     decision.take_answer(result)
-                    _note(story, entry, f"answered {result.status}: {result.reason}")
+                    _note(record, entry, f"answered {result.status}: {result.reason}")
                     return decision
                 if not isinstance(result, RequestChanges):
                     raise TypeError(f"returned {type(result).__name__}, expected Answer, RequestChanges or None")
-                _note(story, entry, "changed the request")
+                _note(record, entry, "changed the request")
                 if decision.take_changes(entry, result, self.services):
                     view = RequestView(decision.head, sender, service, route, listener)
             except Exception as error:
                 self._refuse(entry, "on_request", error)
         if self.route_hooks and not decision.service:
-            decision.service = self._route(view, story)
+            decision.service = self._route(view, record)
         decision.view = view
         return decision
 
-    def _route(self, view: RequestView, story: RequestRecord | None) -> str:
+    def _route(self, view: RequestView, record: RequestRecord | None) -> str:
         for entry in self.route_hooks:
             service = self.call(entry, entry.plugin.on_route, view)
             if service is None or service == "":
                 continue
             if isinstance(service, str) and service in self.services:
-                _note(story, entry, f"chose {service}")
+                _note(record, entry, f"chose {service}")
                 return service
             self._refuse(entry, "on_route", ValueError(f"named {service!r}, which is not a configured service"))
         return ""
@@ -279,9 +279,9 @@ class PluginHost:
         ]
 
 
-def _note(story: RequestRecord | None, entry: Loaded, did: str) -> None:
-    if story is not None:
-        story.note("plugin", entry.name, did)
+def _note(record: RequestRecord | None, entry: Loaded, did: str) -> None:
+    if record is not None:
+        record.note("plugin", entry.name, did)
 
 
 class PluginContext:

@@ -20,19 +20,19 @@ SAME_S: Final = 0.01
 class Copies:
     """Of one agent's data path."""
 
-    def __init__(self, path: DataPath, figures: RemoteCacheStats) -> None:
+    def __init__(self, path: DataPath, stats: RemoteCacheStats) -> None:
         self.path = path
-        self.figures = figures
+        self.stats = stats
         self.floors = PurgeWatermarks()
         self.bytes_max = 1024 * 1024
 
-    def read(self, octets: bytes, shift_s: float) -> Copy | tuple[bytes, ...] | None:
+    def read(self, data: bytes, shift_s: float) -> Copy | tuple[bytes, ...] | None:
         """What a peer or a tier gave; None: it cannot be read."""
-        self.figures.bytes_in += len(octets)
+        self.stats.bytes_in += len(data)
         try:
-            return response.decode(octets, shift_s)
+            return response.decode(data, shift_s)
         except Unreadable:
-            self.figures.unreadable += 1
+            self.stats.unreadable += 1
             return None
 
     def write(self, entry: Entry) -> bytes | None:
@@ -56,7 +56,7 @@ class Copies:
         if entry.key != key or entry.service != service or entry.no_cache or now >= entry.fresh_until or copy.asked > now + SKEW_S:
             return False
         if self.void(copy):
-            self.figures.void += 1
+            self.stats.void += 1
             return False
         entry.age_base = min(entry.age_base, now)
         entry.stored_at = min(entry.stored_at, now)

@@ -108,19 +108,19 @@ class HotList:
         try:
             return _decoder.decode(open_record(record)[1]) if record is not None else []
         except (ValueError, msgspec.DecodeError):
-            self._copies.figures.unreadable += 1
+            self._copies.stats.unreadable += 1
             return []
 
     def _opened(self, record: bytes, service: str) -> tuple[Copy, Version, int] | None:
         """A response, its version and its size."""
         try:
-            version, octets = open_record(record)
+            version, data = open_record(record)
         except ValueError:
             return None
-        found = self._copies.read(octets, 0.0)
+        found = self._copies.read(data, 0.0)
         if not isinstance(found, Copy) or not self._copies.usable(found, found.entry.key, service, None):
             return None
-        return found, version, len(octets)
+        return found, version, len(data)
 
 
 def _batches(keys: list[bytes]) -> list[list[bytes]]:

@@ -38,11 +38,11 @@ class PeerResponseStore:
         if entry is None or entry.service != self._service:
             return None
         store.judge(entry)
-        octets = self._copies.write(entry)
-        if octets is not None:
+        data = self._copies.write(entry)
+        if data is not None:
             store.on_hit(entry)
             entry.hits += 1
-        return octets
+        return data
 
     def take(self, key: bytes, body: bytes, shift_s: float) -> bool:
         found = self._copies.read(body, shift_s)
@@ -68,13 +68,13 @@ class PeerResponseStore:
         page: list[tuple[bytes, bytes]] = []
         size = 0
         while at < len(keys) and len(page) < keys_max and size < bytes_max:
-            bodies = [octets for entry in self._entries(keys[at]) if (octets := self._copies.write(entry)) is not None]
+            bodies = [data for entry in self._entries(keys[at]) if (data := self._copies.write(entry)) is not None]
             if page and size + sum(map(len, bodies)) > bytes_max:
                 break  # the next page begins with it
-            for octets in bodies:
-                if not page or size + len(octets) <= bytes_max:
-                    page.append((keys[at], octets))
-                    size += len(octets)
+            for data in bodies:
+                if not page or size + len(data) <= bytes_max:
+                    page.append((keys[at], data))
+                    size += len(data)
             at += 1
         return page, at.to_bytes(4, "big") if at < len(keys) else b""
 

@@ -24,10 +24,10 @@ class Ticket:
     """What a fill that asks the upstream owes: to the key's home and to the tier what it brings, or the news that it brings nothing; and
     to other fills its place under the cap."""
 
-    __slots__ = ("beyond", "capped", "key", "leased", "service", "tier_lease")
+    __slots__ = ("capped", "key", "leased", "remote_cache", "service", "tier_lease")
 
-    def __init__(self, beyond: "RemoteCache", service: str, key: bytes) -> None:
-        self.beyond = beyond
+    def __init__(self, remote_cache: "RemoteCache", service: str, key: bytes) -> None:
+        self.remote_cache = remote_cache
         self.service = service
         self.key = key
         self.leased: Outcome | None = None
@@ -40,21 +40,21 @@ class Ticket:
 
     def lost(self, unshared: bool) -> None:
         """Nothing comes of it, for anybody else."""
-        self.beyond.lost(self, unshared)
+        self.remote_cache.lost(self, unshared)
 
 
 class Search:
     """`run` once. Afterwards: `copy` and `layer`, or the `ticket` to ask the upstream with; `down`: some layer did not answer."""
 
-    def __init__(self, beyond: "RemoteCache", fill: Fill) -> None:
-        self._beyond = beyond
+    def __init__(self, remote_cache: "RemoteCache", fill: Fill) -> None:
+        self._remote_cache = remote_cache
         self._fill = fill
         self._service: str = fill.policy.cluster.name
         self._space = f"http.{self._service}"
         self._key: bytes = fill.flight
         self._wait_s = min(fill.policy.cache.wait_timeout or WAIT_S_MAX, WAIT_S_MAX)
         self._until = time.monotonic() + self._wait_s
-        self.ticket = Ticket(beyond, self._service, self._key)
+        self.ticket = Ticket(remote_cache, self._service, self._key)
         self.copy: Copy | None = None
         self.layer = ""
         self.peer = ""
@@ -79,7 +79,7 @@ class Search:
 
     async def _peers(self) -> tuple[bytes, ...]:
         """What a variant is told by, where that is the answer."""
-        fellows = self._beyond.fellows
+        fellows = self._remote_cache.fellows
         if fellows is None:
             return ()
         outcome = await fellows.fill(self._space, self._key, self._left_s())
@@ -97,8 +97,8 @@ class Search:
 
     async def _holder(self) -> tuple[bytes, ...]:
         """It is for us to load; one that says of itself that it has the key among its hottest may save us that."""
-        fellows = self._beyond.fellows
-        holder = self._beyond.holder(self._space, self._fill.key)
+        fellows = self._remote_cache.fellows
+        holder = self._remote_cache.holder(self._space, self._fill.key)
         if fellows is None or not holder:
             return ()
         outcome = await fellows.look(holder, self._space, self._key)
@@ -111,7 +111,7 @@ class Search:
         return names
 
     def _take(self, outcome: Outcome) -> tuple[bytes, ...]:
-        copies = self._beyond.copies
+        copies = self._remote_cache.copies
         found = copies.read(outcome.body, outcome.shift_s)
         if isinstance(found, tuple):
             return found
@@ -121,7 +121,7 @@ class Search:
         return ()
 
     async def _tiers(self) -> tuple[bytes, ...]:
-        remote = self._beyond.remote
+        remote = self._remote_cache.remote
         if remote is None:
             return ()
         leased = self.ticket.leased
@@ -134,12 +134,12 @@ class Search:
         if answer.copy is not None or answer.names:
             self.copy = answer.copy
             self.layer = answer.layer
-            self._hand_over(answer.octets)
+            self._hand_over(answer.data)
         return answer.names
 
-    def _hand_over(self, octets: bytes) -> None:
+    def _hand_over(self, data: bytes) -> None:
         """Those who wait at the key's home get it from us."""
-        leased, fellows = self.ticket.leased, self._beyond.fellows
+        leased, fellows = self.ticket.leased, self._remote_cache.fellows
         if leased is not None and fellows is not None:
             self.ticket.leased = None
-            fellows.offer(leased, self._space, self._key, octets)
+            fellows.offer(leased, self._space, self._key, data)

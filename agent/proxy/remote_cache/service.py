@@ -54,7 +54,7 @@ class FillLimiter:
 
 
 class RemoteCache:
-    """`path.beyond`. fellows: other agents, where there is a cluster that shares; tiers: the nearest first; holders: which peers say of
+    """fellows: other agents, where there is a cluster that shares; tiers: the nearest first; holders: which peers say of
     themselves that a key is among their hottest."""
 
     def __init__(
@@ -69,8 +69,8 @@ class RemoteCache:
     ) -> None:
         self.path = path
         self.fellows = fellows
-        self.figures = RemoteCacheStats()
-        self.copies = Copies(path, self.figures)
+        self.stats = RemoteCacheStats()
+        self.copies = Copies(path, self.stats)
         self.remote = ResponseTiers(self.copies, tiers, region, origin, self.services) if tiers else None
         self._log = log
         self._holders = holders
@@ -120,17 +120,17 @@ class RemoteCache:
             self.path.clock()
             found = search.copy is not None and fill.on_found(search.copy.entry, search.layer.encode())
             if search.down and not found:
-                self.figures.down += 1
+                self.stats.down += 1
                 await self._enter(search.ticket, fill)
         except Exception:
-            self.figures.faults += 1
+            self.stats.faults += 1
             self._log.error("beyond_fault", text=traceback.format_exc(limit=-4))
         took_s = time.monotonic() - began
         where = search.layer if found else "upstream"
-        self.figures.searched(search.ticket.service, where, took_s)
-        if exchange.story is not None:
+        self.stats.searched(search.ticket.service, where, took_s)
+        if exchange.record is not None:
             outcome = "found" if found else "down" if search.down else "leased" if search.ticket.owes else "nothing"
-            exchange.story.note("beyond", where, outcome, search.peer, round(took_s * 1000, 3))
+            exchange.record.note("beyond", where, outcome, search.peer, round(took_s * 1000, 3))
         if found or not self._depart(fill, exchange, search.ticket):
             search.ticket.lost(False)
 
@@ -147,14 +147,14 @@ class RemoteCache:
         policy = fill.policy.cache
         cap = self._caps.setdefault(ticket.service, FillLimiter())
         if cap.under_way >= policy.tiers_down_max:
-            self.figures.cap_waits += 1
+            self.stats.cap_waits += 1
         ticket.capped = await cap.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
 
     def kept(self, entry: Entry, ticket: FillLease | None) -> None:
         """Share a response that a fill has stored."""
         assert ticket is None or isinstance(ticket, Ticket)
-        octets = self.copies.write(entry)
-        if octets is None:
+        data = self.copies.write(entry)
+        if data is None:
             if ticket is not None:
                 self.lost(ticket, True)
             return
@@ -166,13 +166,13 @@ class RemoteCache:
             lease, ticket.tier_lease = ticket.tier_lease, None
             if ticket.leased is not None and fellows is not None:
                 leased, ticket.leased = ticket.leased, None
-                fellows.offer(leased, space, ticket.key, octets)
+                fellows.offer(leased, space, ticket.key, data)
                 fellows = None
             self.lost(ticket, False)
         if fellows is not None:
-            fellows.tell_home(space, key, octets)
+            fellows.tell_home(space, key, data)
         if self.remote is not None:
-            self.remote.store(entry, octets, lease)
+            self.remote.store(entry, data, lease)
 
     def lost(self, ticket: Ticket, unshared: bool) -> None:
         """Whatever the ticket still owes is given up."""

@@ -56,7 +56,7 @@ class TierResult(Struct, gc=False):
 
     copy: Copy | None = None
     names: tuple[bytes, ...] = ()
-    octets: bytes = b""
+    data: bytes = b""
     layer: str = ""
     lease: TierLease | None = None
     down: bool = False
@@ -129,7 +129,7 @@ class ResponseTiers:
                 down = True
                 continue
             if answer is not None:
-                self._copies.figures.wrote(self._tiers[0].name, "promoted")
+                self._copies.stats.wrote(self._tiers[0].name, "promoted")
                 self._later(self._promote(place, record, answer, lease.token))
                 return answer
             if version is not None and (lease.behind is None or version.newest > lease.behind.newest):
@@ -146,29 +146,29 @@ class ResponseTiers:
     ) -> tuple[TierResult | None, Version | None]:
         """What a record is worth, and its version (None: these are no record's octets)."""
         try:
-            version, octets = open_record(record)
+            version, data = open_record(record)
         except ValueError:
-            self._copies.figures.unreadable += 1
+            self._copies.stats.unreadable += 1
             return None, None
-        found = self._copies.read(octets, 0.0)
+        found = self._copies.read(data, 0.0)
         if found is None:
             return None, version
         if not isinstance(found, Copy):
-            return TierResult(names=found, octets=octets, layer=tier.name), version
+            return TierResult(names=found, data=data, layer=tier.name), version
         if not self._copies.usable(found, primary, service, older):
             return None, version
         tags = [(place.namespace, name.decode("latin-1")) for name in purge_names(found.entry)]
         if maybe_purged(version, await tier.tag_clocks(tags), await tier.purge_generation(place.namespace)):
-            self._copies.figures.void += 1
+            self._copies.stats.void += 1
             return None, version
-        return TierResult(copy=found, octets=octets, layer=tier.name), version
+        return TierResult(copy=found, data=data, layer=tier.name), version
 
     # -- writing
 
-    def store(self, entry: Entry, octets: bytes, lease: TierLease | None) -> None:
+    def store(self, entry: Entry, data: bytes, lease: TierLease | None) -> None:
         """Give a response to every tier. Does not wait."""
         if len(self._writes) >= WRITES_MAX:
-            self._copies.figures.write_drops += 1
+            self._copies.stats.write_drops += 1
             return
         asked_ms = max(int(self._copies.asked_wall(entry) * 1000), 1)
         stamp = make(asked_ms)
@@ -177,7 +177,7 @@ class ResponseTiers:
         version = first(self._region, stamp, self._origin)
         ttl_ms = max(int(min(entry.fresh_until - time.time(), TTL_S_MAX) * 1000), 1)
         namespace = f"http.{entry.service}"
-        record = make_record(version, octets, compress=not any(field.name == b"content-encoding" for field in entry.fields))
+        record = make_record(version, data, compress=not any(field.name == b"content-encoding" for field in entry.fields))
         key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
         items = [(Key(namespace, key), record, ttl_ms)]
         if entry.vary:
@@ -192,11 +192,11 @@ class ResponseTiers:
                     marked = await _with_generation(tier, key.namespace, record)
                     done = await tier.put(key, marked, ttl_ms, token=lease.token if held and lease is not None else 0)
                 except TierError as error:
-                    self._copies.figures.wrote(tier.name, error.reason)
+                    self._copies.stats.wrote(tier.name, error.reason)
                     if held and lease is not None:
                         self._later(self._release(key, lease.token))
                 else:
-                    self._copies.figures.wrote(tier.name, type(done).__name__.lower())
+                    self._copies.stats.wrote(tier.name, type(done).__name__.lower())
         if lease is not None and all(key.key != lease.key for key, _, _ in items):
             await self._tiers[0].release(Key(items[0][0].namespace, lease.key), lease.token)  # it varies otherwise than it did
 
@@ -216,7 +216,7 @@ class ResponseTiers:
         try:
             await what
         except TierError as error:
-            self._copies.figures.wrote(self._tiers[0].name, error.reason)
+            self._copies.stats.wrote(self._tiers[0].name, error.reason)
 
     # -- purging
 
@@ -255,7 +255,7 @@ class ResponseTiers:
                 await tier.purge_tag(namespace, tag, stamp, int(TTL_S_MAX * 1000) + 60_000)
             except TierError as error:
                 failed = error.reason
-        self._copies.figures.wrote("purge", failed or "done")
+        self._copies.stats.wrote("purge", failed or "done")
         return not failed
 
     @property
@@ -292,14 +292,14 @@ async def _with_generation(tier: Tier, namespace: str, record: bytes) -> bytes:
     return record[:4] + encode(Version(stamps.items(), version.origin)) + record[end:]
 
 
-def make_record(version: Version, octets: bytes, *, compress: bool) -> bytes:
+def make_record(version: Version, data: bytes, *, compress: bool) -> bytes:
     """A response as it stands in a tier."""
     flags = 0
-    if compress and len(octets) >= COMPRESS_FROM_BYTES:
-        smaller = zlib.compress(octets, 1)
-        if len(smaller) < len(octets):
-            flags, octets = COMPRESSED, smaller
-    return bytes((MAGIC, FORMAT, flags, 0)) + encode(version) + octets
+    if compress and len(data) >= COMPRESS_FROM_BYTES:
+        smaller = zlib.compress(data, 1)
+        if len(smaller) < len(data):
+            flags, data = COMPRESSED, smaller
+    return bytes((MAGIC, FORMAT, flags, 0)) + encode(version) + data
 
 
 def open_record(record: bytes) -> tuple[Version, bytes]:
@@ -307,16 +307,16 @@ def open_record(record: bytes) -> tuple[Version, bytes]:
     if len(record) < 4 or record[0] != MAGIC or record[1] != FORMAT:
         raise ValueError("no record")
     version, end = decode(record, 4)
-    octets = record[end:]
+    data = record[end:]
     if record[2] & COMPRESSED:
         opener = zlib.decompressobj()
         try:
-            octets = opener.decompress(octets, COMPRESSED_BYTES_MAX)
+            data = opener.decompress(data, COMPRESSED_BYTES_MAX)
         except zlib.error as error:
             raise ValueError(str(error)) from None
         if opener.unconsumed_tail or not opener.eof:
             raise ValueError("truncated, or over the response size limit")
-    return version, octets
+    return version, data
 
 
 def _version(record: bytes | None) -> Version | None:

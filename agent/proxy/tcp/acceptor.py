@@ -61,10 +61,10 @@ class ConnectionLayer:
 class Acceptor:
     """The asyncio protocol of a connection until its protocol is known. Represents a relayed connection in `DataPath.connections`."""
 
-    def __init__(self, layer: ConnectionLayer, gate: ListenerContext, destination: tuple[str, int] | None = None) -> None:
+    def __init__(self, layer: ConnectionLayer, listener_context: ListenerContext, destination: tuple[str, int] | None = None) -> None:
         self.layer = layer
-        self.gate = gate
-        self.path = gate.path
+        self.listener_context = listener_context
+        self.path = listener_context.path
         self.transport: Any = None
         self.timer = ConnectionTimer(self)
         self.state = IDLE
@@ -72,7 +72,7 @@ class Acceptor:
         self._received = b""
         self._eof = False
         self._destination = destination
-        self._service = gate.service
+        self._service = listener_context.service
         self._detects = True
         self._peer: Peer | None = None
         self._address = ""
@@ -87,28 +87,32 @@ class Acceptor:
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        gate, path = self.gate, self.path
+        listener_context, path = self.listener_context, self.path
         address = transport.get_extra_info("peername")
         self._address = str(address[0]) if isinstance(address, tuple) else ""
-        gate.counters.open += 1
-        excess = max(gate.counters.open - path.http.connections_max, len(path.connections) + 1 - path.crowd.clients_max)
-        if excess > 0 and not path.crowd.make_room(path.connections, excess, path.clock()):
-            if gate.authorizer is None and self.layer.tls is None and not gate.service:
+        listener_context.counters.open += 1
+        excess = max(listener_context.counters.open - path.http.connections_max, len(path.connections) + 1 - path.limiter.clients_max)
+        if excess > 0 and not path.limiter.make_room(path.connections, excess, path.clock()):
+            if listener_context.authorizer is None and self.layer.tls is None and not listener_context.service:
                 self._serve_http()  # responds 503
             else:
-                gate.counters.refused += 1
+                listener_context.counters.refused += 1
                 self._refuse("too many connections")
             return
         path.connections.add(self)
         if path.client_timeouts.keep_alive > 0.0:
             path.wheel.arm(self.timer, path.clock() + path.client_timeouts.keep_alive)
-        if self._destination is None and not gate.service and self._address:
+        if self._destination is None and not listener_context.service and self._address:
             original = original_destination(transport.get_extra_info("socket"))
-            if original is not None and original not in gate.own_addresses and original != transport.get_extra_info("sockname")[:2]:
+            if (
+                original is not None
+                and original not in listener_context.own_addresses
+                and original != transport.get_extra_info("sockname")[:2]
+            ):
                 self._destination = original
-        if gate.kind == INGRESS:
+        if listener_context.kind == INGRESS:
             self._accept_inbound()
-        elif gate.kind == TRANSPARENT:
+        elif listener_context.kind == TRANSPARENT:
             self._accept_outbound()
         else:
             self._serve_tcp()
@@ -128,7 +132,7 @@ class Acceptor:
 
     def connection_lost(self, error: BaseException | None) -> None:
         if self.state != CLOSED:
-            self.gate.counters.accepted += 1  # `ClientConnection` counts those that it takes over
+            self.listener_context.counters.accepted += 1  # `ClientConnection` counts those that it takes over
             self._release()
 
     def pause_writing(self) -> None:
@@ -171,15 +175,15 @@ class Acceptor:
         self.state = CLOSED
         self._expect(None)
         self._drop_relay()
-        self.gate.counters.open -= 1
+        self.listener_context.counters.open -= 1
         self.path.connections.discard(self)
-        self.path.crowd.gone(self)
+        self.path.limiter.gone(self)
         self.path.wheel.drop(self.timer)
 
     def _refuse(self, reason: str) -> None:
         destination = self._service or (EndpointSpec(*self._destination).address if self._destination else "")
         self.path.connector.log.warning(
-            "connection refused", listener=self.gate.counters.name, client=self._address, destination=destination, reason=reason
+            "connection refused", listener=self.listener_context.counters.name, client=self._address, destination=destination, reason=reason
         )
         self._reset()
 
@@ -221,14 +225,14 @@ class Acceptor:
     # -- inbound
 
     def _accept_inbound(self) -> None:
-        authorizer, destination = self.gate.authorizer, self._destination
+        authorizer, destination = self.listener_context.authorizer, self._destination
         application = self.path.clusters.get("application")
         ports = [endpoint.port for endpoint in application.endpoints] if application is not None else []
         if authorizer is not None and authorizer.config.all_ports and destination is not None and destination[1] not in ports:
             if not is_own_address(destination[0]):
                 self._refuse("the destination is not an address of this host")
                 return
-            self.gate = self.layer.unrouted(self.gate)
+            self.listener_context = self.layer.unrouted(self.listener_context)
             ports = [destination[1]]
         elif application is None:
             self._refuse("the connection was not redirected, and no application is configured")
@@ -246,7 +250,7 @@ class Acceptor:
             self._expect(self._read_hello, HANDSHAKE_S if authorizer.config.mode == "strict" else AMBIGUOUS_S, self._without_mtls)
 
     def _is_strict(self) -> bool:
-        return self.gate.authorizer is not None and self.gate.authorizer.config.mode == "strict"
+        return self.listener_context.authorizer is not None and self.listener_context.authorizer.config.mode == "strict"
 
     def _read_hello(self) -> None:
         hello = client_hello(self._received)
@@ -290,7 +294,7 @@ class Acceptor:
         self._hand_over(TlsTransport(context, "", established, failed))
 
     def _is_authorized(self) -> bool:
-        authorizer = self.gate.authorizer
+        authorizer = self.listener_context.authorizer
         return authorizer is None or (self._peer is not None and authorizer.admits_tcp(self._peer))
 
     # -- protocol detection
@@ -324,13 +328,13 @@ class Acceptor:
 
     def _is_late_hello(self) -> bool:
         """Whether a sidecar's handshake may be arriving after permissive mode stopped waiting for it."""
-        if self.gate.authorizer is None or isinstance(self.transport, TlsTransport) or self._eof:
+        if self.listener_context.authorizer is None or isinstance(self.transport, TlsTransport) or self._eof:
             return False
         hello = client_hello(self._received)
         return hello is None or _MESH_OFFER in hello
 
     def _try_server(self) -> None:
-        authorizer, peer = self.gate.authorizer, self._peer
+        authorizer, peer = self.listener_context.authorizer, self._peer
         if authorizer is None or peer is None or authorizer.would_admit_tcp(peer):
             self._open_relay()
         elif not peer.rules:
@@ -338,7 +342,7 @@ class Acceptor:
 
     def _serve_http(self) -> None:
         self._release()
-        connection = ClientConnection(self.gate)
+        connection = ClientConnection(self.listener_context)
         connection.peer = self._peer
         connection.original_destination = self._destination
         self._hand_over(connection)
@@ -348,12 +352,12 @@ class Acceptor:
     def _open_relay(self) -> None:
         path, client = self.path, self._address.encode()
         source, local = _addresses(self.transport, "peername", "sockname")
-        if self._address and self.gate.kind != INGRESS and (source, self._destination or local) in self.layer.outgoing:
+        if self._address and self.listener_context.kind != INGRESS and (source, self._destination or local) in self.layer.outgoing:
             self._refuse("the agent's own connection came back to it; check the endpoints, and exempt the agent from the redirect")
             return
         cluster: Cluster | None = path.clusters.get(self._service)
         if self._destination is not None and (cluster is None or not cluster.endpoints):
-            cluster = path.passthrough.policy(*self._destination, b"", self.gate.kind == INGRESS).cluster
+            cluster = path.passthrough.policy(*self._destination, b"", self.listener_context.kind == INGRESS).cluster
         if cluster is None:
             self._refuse("there is no destination to relay to")
             return
@@ -389,7 +393,7 @@ class Acceptor:
         if relay is None:
             return
         server = relay.server
-        if server is not None and self._outgoing is None and self.gate.kind != INGRESS:
+        if server is not None and self._outgoing is None and self.listener_context.kind != INGRESS:
             self._outgoing = _addresses(server.transport, "sockname", "peername")
             self.layer.outgoing.add(self._outgoing)
         if client is None:
@@ -406,7 +410,7 @@ class Acceptor:
             self._linked = True
             relay.stats.relayed += 1
             relay.stats.open += 1
-            if self.gate.authorizer is not None:
+            if self.listener_context.authorizer is not None:
                 client.screen = HttpScreen(server)
             client.link(server)
 

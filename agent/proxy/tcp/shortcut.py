@@ -13,17 +13,21 @@ WAIT_S: Final = 0.003
 class HttpShortcut:
     """The protocol factory of one listener. Its new connections share one timer."""
 
-    def __init__(self, layer: ConnectionLayer, gate: ListenerContext) -> None:
+    def __init__(self, layer: ConnectionLayer, listener_context: ListenerContext) -> None:
         self.layer = layer
-        self.gate = gate
+        self.listener_context = listener_context
         self.enabled = False
         """Whether the configuration sends everything that looks like HTTP to the HTTP proxy."""
         self.waiting: list[_FirstBytes] = []
 
     def protocol(self) -> object:
-        gate = self.gate
-        if not self.enabled or gate.path.draining or (gate.kind == TRANSPARENT and gate.path.connector.resolve is not None):
-            return Acceptor(self.layer, gate)
+        listener_context = self.listener_context
+        if (
+            not self.enabled
+            or listener_context.path.draining
+            or (listener_context.kind == TRANSPARENT and listener_context.path.connector.resolve is not None)
+        ):
+            return Acceptor(self.layer, listener_context)
         return _FirstBytes(self)
 
     def flush(self) -> None:
@@ -44,7 +48,7 @@ class _FirstBytes:
         self.transport = transport
         shortcut = self.shortcut
         if not shortcut.waiting:
-            shortcut.gate.path.loop.call_later(WAIT_S, shortcut.flush)
+            shortcut.listener_context.path.loop.call_later(WAIT_S, shortcut.flush)
         shortcut.waiting.append(self)
 
     def data_received(self, data: bytes) -> None:
@@ -58,8 +62,8 @@ class _FirstBytes:
 
     def hand_over(self, http: bool) -> Acceptor | ClientConnection:
         transport, self.transport = self.transport, None
-        gate = self.shortcut.gate
-        protocol = ClientConnection(gate) if http else Acceptor(self.shortcut.layer, gate)
+        listener_context = self.shortcut.listener_context
+        protocol = ClientConnection(listener_context) if http else Acceptor(self.shortcut.layer, listener_context)
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         return protocol if http else transport.get_protocol()  # the acceptor may have handed over already

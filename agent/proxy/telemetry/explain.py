@@ -42,94 +42,94 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
 """The steps of a trace and what each says."""
 
 
-def find(stories: Iterable[RequestRecord], request_id: str, target: str) -> RequestRecord | None:
+def find(records: Iterable[RequestRecord], request_id: str, target: str) -> RequestRecord | None:
     """The latest story with that X-Request-Id (or target); None where none is kept."""
     wanted = request_id.encode("latin-1", "replace")
     aim = target.encode("latin-1", "replace")
-    for story in reversed(list(stories)):
-        head = story.head
-        if (wanted and wanted in (story.request_id, head.get(b"x-request-id"))) or (aim and head.target == aim):
-            return story
+    for record in reversed(list(records)):
+        head = record.head
+        if (wanted and wanted in (record.request_id, head.get(b"x-request-id"))) or (aim and head.target == aim):
+            return record
     return None
 
 
-def told(agent_id: str, story: RequestRecord) -> bytes:
+def told(agent_id: str, record: RequestRecord) -> bytes:
     """The explanation as JSON, the answer to a request with X-Pilotfish-Why."""
-    return json.dumps(explain(agent_id, story), indent=2).encode("ascii") + b"\n"
+    return json.dumps(explain(agent_id, record), indent=2).encode("ascii") + b"\n"
 
 
-def explain(agent_id: str, story: RequestRecord) -> dict[str, Any]:
+def explain(agent_id: str, record: RequestRecord) -> dict[str, Any]:
     """The explanation: the request, what became of it, and the steps in the order that they were taken."""
-    head = story.head
-    steps = list(story.table.explain(head, story.discovered))
-    steps.extend(_step(entry, story.started) for entry in sorted([*_usual(story), *story.more], key=lambda entry: float(entry[0])))
+    head = record.head
+    steps = list(record.table.explain(head, record.discovered))
+    steps.extend(_step(entry, record.started) for entry in sorted([*_usual(record), *record.more], key=lambda entry: float(entry[0])))
     return {
         "agent": agent_id,
-        "id": (story.request_id or head.get(b"x-request-id") or b"").decode("latin-1"),
+        "id": (record.request_id or head.get(b"x-request-id") or b"").decode("latin-1"),
         "request": {
             "method": head.method.decode("latin-1"),
             "authority": head.authority.decode("latin-1"),
             "target": head.target.decode("latin-1"),
         },
-        "service": story.service,
-        "status": story.status,
-        **({"grpc_status": grpc.NAMES[story.grpc_status]} if story.grpc_status >= 0 else {}),
-        "outcome": OUTCOMES[story.outcome],
-        "cache_status": _cache_status(story),
-        "flag": story.flag,
-        "flag_meaning": MEANING.get(story.flag, ""),
-        "detail": story.detail,
-        "endpoint": story.endpoint,
-        "ms": round(story.elapsed_s * 1000, 3),
+        "service": record.service,
+        "status": record.status,
+        **({"grpc_status": grpc.NAMES[record.grpc_status]} if record.grpc_status >= 0 else {}),
+        "outcome": OUTCOMES[record.outcome],
+        "cache_status": _cache_status(record),
+        "flag": record.flag,
+        "flag_meaning": MEANING.get(record.flag, ""),
+        "detail": record.detail,
+        "endpoint": record.endpoint,
+        "ms": round(record.elapsed_s * 1000, 3),
         "steps": steps,
-        "settings": _settings(story),
+        "settings": _settings(record),
     }
 
 
-def _settings(story: RequestRecord) -> dict[str, dict[str, Any]]:
+def _settings(record: RequestRecord) -> dict[str, dict[str, Any]]:
     """The effective settings and their sources. The fast path for cache hits records none, so its route is matched again."""
-    if story.settings is not None:
-        return story.settings.explain()
-    target = story.table.match(story.head)
+    if record.settings is not None:
+        return record.settings.explain()
+    target = record.table.match(record.head)
     return target.settings.explain() if target is not None else {}
 
 
-def _cache_status(story: RequestRecord) -> str:
+def _cache_status(record: RequestRecord) -> str:
     """As the client was told; a plain hit does not keep it."""
-    if not story.cache_status and OUTCOMES[story.outcome] == "hit":
-        return f"pilotfish; hit; ttl={int(story.fresh_for_s)}"
-    return story.cache_status.decode("latin-1")
+    if not record.cache_status and OUTCOMES[record.outcome] == "hit":
+        return f"pilotfish; hit; ttl={int(record.fresh_for_s)}"
+    return record.cache_status.decode("latin-1")
 
 
-def _usual(story: RequestRecord) -> list[Step]:
+def _usual(record: RequestRecord) -> list[Step]:
     """The steps that have fields of their own."""
     steps: list[Step] = []
-    if story.looked_at:
-        found = (story.age_s, story.fresh_for_s) if story.age_s or story.fresh_for_s else ()
-        steps.append((story.looked_at, "lookup", story.looked, story.section, *found))
-    if story.admitted_at:
+    if record.looked_at:
+        found = (record.age_s, record.fresh_for_s) if record.age_s or record.fresh_for_s else ()
+        steps.append((record.looked_at, "lookup", record.looked, record.section, *found))
+    if record.admitted_at:
         steps.append(
             (
-                story.admitted_at,
+                record.admitted_at,
                 "admission",
-                story.admitted_to,
-                story.breaker,
-                story.in_flight,
-                story.concurrency_limit,
-                story.retries_under_way,
+                record.admitted_to,
+                record.breaker,
+                record.in_flight,
+                record.concurrency_limit,
+                record.retries_under_way,
                 None,
             )
         )
-    if story.tried_at:
-        compared = (story.first, story.first_cost, story.second, story.second_cost) if story.first else None
-        steps.append((story.tried_at, "try", 1, story.tried, False, compared))
-    if story.answered_at:
-        steps.append((story.answered_at, "response", story.answered_by, story.answered_status, story.answered_try))
-    storage = story.storage
+    if record.tried_at:
+        compared = (record.first, record.first_cost, record.second, record.second_cost) if record.first else None
+        steps.append((record.tried_at, "try", 1, record.tried, False, compared))
+    if record.answered_at:
+        steps.append((record.answered_at, "response", record.answered_by, record.answered_status, record.answered_try))
+    storage = record.storage
     if storage is not None:
         lifetime = storage.lifetime
         fresh = (lifetime.seconds, lifetime.rule, lifetime.section) if lifetime is not None else None
-        steps.append((story.storage_at, "storage", storage.store, storage.rule, storage.section, fresh))
+        steps.append((record.storage_at, "storage", storage.store, storage.rule, storage.section, fresh))
     return steps
 
 

@@ -80,56 +80,56 @@ class RequestRecord:
 _NOTHING: list[tuple[Any, ...]] = []
 
 
-def note_look(story: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
+def note_look(record: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
     """What the cache said."""
-    story.looked_at = at
-    story.looked = verdict
-    story.section = section
-    story.age_s = age_s
-    story.fresh_for_s = fresh_for_s
+    record.looked_at = at
+    record.looked = verdict
+    record.section = section
+    record.age_s = age_s
+    record.fresh_for_s = fresh_for_s
 
 
-def note_admission(story: RequestRecord, cluster: Cluster, now: float) -> None:
+def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
     """What a request was let in, or refused, by."""
-    if story.admitted_at > 0.0 or story.in_full:
-        state = cluster.state(now) if story.in_full else None
-        story.note("admission", cluster.name, cluster.breaker.state, cluster.in_flight, cluster.limit.limit, cluster.budget.spent, state)
+    if record.admitted_at > 0.0 or record.in_full:
+        state = cluster.state(now) if record.in_full else None
+        record.note("admission", cluster.name, cluster.breaker.state, cluster.in_flight, cluster.limit.limit, cluster.budget.spent, state)
         return
-    story.admitted_at = now
-    story.admitted_to = cluster.name
-    story.breaker = cluster.breaker.state
-    story.in_flight = cluster.in_flight
-    story.concurrency_limit = cluster.limit.limit
-    story.retries_under_way = cluster.budget.spent
+    record.admitted_at = now
+    record.admitted_to = cluster.name
+    record.breaker = cluster.breaker.state
+    record.in_flight = cluster.in_flight
+    record.concurrency_limit = cluster.limit.limit
+    record.retries_under_way = cluster.budget.spent
 
 
-def note_try(story: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:
+def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:
     """The endpoint of a try, and which it was compared with."""
-    if story.tried_at > 0.0 or story.in_full:
-        compared: Any = cluster.explain(now) if story.in_full else cluster.compared()
-        story.note("try", number, endpoint.address, hedge, compared)
+    if record.tried_at > 0.0 or record.in_full:
+        compared: Any = cluster.explain(now) if record.in_full else cluster.compared()
+        record.note("try", number, endpoint.address, hedge, compared)
         return
-    story.tried_at = now
-    story.tried = endpoint.address
+    record.tried_at = now
+    record.tried = endpoint.address
     chooser = cluster.chose
     if chooser is not None and chooser.first is not None and chooser.second is not None:
-        story.first = chooser.first.address
-        story.first_cost = chooser.first_cost
-        story.second = chooser.second.address
-        story.second_cost = chooser.second_cost
+        record.first = chooser.first.address
+        record.first_cost = chooser.first_cost
+        record.second = chooser.second.address
+        record.second_cost = chooser.second_cost
 
 
-def note_answer(story: RequestRecord, upstream: str, status: int, number: int, now: float) -> None:
+def note_answer(record: RequestRecord, upstream: str, status: int, number: int, now: float) -> None:
     """Who answered, and at which try."""
-    story.answered_at = now
-    story.answered_by = upstream
-    story.answered_status = status
-    story.answered_try = number
+    record.answered_at = now
+    record.answered_by = upstream
+    record.answered_status = status
+    record.answered_try = number
 
 
-def wire_of_try(wire: bytes, story: RequestRecord | None, number: int, spent_s: float) -> bytes:
+def wire_of_try(wire: bytes, record: RequestRecord | None, number: int, spent_s: float) -> bytes:
     """A head for the upstream as a later try sends it: with less time left, and as a span of its own."""
     wire = with_less_time(wire, spent_s)
-    if story is not None and story.trace is not None:
-        wire = story.trace.again(wire, number)
+    if record is not None and record.trace is not None:
+        wire = record.trace.again(wire, number)
     return wire

@@ -38,14 +38,14 @@ class Try:
         self.detail = ""
 
 
-def tries_of(story: RequestRecord) -> dict[int, Try]:
+def tries_of(record: RequestRecord) -> dict[int, Try]:
     """The tries by number. One that found its connection closed and was sent again under its number counts as one; one that began when the
     client had its answer (a validation of what was stale) is not the request's."""
     found: dict[int, Try] = {}
-    over = story.started + story.elapsed_s - CLOCK_S
-    if 0.0 < story.tried_at < over:
-        found[1] = Try(story.tried_at, story.tried, False)
-    for when, step, *values in sorted(story.more, key=lambda entry: float(entry[0])):
+    over = record.started + record.elapsed_s - CLOCK_S
+    if 0.0 < record.tried_at < over:
+        found[1] = Try(record.tried_at, record.tried, False)
+    for when, step, *values in sorted(record.more, key=lambda entry: float(entry[0])):
         if step == "try" and when < over:
             found[values[0]] = Try(when, values[1], values[2])
         elif step in ("try failed", "response discarded"):
@@ -57,14 +57,14 @@ def tries_of(story: RequestRecord) -> dict[int, Try]:
                     one.error, one.detail = values[1], values[2]
                 else:
                     one.status = values[1]
-    answered = found.get(story.answered_try)
-    if answered is not None and story.answered_at > 0.0:
-        answered.status = story.answered_status
+    answered = found.get(record.answered_try)
+    if answered is not None and record.answered_at > 0.0:
+        answered.status = record.answered_status
     for one in found.values():
         if one.ended == 0.0:
-            one.ended = story.started + story.elapsed_s
-            if one is not answered and story.answered_at > 0.0:
-                one.ended, one.error = story.answered_at, "cancelled"
+            one.ended = record.started + record.elapsed_s
+            if one is not answered and record.answered_at > 0.0:
+                one.ended, one.error = record.answered_at, "cancelled"
     return found
 
 
@@ -75,68 +75,68 @@ class SpanMaker:
         self.offset_s = offset_s
         self.query = query
 
-    def spans(self, story: RequestRecord) -> list[bytes]:
+    def spans(self, record: RequestRecord) -> list[bytes]:
         """OTLP's spans of one request, its own first."""
-        trace = story.trace
+        trace = record.trace
         if trace is None:
             return []
         offset_s = self.offset_s()
-        tries = tries_of(story)
+        tries = tries_of(record)
         several = len(tries) > 1
         serves = trace.kind == INGRESS
         kind = SERVER if serves else INTERNAL if several else CLIENT
-        name, attributes = self._request(story, trace, serves)
+        name, attributes = self._request(record, trace, serves)
         if len(tries) == 1 and not serves:
             attributes.extend(_peer(next(iter(tries.values())).endpoint))
         error: bytes | None = None
-        if story.status >= (500 if serves else 400) or (story.flag and story.status < 400 and story.flag != "PL"):
-            attributes.append(attribute("error.type", story.flag or str(story.status)))
-            error = story.detail.encode("utf-8", "replace")
-        elif story.grpc_status in grpc.SERVER_ERRORS or (story.grpc_status > 0 and not serves):
-            attributes.append(attribute("error.type", grpc.NAMES[story.grpc_status]))
+        if record.status >= (500 if serves else 400) or (record.flag and record.status < 400 and record.flag != "PL"):
+            attributes.append(attribute("error.type", record.flag or str(record.status)))
+            error = record.detail.encode("utf-8", "replace")
+        elif record.grpc_status in grpc.SERVER_ERRORS or (record.grpc_status > 0 and not serves):
+            attributes.append(attribute("error.type", grpc.NAMES[record.grpc_status]))
             error = b""
         own_id = trace.span_id(0 if several else 1)
         flags = int(trace.sampled) | REMOTE_KNOWN
-        begun, ended = _ns(story.started + offset_s), _ns(story.started + story.elapsed_s + offset_s)
+        begun, ended = _ns(record.started + offset_s), _ns(record.started + record.elapsed_s + offset_s)
         above = flags | REMOTE if trace.parent_id else flags
-        events = _events(story, offset_s) if story.more else []
+        events = _events(record, offset_s) if record.more else []
         found = [span(trace.trace_id, own_id, trace.parent_id, trace.state, above, name, kind, begun, ended, attributes, events, error)]
         if several:
             for number, one in tries.items():
-                found.append(self._try(story, trace, own_id, flags, name, number, one, offset_s))
+                found.append(self._try(record, trace, own_id, flags, name, number, one, offset_s))
         return found
 
-    def _request(self, story: RequestRecord, trace: Trace, serves: bool) -> tuple[bytes, list[bytes]]:
+    def _request(self, record: RequestRecord, trace: Trace, serves: bool) -> tuple[bytes, list[bytes]]:
         """The name of the span, and what is told of the request as a whole."""
-        head = story.head
+        head = record.head
         method = head.method if head.method in METHODS else b"_OTHER"
         name = (b"HTTP" if method == b"_OTHER" else method) + (b" " + trace.route.encode("utf-8", "replace") if trace.route else b"")
         found = [attribute("http.request.method", method)]
         if method == b"_OTHER":
             found.append(attribute("http.request.method_original", head.method))
-        found.extend(self._url(story, serves))
-        if story.status:
-            found.append(attribute("http.response.status_code", story.status))
+        found.extend(self._url(record, serves))
+        if record.status:
+            found.append(attribute("http.response.status_code", record.status))
         found.append(attribute("network.protocol.version", "2" if head.http2 else "1.1" if head.minor else "1.0"))
-        if story.grpc_status >= 0:
-            found.append(attribute("rpc.grpc.status_code", story.grpc_status))
+        if record.grpc_status >= 0:
+            found.append(attribute("rpc.grpc.status_code", record.grpc_status))
         if trace.client and serves:
             found.append(attribute("client.address", trace.client))
         found.append(attribute("http.response.body.size", trace.bytes_out))
-        if story.service:
-            found.append(attribute("pilotfish.service", story.service))
+        if record.service:
+            found.append(attribute("pilotfish.service", record.service))
         if trace.route:
             found.append(attribute("pilotfish.route", trace.route))
-        found.append(attribute("pilotfish.cache", OUTCOMES[story.outcome]))
-        if story.flag:
-            found.append(attribute("pilotfish.flag", story.flag))
-        request_id = story.request_id or head.get(b"x-request-id")
+        found.append(attribute("pilotfish.cache", OUTCOMES[record.outcome]))
+        if record.flag:
+            found.append(attribute("pilotfish.flag", record.flag))
+        request_id = record.request_id or head.get(b"x-request-id")
         if request_id:
             found.append(attribute("pilotfish.request_id", request_id))
         return name, found
 
-    def _url(self, story: RequestRecord, serves: bool) -> list[bytes]:
-        head = story.head
+    def _url(self, record: RequestRecord, serves: bool) -> list[bytes]:
+        head = record.head
         path, mark, query = head.target.partition(b"?")
         host, _, port = head.authority.rpartition(b":")
         if not host or not port.isdigit():
@@ -153,10 +153,10 @@ class SpanMaker:
         return found
 
     def _try(
-        self, story: RequestRecord, trace: Trace, parent: bytes, flags: int, name: bytes, number: int, one: Try, offset_s: float
+        self, record: RequestRecord, trace: Trace, parent: bytes, flags: int, name: bytes, number: int, one: Try, offset_s: float
     ) -> bytes:
-        attributes = [attribute("http.request.method", story.head.method if story.head.method in METHODS else b"_OTHER")]
-        attributes.extend(self._url(story, False))
+        attributes = [attribute("http.request.method", record.head.method if record.head.method in METHODS else b"_OTHER")]
+        attributes.extend(self._url(record, False))
         attributes.extend(_peer(one.endpoint))
         if number > 1:
             attributes.append(attribute("http.request.resend_count", number - 1))
@@ -172,10 +172,10 @@ class SpanMaker:
         return span(trace.trace_id, trace.span_id(number), parent, trace.state, flags, name, CLIENT, begun, ended, attributes, [], error)
 
 
-def _events(story: RequestRecord, offset_s: float) -> list[bytes]:
+def _events(record: RequestRecord, offset_s: float) -> list[bytes]:
     """What was decided on the way, as `GET /why` tells it."""
     found = []
-    for when, step, *values in story.more:
+    for when, step, *values in record.more:
         if step not in _OF_TRIES:
             told = [
                 attribute(f"pilotfish.{name}", value if isinstance(value, (str, int)) else str(value))

@@ -55,7 +55,7 @@ class Tracer:
             return 1 << 60
         return 1 if self.sample >= 1.0 else 1 + int(log1p(-self.random.random()) / log1p(-self.sample))
 
-    def begin(self, story: RequestRecord, wanted: bool = False) -> None:
+    def begin(self, record: RequestRecord, wanted: bool = False) -> None:
         """Give a request its place. wanted: that it is sampled is known already."""
         number = self.number & 0xFFF
         if number == 0:
@@ -66,36 +66,36 @@ class Tracer:
         digits = _DIGITS[number]
         span_id = digits + self.span_ends
         trace: Trace | None = None
-        if story.head.flags & f.TRACEPARENT:
-            trace = trace_of(story.head, span_id)
+        if record.head.flags & f.TRACEPARENT:
+            trace = trace_of(record.head, span_id)
         if trace is None:
             trace = Trace(self.trace_begins + digits + self.trace_ends, b"", span_id, wanted or self._lot())
-        story.trace = trace
+        record.trace = trace
 
-    def end(self, story: RequestRecord, client: bytes, kind: int, route: str, bytes_out: int) -> None:
+    def end(self, record: RequestRecord, client: bytes, kind: int, route: str, bytes_out: int) -> None:
         """It is over: its spans are made of what is known of it now."""
-        trace = story.trace
-        if trace is None or not (trace.sampled or (self.errors and failed(story))):
+        trace = record.trace
+        if trace is None or not (trace.sampled or (self.errors and failed(record))):
             return
         trace.client = client
         trace.kind = kind
         trace.route = route
         trace.bytes_out = bytes_out
-        self._remember(story, trace)
-        self.offer(story)
+        self._remember(record, trace)
+        self.offer(record)
 
-    def _remember(self, story: RequestRecord, trace: Trace) -> None:
+    def _remember(self, record: RequestRecord, trace: Trace) -> None:
         """Keep it as an example of how long requests like it take."""
-        key = (story.service, story.outcome * CLASSES + min(story.status or 499, 599) // 100)
+        key = (record.service, record.outcome * CLASSES + min(record.status or 499, 599) // 100)
         series = self.exemplars.get(key)
         if series is None:
             if len(self.exemplars) >= SERIES_MAX:
                 self.exemplars.clear()
             series = self.exemplars[key] = {}
-        elapsed = story.elapsed_s
-        series[bisect_left(LATENCY_BOUNDS_S, elapsed)] = (trace.trace_id, trace.first_id, elapsed, story.started + elapsed)
+        elapsed = record.elapsed_s
+        series[bisect_left(LATENCY_BOUNDS_S, elapsed)] = (trace.trace_id, trace.first_id, elapsed, record.started + elapsed)
 
 
-def failed(story: RequestRecord) -> bool:
+def failed(record: RequestRecord) -> bool:
     """Whether it was answered 5xx, or its response broke off. (What is wrong with a request itself is no failure of ours.)"""
-    return story.status >= 500 or (story.status < 400 and story.flag != "" and story.flag != PLUGIN)
+    return record.status >= 500 or (record.status < 400 and record.flag != "" and record.flag != PLUGIN)

@@ -58,7 +58,7 @@ class Forward(Contest):
         self.body_bytes = 0
         self.body_kept = True
         self.body_done = not head.has_body
-        self.story: RequestRecord | None = None
+        self.record: RequestRecord | None = None
         """Takes note of what is decided; None where nobody could ask."""
         self.upstream = ""
 
@@ -102,8 +102,8 @@ class Forward(Contest):
             return
         self.route_breaker = breaker
         reason = self.cluster.admit(now, self.priority)
-        if self.story is not None:
-            note_admission(self.story, self.cluster, now)
+        if self.record is not None:
+            note_admission(self.record, self.cluster, now)
         if reason != ADMITTED:
             flag, text = reason_text(reason)
             self._refuse(now, flag, text)
@@ -223,8 +223,8 @@ class Forward(Contest):
 
     def _nobody(self, now: float) -> None:
         flag, text = self.cluster.explain_none(now)
-        if self.story is not None:
-            self.story.note("no endpoint", flag, text, self.cluster.explain(now))
+        if self.record is not None:
+            self.record.note("no endpoint", flag, text, self.cluster.explain(now))
         self._fail(now, outcome.LOCAL, Failure(503, flag, text, 1.0))
 
     def _try(self, now: float, avoid: Endpoint | None, hedge: bool, fresh: bool = False) -> None:
@@ -239,8 +239,8 @@ class Forward(Contest):
             self.hedge = attempt
         else:
             self.attempt = attempt
-        if self.story is not None:
-            note_try(self.story, self.cluster, endpoint, self.tries, now, hedge)
+        if self.record is not None:
+            note_try(self.record, self.cluster, endpoint, self.tries, now, hedge)
         if self.policy.predictive is not None:
             self._predict(self.policy.predictive, attempt, now)
         endpoint.begin(now)
@@ -290,7 +290,7 @@ class Forward(Contest):
         if head.method == b"CONNECT":
             self._open_tunnel(attempt, connection)
             return
-        wire = self.wire if attempt.number == 1 else wire_of_try(self.wire, self.story, attempt.number, self.path.now - self.started)
+        wire = self.wire if attempt.number == 1 else wire_of_try(self.wire, self.record, attempt.number, self.path.now - self.started)
         connection.send_request(head, wire, self.body, self.body_bytes, self.sink if self.body_done else None)
         if head.has_body:
             connection.request_sent = self.body_done
@@ -375,8 +375,8 @@ class Forward(Contest):
         self.stop_timer()
         if status == 101 and attempt.connection is not None:
             timeouts.arm_idle_limit(self, attempt.connection, now)
-        if self.story is not None:
-            note_answer(self.story, self.upstream, status, attempt.number, now)
+        if self.record is not None:
+            note_answer(self.record, self.upstream, status, attempt.number, now)
         self.sink.on_response(head)
 
     def _retries_call(self, attempt: Attempt) -> bool:
@@ -505,5 +505,5 @@ class Forward(Contest):
         self.winner = None
 
     def _note(self, step: str, *details: Any) -> None:
-        if self.story is not None:
-            self.story.note(step, *details)
+        if self.record is not None:
+            self.record.note(step, *details)

@@ -39,9 +39,9 @@ def upstream_wire(exchange: Exchange, policy: RoutePolicy, extra: list[Field], s
         if not exchange.request_id:
             exchange.request_id = path.request_id()
         tail = b"X-Request-Id: " + exchange.request_id + b"\r\n"
-    story = exchange.story
-    if story is not None and story.trace is not None:
-        prefix = story.trace.into(prefix)
+    record = exchange.record
+    if record is not None and record.trace is not None:
+        prefix = record.trace.into(prefix)
     elif policy_headers.trace_sample > 0.0 and not has_trace(head):
         if path.random_u32() < policy_headers.trace_sample * 4294967296.0:
             tail += b"traceparent: " + path.trace_parent() + b"\r\n"

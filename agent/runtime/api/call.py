@@ -19,8 +19,8 @@ Body = TypeVar("Body")
 class ResponseWriter:
     """The side of a connection that a call uses. A base class rather than a protocol, so compiled calls stay direct."""
 
-    def __init__(self, figures: ServerStats) -> None:
-        self.figures = figures
+    def __init__(self, stats: ServerStats) -> None:
+        self.stats = stats
         self.gone = False
         """The client has disconnected."""
 
@@ -77,7 +77,7 @@ class Call:
         self.reply(error.status, wire.JSON, wire.to_json(error.document()), fields)
 
     def count(self, error: ApiError) -> None:
-        counts = self.connection.figures.errors
+        counts = self.connection.stats.errors
         counts[error.code] = counts.get(error.code, 0) + 1
 
     def become(self, stream: "Stream") -> None:

@@ -28,7 +28,7 @@ class ApiConnection(ResponseWriter):
     """asyncio protocol, by duck typing."""
 
     def __init__(self, api: "ApiServer") -> None:
-        super().__init__(api.figures)
+        super().__init__(api.stats)
         self.alarm = Alarm(self.on_deadline)
         self.api = api
         self.transport: Any = None
@@ -58,8 +58,8 @@ class ApiConnection(ResponseWriter):
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
         api = self.api
-        figures = api.figures
-        figures.connections += 1
+        stats = api.stats
+        stats.connections += 1
         api.connections.add(self)
         if len(api.connections) > api.config.connections_max:
             self._refuse(ApiError(503, "busy", f"the API has reached its limit of {api.config.connections_max} connections", "no"))
@@ -298,7 +298,7 @@ class ApiConnection(ResponseWriter):
         """Answer what is no request, after those before it, and close."""
         self._last = True
         self._buffer = b""
-        counts = self.api.figures.errors
+        counts = self.api.stats.errors
         counts[error.code] = counts.get(error.code, 0) + 1
         call = Call(self, self.api.no_plan, b"", False)
         call.output = wire.response(error.status, wire.JSON, wire.to_json(error.document()), b"", False)

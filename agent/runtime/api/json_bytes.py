@@ -4,12 +4,12 @@ import base64
 import binascii
 
 
-def octets_json(name: str, octets: bytes) -> dict[str, str]:
+def octets_json(name: str, data: bytes) -> dict[str, str]:
     """`{name: text}` where the octets are UTF-8, else `{name_base64: …}`."""
     try:
-        return {name: octets.decode("utf-8")}
+        return {name: data.decode("utf-8")}
     except UnicodeDecodeError:
-        return {name + "_base64": base64.b64encode(octets).decode("ascii")}
+        return {name + "_base64": base64.b64encode(data).decode("ascii")}
 
 
 def from_base64(text: str) -> bytes | None:

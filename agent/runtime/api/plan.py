@@ -175,13 +175,13 @@ class Plan:
         return default if found is None else duration(name, found.decode("latin-1"), most)
 
 
-def whole(name: str, octets: bytes, least: int = 0, most: int = NUMBER_MAX) -> int:
+def whole(name: str, data: bytes, least: int = 0, most: int = NUMBER_MAX) -> int:
     """A whole number, or ApiError (400)."""
-    if octets.isdigit() and len(octets) <= 16 and least <= int(octets) <= most:
-        return int(octets)
+    if data.isdigit() and len(data) <= 16 and least <= int(data) <= most:
+        return int(data)
     raise bad(
         name,
-        octets.decode("latin-1"),
+        data.decode("latin-1"),
         f"a whole number from {least} to {most}" if most < NUMBER_MAX else f"a whole number, {least} or more",
     )
 
@@ -219,16 +219,16 @@ def split_target(target: bytes) -> tuple[bytes, Parameters]:
     return path, parameters
 
 
-def unescape(octets: bytes, plus: bool = False) -> bytes:
+def unescape(data: bytes, plus: bool = False) -> bytes:
     """Percent-decoded; `plus`: + is a space. Raises ApiError (400) where an escape is none."""
     if plus:
-        octets = octets.replace(b"+", b" ")
-    if b"%" not in octets:
-        return octets
-    for at, piece in enumerate(octets.split(b"%")):
+        data = data.replace(b"+", b" ")
+    if b"%" not in data:
+        return data
+    for at, piece in enumerate(data.split(b"%")):
         if at and (len(piece) < 2 or not all(c in b"0123456789abcdefABCDEF" for c in piece[:2])):
-            raise ApiError(400, "bad_request", f"{octets[:60]!r}: a percent sign must be followed by two hexadecimal digits", "no")
-    return unquote_to_bytes(octets)
+            raise ApiError(400, "bad_request", f"{data[:60]!r}: a percent sign must be followed by two hexadecimal digits", "no")
+    return unquote_to_bytes(data)
 
 
 def foreign(head: RequestHead) -> str:

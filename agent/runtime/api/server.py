@@ -42,7 +42,7 @@ class ApiServer:
         self.config = config
         self.loop = asyncio.get_running_loop()
         self.wheel = TimerWheel(self.loop)
-        self.figures = ServerStats()
+        self.stats = ServerStats()
         self.guard: Guard | None = None
         self.router = Router()
         self.router.add("GET", "openapi.json", ALL, _document, self)

@@ -26,12 +26,12 @@ def varint(number: int) -> bytes:
     """A whole number ≥ 0, seven bits an octet, the lowest first."""
     if number < 128:
         return bytes((number,))
-    octets = bytearray()
+    data = bytearray()
     while number > 127:
-        octets.append(number & 127 | 128)
+        data.append(number & 127 | 128)
         number >>= 7
-    octets.append(number)
-    return bytes(octets)
+    data.append(number)
+    return bytes(data)
 
 
 def part(tag: bytes, content: bytes) -> bytes:

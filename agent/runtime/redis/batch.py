@@ -115,14 +115,14 @@ def _send(client: Client, keys: Sequence[bytes], words: tuple[Argument, ...], wr
     if node is None:
         return None
     breaker = node.writes if write else node.reads
-    lane = node.lane() if breaker.state == CLOSED else None
-    if lane is None:
+    connection = node.connection() if breaker.state == CLOSED else None
+    if connection is None:
         return None
     remembered = False
     if remember and node.tracker is not None:
         for key in keys:
-            remembered |= node.tracker.asks(key, lane)
-    return _Sent(lane.call(*words, remember=remembered), node, breaker, breaker.admit())
+            remembered |= node.tracker.asks(key, connection)
+    return _Sent(connection.call(*words, remember=remembered), node, breaker, breaker.admit())
 
 
 async def _answer(client: Client, sent: _Sent, began: float) -> Reply | TierError:

@@ -141,11 +141,11 @@ class Client:
             raise TierError("open", node.refused or node.name, breaker.why or "")
         began = self._loop.time()
         try:
-            lane = node.lane()
-            if lane is None:
-                lane = await node.came(left_s)
-            remember = bool(kept) and node.tracker is not None and node.tracker.asks(kept, lane)
-            answer = await lane.call(*words, timeout_s=left_s, asking=asking, remember=remember)
+            connection = node.connection()
+            if connection is None:
+                connection = await node.came(left_s)
+            remember = bool(kept) and node.tracker is not None and node.tracker.asks(kept, connection)
+            answer = await connection.call(*words, timeout_s=left_s, asking=asking, remember=remember)
         except TierError as error:
             if error.reason == "busy" or (error.reason == "gone" and not broken):
                 breaker.gave_up(ticket)

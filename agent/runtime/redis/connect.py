@@ -33,59 +33,59 @@ async def connect(
     Raises TierError: gone, refused, loading, protocol."""
     loop = asyncio.get_running_loop()
 
-    def ended(lane: Connection, why: str) -> None:
+    def ended(connection: Connection, why: str) -> None:
         if tracker is not None:
-            tracker.lost(lane)
+            tracker.lost(connection)
         if lost is not None:
-            lost(lane, why)
+            lost(connection, why)
 
-    lane = Connection(loop, config.timeout, ended)
+    connection = Connection(loop, config.timeout, ended)
     try:
         async with asyncio.timeout(config.connect_timeout):
             context = await asyncio.to_thread(tls_context, config) if config.tls is not None else None
             name = (config.tls.server_name if config.tls is not None else "") or host
-            await loop.create_connection(lambda: lane, host, port, ssl=context, server_hostname=name if context is not None else None)
-            await _greet(lane, config, sentinel)
+            await loop.create_connection(lambda: connection, host, port, ssl=context, server_hostname=name if context is not None else None)
+            await _greet(connection, config, sentinel)
             if tracker is not None:
-                await _track(lane, tracker, f"{host}:{port}", config.connect_timeout)
+                await _track(connection, tracker, f"{host}:{port}", config.connect_timeout)
     except TimeoutError:
-        lane.close("it took too long to connect")
+        connection.close("it took too long to connect")
         raise TierError("gone", f"{host}:{port}: not connected in {config.connect_timeout:g} s") from None
     except ssl.SSLError as error:
-        lane.close("TLS failed")
+        connection.close("TLS failed")
         raise TierError("refused", f"{host}:{port}: TLS: {error}") from None
     except (OSError, UnicodeError) as error:  # UnicodeError: a host that is no name
-        lane.close("not connected")
+        connection.close("not connected")
         raise TierError("gone", f"{host}:{port}: {error}") from None
     except BaseException:
-        lane.close("the handshake failed")
+        connection.close("the handshake failed")
         raise
-    return lane
+    return connection
 
 
-async def _greet(lane: Connection, config: TierConfig, sentinel: bool) -> None:
+async def _greet(connection: Connection, config: TierConfig, sentinel: bool) -> None:
     username, password = credentials(config, sentinel)
     words: list[Argument] = ["HELLO", 3]
     if password:
         words += ["AUTH", username or "default", password]
     words += ["SETNAME", CLIENT_NAME]
-    asked = [lane.call(*words, timeout_s=config.connect_timeout)]
+    asked = [connection.call(*words, timeout_s=config.connect_timeout)]
     if config.database and not sentinel:
-        asked.append(lane.call("SELECT", config.database, timeout_s=config.connect_timeout))
+        asked.append(connection.call("SELECT", config.database, timeout_s=config.connect_timeout))
     for answer in await asyncio.gather(*asked):
         if isinstance(answer, ReplyError):
             raise _refusal(str(answer))
 
 
-async def _track(lane: Connection, tracker: Tracker, name: str, timeout_s: float) -> None:
+async def _track(connection: Connection, tracker: Tracker, name: str, timeout_s: float) -> None:
     """Have changes told. A server that does not is used all the same."""
-    sent_at = lane.loop.time()
-    lane.on_push = tracker.push
-    answer = await lane.call(*HELLO, timeout_s=timeout_s)
+    sent_at = connection.loop.time()
+    connection.on_push = tracker.push
+    answer = await connection.call(*HELLO, timeout_s=timeout_s)
     if isinstance(answer, ReplyError):
         tracker.refused(str(answer))
-    elif lane.open:
-        tracker.up(lane, name, sent_at)
+    elif connection.open:
+        tracker.up(connection, name, sent_at)
 
 
 def _refusal(text: str) -> TierError:

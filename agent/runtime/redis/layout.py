@@ -65,16 +65,16 @@ def record_in(value: bytes | None) -> bytes | None:
     return value[LEASE_BYTES:] or None
 
 
-def escaped(octets: bytes) -> bytes:
+def escaped(data: bytes) -> bytes:
     """With the octets that mean something in a key's text percent-encoded."""
-    if b"%" in octets or b"{" in octets or b"}" in octets:
-        return octets.replace(b"%", b"%25").replace(b"{", b"%7B").replace(b"}", b"%7D")
-    return octets
+    if b"%" in data or b"{" in data or b"}" in data:
+        return data.replace(b"%", b"%25").replace(b"{", b"%7B").replace(b"}", b"%7D")
+    return data
 
 
-def unescaped(octets: bytes) -> bytes:
+def unescaped(data: bytes) -> bytes:
     """What `escaped` was given."""
-    return octets.replace(b"%7B", b"{").replace(b"%7D", b"}").replace(b"%25", b"%") if b"%" in octets else octets
+    return data.replace(b"%7B", b"{").replace(b"%7D", b"}").replace(b"%25", b"%") if b"%" in data else data
 
 
 class Names:

@@ -22,11 +22,11 @@ HELD_MAX: Final = 65_536
 class LeaseRenewer:
     """The leases that a tier gave this agent. Names and tokens as they stand in Redis. step_ms: for how long Redis is told at a time."""
 
-    def __init__(self, client: Client, figures: TierStats, step_ms: int = STEP_MS, renew_s: float = RENEW_S) -> None:
+    def __init__(self, client: Client, stats: TierStats, step_ms: int = STEP_MS, renew_s: float = RENEW_S) -> None:
         self.step_ms = step_ms
         self._renew_s = renew_s
         self._client = client
-        self._figures = figures
+        self._stats = stats
         self._held: dict[tuple[bytes, bytes], float] = {}
         """(name, token) → until when it is wanted, by the loop's clock."""
         self._renewing: asyncio.Task[None] | None = None
@@ -64,7 +64,7 @@ class LeaseRenewer:
                 if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
                     answer = await self._whole(call)
                 if isinstance(answer, TierError):
-                    self._figures.fail("lease", answer.reason)  # the next time may be in time
+                    self._stats.fail("lease", answer.reason)  # the next time may be in time
                 elif answer != 1:
                     self._held.pop(held, None)  # a write ended it, or another has it: the fill is refused
 

@@ -72,7 +72,7 @@ class Node:
         self.name = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.reads = Breaker(config.breaker, random)
         self.writes = Breaker(config.breaker, random)
-        self.lanes: list[Connection] = []
+        self.connections: list[Connection] = []
         self.probe_key: Callable[[], bytes | None] = lambda: None
         """A key of a slot that this node serves."""
         self.connected = 0
@@ -91,15 +91,15 @@ class Node:
         self._keeper = self._loop.create_task(self._keep(), name=f"redis node {self.name}")
         self._more: asyncio.Task[None] | None = None
 
-    def lane(self) -> Connection | None:
+    def connection(self) -> Connection | None:
         """The connection with the fewest calls; None while there is none."""
-        lanes = self.lanes
-        if not lanes:
+        connections = self.connections
+        if not connections:
             return None
-        lane = lanes[0] if len(lanes) == 1 else min(lanes, key=_load)
-        if lane.in_flight >= BUSY_LANE and len(lanes) < self.config.connections_max and self._more is None:
+        connection = connections[0] if len(connections) == 1 else min(connections, key=_load)
+        if connection.in_flight >= BUSY_LANE and len(connections) < self.config.connections_max and self._more is None:
             self._more = self._loop.create_task(self._connect_more())
-        return lane
+        return connection
 
     async def came(self, timeout_s: float) -> Connection:
         """Waits for a connection. Raises TierError."""
@@ -108,10 +108,10 @@ class Node:
                 await asyncio.shield(self._came)
         except TimeoutError:
             raise TierError("timeout", f"{self.name}: not connected in {1000 * timeout_s:.0f} ms") from None
-        lane = self.lane()
-        if lane is None:
+        connection = self.connection()
+        if connection is None:
             raise TierError("closed" if self._closed else "gone", f"{self.name}: the connection broke at once")
-        return lane
+        return connection
 
     def record_failure(self, breaker: Breaker, ticket: int, began: float, reason: Reason) -> None:
         """A call failed, for a reason that is the node's."""
@@ -127,8 +127,8 @@ class Node:
     def demoted(self) -> None:
         """It is no primary any more: what it says of changes from now on is not enough for what was read of it before."""
         if self.tracker is not None:
-            for lane in self.lanes:
-                self.tracker.renew(lane)
+            for connection in self.connections:
+                self.tracker.renew(connection)
 
     async def close(self) -> None:
         """Ends its connections."""
@@ -138,36 +138,36 @@ class Node:
                 task.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await task
-        for lane in list(self.lanes):
-            lane.close()
+        for connection in list(self.connections):
+            connection.close()
         if not self._came.done():
             self._came.set_exception(TierError("closed"))
             self._came.exception()  # seen, where nobody waits
 
     async def _connect_more(self) -> None:
         try:
-            lane = await connect(self.config, self.host, self.port, self._lost, tracker=self.tracker)
-            self._add(lane)
+            connection = await connect(self.config, self.host, self.port, self._lost, tracker=self.tracker)
+            self._add(connection)
         except TierError:
             self._wake.set()
         finally:
             self._more = None
 
-    def _add(self, lane: Connection) -> None:
-        if not lane.open:
+    def _add(self, connection: Connection) -> None:
+        if not connection.open:
             return
-        self.lanes.append(lane)
+        self.connections.append(connection)
         self.connected += 1
         self._connected_at = self._loop.time()
         self.refused = ""
         if not self._came.done():
             self._came.set_result(None)
 
-    def _lost(self, lane: Connection, why: str) -> None:
-        if lane not in self.lanes:
+    def _lost(self, connection: Connection, why: str) -> None:
+        if connection not in self.connections:
             return
-        self.lanes.remove(lane)
-        if not self.lanes and not self._closed:
+        self.connections.remove(connection)
+        if not self.connections and not self._closed:
             self._came = self._loop.create_future()
         self._wake.set()
         self._changed(self)
@@ -177,7 +177,7 @@ class Node:
         while True:
             self._wake.clear()
             try:
-                if not self.lanes:
+                if not self.connections:
                     if self._connect_due():
                         await self._try_connect()
                 elif self._probe_due():
@@ -213,7 +213,7 @@ class Node:
 
     def _probe_due(self) -> bool:
         now = self._loop.time()
-        quiet = all(now - lane.answered_at >= QUIET_S for lane in self.lanes)
+        quiet = all(now - connection.answered_at >= QUIET_S for connection in self.connections)
         return quiet or any(breaker.doubtful or breaker.probe_due(now) for breaker in (self.reads, self.writes))
 
     def _pause_s(self) -> float:
@@ -225,20 +225,20 @@ class Node:
                 due = min(due, 0.001)
             elif breaker.state != CLOSED:
                 due = min(due, breaker.until - now if not breaker.probe_due(now) else TRIAL_PAUSE_S)
-        if not self.lanes and self.reads.state == CLOSED:
+        if not self.connections and self.reads.state == CLOSED:
             due = min(due, 0.001)
         return max(due, 0.001)
 
     async def _probe(self) -> None:
         """A read, and a write where writes are in doubt; what they meet is what calls would."""
-        lane = self.lane()
-        if lane is None:
+        connection = self.connection()
+        if connection is None:
             return
         key = self.probe_key()
         began = self._loop.time()
-        asked = [(self.reads, lane.call(*(("PING",) if key is None else ("GET", key))))]
+        asked = [(self.reads, connection.call(*(("PING",) if key is None else ("GET", key))))]
         if self.writes.state != CLOSED or self.writes.doubtful:
-            asked.append((self.writes, lane.call(*(("PING",) if key is None else ("SET", key, "1", "PX", PROBE_TTL_MS)))))
+            asked.append((self.writes, connection.call(*(("PING",) if key is None else ("SET", key, "1", "PX", PROBE_TTL_MS)))))
         answers = await asyncio.gather(*[future for _, future in asked], return_exceptions=True)
         changed = False
         for (breaker, _), answer in zip(asked, answers, strict=True):
@@ -253,12 +253,12 @@ class Node:
     def _leave_replica(self) -> None:
         """After a failover behind one address (DNS, a Service, a load balancer), only a new connection reaches the new primary."""
         if self.config.mode == "standalone" and self._loop.time() - self._connected_at >= RECONNECT_S:
-            for lane in list(self.lanes):
-                lane.close("the server has become a replica")
+            for connection in list(self.connections):
+                connection.close("the server has become a replica")
 
 
-def _load(lane: Connection) -> int:
-    return lane.in_flight
+def _load(connection: Connection) -> int:
+    return connection.in_flight
 
 
 def _reason(answer: Reply, writes: bool) -> Reason | None:

@@ -133,7 +133,7 @@ class NodePool:
         try:
             seeds = self._random.sample(self._seeds, len(self._seeds))
             if self._cluster:
-                self._take_cluster(await ask_cluster(self.config, self._lanes(), seeds))
+                self._take_cluster(await ask_cluster(self.config, self._connections(), seeds))
             else:
                 self._take_primary(await ask_sentinels(self.config, seeds, self._well()))
         except Exception as error:  # also a fault of ours: whoever asks for the topology must not end
@@ -150,14 +150,14 @@ class NodePool:
     def _well(self) -> Place | None:
         """The primary that Sentinels named last, where it does what a primary does."""
         one = self._one
-        return (one.host, one.port) if one is not None and one.reads.state == one.writes.state == CLOSED and one.lanes else None
+        return (one.host, one.port) if one is not None and one.reads.state == one.writes.state == CLOSED and one.connections else None
 
-    def _lanes(self) -> list[tuple[Place, Connection]]:
+    def _connections(self) -> list[tuple[Place, Connection]]:
         """Connections over which to ask the cluster: of the node that a redirection named last, then of some others that are well."""
-        places = [place for place, node in self.nodes.items() if node.reads.state == CLOSED and node.lanes]
+        places = [place for place, node in self.nodes.items() if node.reads.state == CLOSED and node.connections]
         self._random.shuffle(places)
         places.sort(key=lambda place: place != self._latest)
-        return [(place, lane) for place in places[:ASKED_MAX] if (lane := self.nodes[place].lane()) is not None]
+        return [(place, connection) for place in places[:ASKED_MAX] if (connection := self.nodes[place].connection()) is not None]
 
     def _take_primary(self, place: Place) -> None:
         self._one = self.at(place)

@@ -20,15 +20,15 @@ async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
     for node in list(tier.client.roster.serving):
         cursor: bytes = b"0"
         while True:
-            lane = node.lane()
-            if lane is None:
+            connection = node.connection()
+            if connection is None:
                 raise TierError("gone", node.name)
-            answer = await lane.call("SCAN", cursor, "COUNT", COUNT, timeout_s=STEP_TIMEOUT_S)
+            answer = await connection.call("SCAN", cursor, "COUNT", COUNT, timeout_s=STEP_TIMEOUT_S)
             if isinstance(answer, ReplyError):
                 raise TierError("protocol", str(answer))
             cursor, names = answer
             gone = [name for name in names if (key := tier.names.key(name)) is not None and wanted(key)]
-            for told in await asyncio.gather(*(lane.call("UNLINK", name, timeout_s=STEP_TIMEOUT_S) for name in gone)):
+            for told in await asyncio.gather(*(connection.call("UNLINK", name, timeout_s=STEP_TIMEOUT_S) for name in gone)):
                 if isinstance(told, ReplyError):  # it has moved meanwhile: all over again
                     raise TierError("protocol", str(told))
             count += len(gone)

@@ -32,10 +32,10 @@ class RedisTier:
     def __init__(self, name: str, config: TierConfig, random: Random | None = None) -> None:
         self.name = name
         self.config = config
-        self.figures = TierStats()
+        self.stats = TierStats()
         self.names = layout.Names(config.prefix)
         self.client = Client(config, self.names.probe, random)
-        self.holding = LeaseRenewer(self.client, self.figures)
+        self.holding = LeaseRenewer(self.client, self.stats)
         self.script_errors: dict[str, str] = {}
         """The server's error for each script whose last run it rejected, by SHA-1."""
         self.on_script_error: Callable[[str], None] = lambda _: None
@@ -61,15 +61,15 @@ class RedisTier:
         return await self._get(self.names.record(key.namespace, key.key))
 
     async def _get(self, name: bytes) -> bytes | None:
-        figures = self.figures
+        stats = self.stats
         began = perf_counter()
         try:
             value = layout.record_in(_octets(await self.client.call(name, ("GET", name), False, True)))
         except TierError as error:
-            figures.fail("get", error.reason)
+            stats.fail("get", error.reason)
             raise
-        figures.latency.add(perf_counter() - began)
-        figures.count("get", "miss" if value is None else "hit")
+        stats.latency.add(perf_counter() - began)
+        stats.count("get", "miss" if value is None else "hit")
         return value
 
     async def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
@@ -89,9 +89,9 @@ class RedisTier:
         answer = await self._timed("lease", self._run(LEASE, name, words))
         kind, record = int(answer[0]), _octets(answer[1]) or b""
         if kind == 1:
-            self.figures.count("lease", "hit")
+            self.stats.count("lease", "hit")
             return Found(record)
-        self.figures.count("lease", "leased" if kind == 2 else "wait")
+        self.stats.count("lease", "leased" if kind == 2 else "wait")
         if kind == 3:
             return Wait(int(answer[2]), record or None)
         self.holding.have(name, _token(token), lease_ms)
@@ -101,7 +101,7 @@ class RedisTier:
         name = self.names.record(key.namespace, key.key)
         self.holding.forget(name, _token(token))
         answer = await self._timed("lease", self._run(RELEASE, name, (_token(token),)))
-        self.figures.count("lease", "done")
+        self.stats.count("lease", "done")
         return bool(answer)
 
     async def put(
@@ -120,12 +120,12 @@ class RedisTier:
             if type(answer) is ReplyError:  # the script is not there yet, or what `_put` makes of it
                 answer = await _or_error(self._put_one("put", key, record, ttl_ms, b"0"))
             elif isinstance(answer, TierError):
-                self.figures.fail("put", answer.reason)
+                self.stats.fail("put", answer.reason)
             else:
                 answer = self._put_answer("put", answer)
             assert isinstance(answer, Stored | Older | TierError)
             found.append(answer)
-        self.figures.latency.add(perf_counter() - began)
+        self.stats.latency.add(perf_counter() - began)
         return found
 
     async def delete(self, key: Key, tombstone: bytes, ttl_ms: int) -> Stored | Older:
@@ -134,7 +134,7 @@ class RedisTier:
     async def drop(self, key: Key) -> None:
         name = self.names.record(key.namespace, key.key)
         _good(await self._timed("delete", self.client.call(name, ("DEL", name), True)))
-        self.figures.count("delete", "done")
+        self.stats.count("delete", "done")
 
     async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
         # The floors are read last, so that an entry trimmed in between is not missed.
@@ -161,7 +161,7 @@ class RedisTier:
         await self._timed("tag", self._run(RISE, self.names.tag(namespace, tag), (stamp.to_bytes(8, "big"), ttl_ms)))
         if isinstance(latest_ms, TierError):
             raise latest_ms
-        self.figures.count("tag", "done")
+        self.stats.count("tag", "done")
 
     async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
         if create:
@@ -191,7 +191,7 @@ class RedisTier:
 
     def _put_answer(self, operation: str, answer: Reply) -> Stored | Older | Void | Mismatch:
         kind = int(answer[0])
-        self.figures.count(operation, ("stored", "older", "void", "mismatch")[kind - 1])
+        self.stats.count(operation, ("stored", "older", "void", "mismatch")[kind - 1])
         if kind == 1:
             return Stored()
         if kind == 3:
@@ -210,7 +210,7 @@ class RedisTier:
             return Found(record)
         node = self.client.roster.of(name)
         error = TierError("open", "no lease can be given", (node.writes.why if node is not None else None) or "")
-        self.figures.fail("lease", error.reason)
+        self.stats.fail("lease", error.reason)
         raise error
 
     async def _run(self, script: Script, name: bytes, words: tuple[Argument, ...]) -> Reply:
@@ -234,9 +234,9 @@ class RedisTier:
         try:
             answer = await work
         except TierError as error:
-            self.figures.fail(operation, error.reason)
+            self.stats.fail(operation, error.reason)
             raise
-        self.figures.latency.add(perf_counter() - began)
+        self.stats.latency.add(perf_counter() - began)
         return answer
 
     async def _values(self, operation: str, names: Sequence[bytes], remember: bool = False) -> list[bytes | TierError | None]:
@@ -246,11 +246,11 @@ class RedisTier:
         for answer in await get_each(self.client, names, remember):
             value = answer if answer is None or isinstance(answer, bytes | TierError) else TierError("protocol", str(answer))
             if isinstance(value, TierError):
-                self.figures.fail(operation, value.reason)
+                self.stats.fail(operation, value.reason)
             else:
-                self.figures.count(operation, "miss" if value is None else "hit")
+                self.stats.count(operation, "miss" if value is None else "hit")
             values.append(value)
-        self.figures.latency.add(perf_counter() - began)
+        self.stats.latency.add(perf_counter() - began)
         return values
 
 

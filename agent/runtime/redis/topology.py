@@ -50,13 +50,13 @@ async def ask_sentinels(config: TierConfig, places: Sequence[Place], current: Pl
     raise failed
 
 
-async def ask_cluster(config: TierConfig, lanes: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
+async def ask_cluster(config: TierConfig, connections: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
     """The slots' primaries as the first that answers sees them. Raises TierError of the last that failed."""
     failed = TierError("gone", "no node")
     words: tuple[Argument, ...] = ("CLUSTER", "SLOTS")
-    for place, lane in lanes:
+    for place, connection in connections:
         try:
-            return parse_slots(_good(await lane.call(*words)), place)
+            return parse_slots(_good(await connection.call(*words)), place)
         except TierError as error:
             failed = error
     for place in seeds:
@@ -68,11 +68,11 @@ async def ask_cluster(config: TierConfig, lanes: Sequence[tuple[Place, Connectio
 
 
 async def _ask(config: TierConfig, place: Place, words: tuple[Argument, ...], sentinel: bool = False) -> Reply:
-    lane = await connect(config, *place, sentinel=sentinel)
+    connection = await connect(config, *place, sentinel=sentinel)
     try:
-        return _good(await lane.call(*words, timeout_s=config.connect_timeout))
+        return _good(await connection.call(*words, timeout_s=config.connect_timeout))
     finally:
-        lane.close()
+        connection.close()
 
 
 def _good(answer: Reply) -> Reply:

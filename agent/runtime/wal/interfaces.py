@@ -73,7 +73,7 @@ class LogStore(Protocol):
     """The durable half of a replica. `me`: the member's id, which lives as long as the log. All methods are the loop's."""
 
     me: int
-    figures: WalStats
+    stats: WalStats
 
     def start(self, host: WalHost) -> None:
         """Begin to write; with the loop running."""

@@ -22,7 +22,7 @@ class MemoryWal:
 
     def __init__(self, me: int) -> None:
         self.me = me
-        self.figures = WalStats()
+        self.stats = WalStats()
         self._host: WalHost | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stored = 0
@@ -45,7 +45,7 @@ class MemoryWal:
         self._loop = asyncio.get_running_loop()
 
     def persist(self, batch: Persist) -> None:
-        self.figures.persists += 1
+        self.stats.persists += 1
         self._stored = batch.number
         if self._told and self._loop is not None:
             self._told = False
@@ -68,8 +68,8 @@ class MemoryWal:
     def keep(self, meta: SnapshotMeta, data: bytes) -> None:
         """As the newest."""
         self._kept[meta] = data
-        self.figures.snapshots_taken += 1
-        self.figures.snapshot_bytes = meta.size
+        self.stats.snapshots_taken += 1
+        self.stats.snapshot_bytes = meta.size
         for old in sorted(self._kept, key=lambda other: other.index)[:-SNAPSHOTS_KEPT]:
             del self._kept[old]
 
@@ -116,7 +116,7 @@ class MemorySink:
         if ok:
             self._owner.keep(meta, data)
         else:
-            self._owner.figures.snapshots_failed += 1
+            self._owner.stats.snapshots_failed += 1
         self._owner.say(partial(done, meta if ok else self._meta, ok))
 
     def abandon(self) -> None:

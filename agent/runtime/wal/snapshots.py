@@ -32,14 +32,14 @@ class Snapshots:
         group: str,
         kept: tuple[SnapshotMeta, ...],
         config: WalConfig,
-        figures: WalStats,
+        stats: WalStats,
         log: Logger,
         tell: Callable[[Callable[[], None]], None],
     ) -> None:
         self.kept = kept
         self.group = group
         self.config = config
-        self.figures = figures
+        self.stats = stats
         self.log = log
         self.tell = tell
         self._path = path
@@ -147,12 +147,12 @@ class FileSink:
                 self._error = str(error)
         if self._error:
             self._clear()
-            owner.figures.snapshots_failed += 1
+            owner.stats.snapshots_failed += 1
             owner.log.warning("snapshot_failed", index=meta.index, error=self._error)
             owner.tell(partial(done, self._meta, False))
             return
-        owner.figures.snapshots_taken += 1
-        owner.figures.snapshot_bytes = meta.size
+        owner.stats.snapshots_taken += 1
+        owner.stats.snapshot_bytes = meta.size
         kept, ops = plan_purge([*(other for other in owner.kept if other.index != meta.index), meta], owner.config)
         owner.kept = tuple(kept)
         for op in ops:

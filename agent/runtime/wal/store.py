@@ -40,7 +40,7 @@ class Wal:
 
     def __init__(self, path: Path, opened: Opened, folder: RealFolder, held: int, config: WalConfig, log: Logger) -> None:
         self.me = opened.me
-        self.figures = WalStats()
+        self.stats = WalStats()
         self._log = log
         self._path = path
         self._folder = folder
@@ -54,15 +54,15 @@ class Wal:
         self._writer = Writer(
             opened.log,
             folder,
-            self.figures,
+            self.stats,
             lambda number: self._tell(partial(self._on_stored, number)),
             lambda writable, why: self._tell(partial(self._on_storage, writable, why)),
             lambda error: self._tell(partial(self._on_failed, error)),
         )
-        self._snapshots = Snapshots(path, opened.log.group, opened.snapshots, config, self.figures, log, self._tell)
-        self.figures.segments = len(opened.log.segments)
-        self.figures.log_bytes = opened.log.bytes_on_disk
-        self.figures.snapshot_bytes = opened.snapshots[0].size if opened.snapshots else 0
+        self._snapshots = Snapshots(path, opened.log.group, opened.snapshots, config, self.stats, log, self._tell)
+        self.stats.segments = len(opened.log.segments)
+        self.stats.log_bytes = opened.log.bytes_on_disk
+        self.stats.snapshot_bytes = opened.snapshots[0].size if opened.snapshots else 0
         self._say_what_was_found(opened)
 
     @classmethod
@@ -93,10 +93,10 @@ class Wal:
             self._log.info("wal_made", folder=str(self._path), group=opened.log.group, member=opened.me)
             return
         for verdict in found.bad_snapshots:
-            self.figures.bad_snapshots += 1
+            self.stats.bad_snapshots += 1
             self._log.warning("snapshot_damaged", folder=str(self._path), file=verdict.name, why=verdict.why)
         if found.cut_bytes:
-            self.figures.torn_tails += 1
+            self.stats.torn_tails += 1
             self._log.warning("wal_torn_tail", folder=str(self._path), segment=found.sequence, offset=found.end, octets=found.cut_bytes)
         recovered = found.recovered
         last = opened.log.last
@@ -122,7 +122,7 @@ class Wal:
     def persist(self, batch: Persist) -> None:
         if self._closed:
             return
-        self.figures.persists += 1
+        self.stats.persists += 1
         self._under_way.append((batch.number, batch.sync, time.monotonic()))
         if batch.sync or batch.entries:
             self._put_lazy()

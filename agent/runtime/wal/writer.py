@@ -40,14 +40,14 @@ class Writer:
         self,
         log: Log,
         folder: RealFolder,
-        figures: WalStats,
+        stats: WalStats,
         tell_stored: Callable[[int], None],
         tell_storage: Callable[[bool, str], None],
         tell_failed: Callable[[WalFailed], None],
     ) -> None:
         self._log = log
         self._folder = folder
-        self._figures = figures
+        self._stats = stats
         self._tell_stored = tell_stored
         self._tell_storage = tell_storage
         self._tell_failed = tell_failed
@@ -105,7 +105,7 @@ class Writer:
             if not why:
                 break
             if not full:
-                self._figures.full += 1
+                self._stats.full += 1
                 self._tell_storage(False, why)
             full = why
             if not self._wait_for_space(batches, retry_s):
@@ -113,8 +113,8 @@ class Writer:
             retry_s = min(retry_s * 2, RETRY_S_MAX)
         if full:
             self._tell_storage(True, "")
-        self._figures.segments = len(self._log.segments)
-        self._figures.log_bytes = self._log.bytes_on_disk
+        self._stats.segments = len(self._log.segments)
+        self._stats.log_bytes = self._log.bytes_on_disk
         numbers = [batch.number for batch in batches if isinstance(batch, Persist)]
         if numbers:
             self._tell_stored(numbers[-1])
@@ -134,7 +134,7 @@ class Writer:
                 self._undo()
                 return str(error)
             if isinstance(op, Write):
-                self._figures.count_sync(time.perf_counter() - began, len(op.data))
+                self._stats.count_sync(time.perf_counter() - began, len(op.data))
         self._log.done()
         return ""
 

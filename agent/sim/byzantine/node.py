@@ -19,10 +19,10 @@ SendTo = Callable[[int, int, object], None]
 class Disk:
     """What survives a crash: batches that were written and synchronised, in order."""
 
-    def __init__(self, snapshot: SnapshotMeta, octets: bytes) -> None:
+    def __init__(self, snapshot: SnapshotMeta, data: bytes) -> None:
         self.hard = HardState()
         self.entries: list[Entry] = []
-        self.snapshots: dict[int, tuple[SnapshotMeta, bytes]] = {snapshot.index: (snapshot, octets)}
+        self.snapshots: dict[int, tuple[SnapshotMeta, bytes]] = {snapshot.index: (snapshot, data)}
 
     def write(self, persist: io.Persist) -> None:
         """By the rules of the real log (`core/wal/log.py`), which gives up nothing that it was told is committed."""
@@ -41,19 +41,19 @@ class Disk:
         return max(self.entries[-1].index if self.entries else 0, max(self.snapshots))
 
     def recovered(self) -> tuple[Recovered, bytes]:
-        meta, octets = self.snapshots[max(self.snapshots)]
+        meta, data = self.snapshots[max(self.snapshots)]
         entries: list[Entry] = []
         for entry in self.entries:
             if entry.index == meta.index + 1 + len(entries):
                 entries.append(entry)
-        return Recovered(self.hard, meta, tuple(entries)), octets
+        return Recovered(self.hard, meta, tuple(entries)), data
 
 
 class Machine:
     """`digest` depends on everything that was applied, in order."""
 
-    def __init__(self, octets: bytes, term: int = 0) -> None:
-        self.index, self.digest = msgspec.msgpack.decode(octets, type=tuple[int, bytes])
+    def __init__(self, data: bytes, term: int = 0) -> None:
+        self.index, self.digest = msgspec.msgpack.decode(data, type=tuple[int, bytes])
         self.term = term
 
     def apply(self, entry: Entry) -> None:
@@ -61,24 +61,24 @@ class Machine:
         self.index, self.term = entry.index, entry.term
         self.digest = sha256(self.digest + msgspec.msgpack.encode(entry)).digest()
 
-    def octets(self) -> bytes:
+    def to_bytes(self) -> bytes:
         return msgspec.msgpack.encode((self.index, self.digest))
 
 
-BEGINNING = Machine(msgspec.msgpack.encode((0, b""))).octets()
+BEGINNING = Machine(msgspec.msgpack.encode((0, b""))).to_bytes()
 
 
 class Node:
     """`on_entry(node, entry)`, `on_answer(node, effect)`: what the oracle hears."""
 
-    def __init__(self, engine: Engine, me: int, make: Make, send: SendTo, snapshot: SnapshotMeta, octets: bytes = BEGINNING) -> None:
+    def __init__(self, engine: Engine, me: int, make: Make, send: SendTo, snapshot: SnapshotMeta, data: bytes = BEGINNING) -> None:
         self.engine = engine
         self.me = me
         self.up = True
         self.make = make
         self.send_to = send
-        self.disk = Disk(snapshot, octets)
-        self.machine = Machine(octets, snapshot.term)
+        self.disk = Disk(snapshot, data)
+        self.machine = Machine(data, snapshot.term)
         self.on_entry: Callable[[Node, Entry], None] = lambda node, entry: None
         self.on_answer: Callable[[Node, io.Effect], None] = lambda node, effect: None
         self.life = 0
@@ -139,19 +139,19 @@ class Node:
 
     def _take_snapshot(self) -> None:
         machine = self.machine
-        octets = machine.octets()
+        data = machine.to_bytes()
         self.last_snapshot = machine.index
-        meta = SnapshotMeta(machine.index, machine.term, self.core.members, 0, len(octets), sha256(octets).digest())
-        self.engine.after(0.01, self._snapshot_taken, self.life, meta, octets)
+        meta = SnapshotMeta(machine.index, machine.term, self.core.members, 0, len(data), sha256(data).digest())
+        self.engine.after(0.01, self._snapshot_taken, self.life, meta, data)
 
     def _stored(self, life: int, persist: io.Persist) -> None:
         if life == self.life and self.up:
             self.disk.write(persist)
             self.feed(io.Stored(persist.number))
 
-    def _snapshot_taken(self, life: int, meta: SnapshotMeta, octets: bytes) -> None:
+    def _snapshot_taken(self, life: int, meta: SnapshotMeta, data: bytes) -> None:
         if life == self.life and self.up:
-            self.disk.snapshots = {**self.disk.snapshots, meta.index: (meta, octets)}
+            self.disk.snapshots = {**self.disk.snapshots, meta.index: (meta, data)}
             for index in sorted(self.disk.snapshots)[:-2]:
                 del self.disk.snapshots[index]
             self.feed(io.SnapshotTaken(meta))
@@ -164,12 +164,12 @@ class Node:
     def _store_chunk(self, effect: io.StoreChunk) -> None:
         self.incoming = (b"" if not effect.offset else self.incoming) + effect.data
         if effect.last:
-            octets, meta = self.incoming, effect.meta
-            right = sha256(octets).digest() == meta.digest
+            data, meta = self.incoming, effect.meta
+            right = sha256(data).digest() == meta.digest
             if right:
-                self.disk.snapshots[meta.index] = (meta, octets)
+                self.disk.snapshots[meta.index] = (meta, data)
                 self.disk.entries = [entry for entry in self.disk.entries if entry.index > meta.index]
-                self.machine = Machine(octets, meta.term)
+                self.machine = Machine(data, meta.term)
             self.engine.after(FSYNC_S, self._snapshot_stored, self.life, meta, right)
 
     def _snapshot_stored(self, life: int, meta: SnapshotMeta, ok: bool) -> None:
@@ -187,8 +187,8 @@ class Node:
     def restart(self) -> None:
         if self.up:
             return
-        recovered, octets = self.disk.recovered()
-        self.machine = Machine(octets, recovered.snapshot.term)
+        recovered, data = self.disk.recovered()
+        self.machine = Machine(data, recovered.snapshot.term)
         self.last_snapshot = recovered.snapshot.index
         self.core = self.make(self.me, recovered)
         self.up = True

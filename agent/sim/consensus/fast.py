@@ -137,10 +137,10 @@ class Ambush(FastSwarm):
         service = self.service
         assert isinstance(service, FastService)
         service.on_decided(host, effect)
-        chance = self.engine.random.random()
-        if chance < self.all_share:
+        rng = self.engine.random.random()
+        if rng < self.all_share:
             self.engine.after(0.0, self._strike, [host for host in self.hosts if host.up])
-        elif chance < self.all_share + self.leaders_share and all(host.up for host in self.hosts):
+        elif rng < self.all_share + self.leaders_share and all(host.up for host in self.hosts):
             self.engine.after(0.0, self._strike, [one for one in (self.leader(),) if one is not None])
 
     def _strike(self, hosts: list[Host]) -> None:

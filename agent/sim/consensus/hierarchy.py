@@ -99,15 +99,15 @@ class World(Watcher):
     # -- who acts for a region
 
     def seat_of(self, host: Host) -> RegionReplica | None:
-        seat = self.seats.get(id(host))
-        return seat if seat is not None and seat.life == host.life and host.up else None
+        replica = self.seats.get(id(host))
+        return replica if replica is not None and replica.life == host.life and host.up else None
 
     def crashed(self, host: Host, power: bool) -> None:
         self.seats.pop(id(host), None)
 
     def changed(self, host: Host, effect: Changed) -> None:
-        seat = self.seats.get(id(host))
-        if seat is not None and (effect.role != "leader" or effect.term != seat.term):
+        replica = self.seats.get(id(host))
+        if replica is not None and (effect.role != "leader" or effect.term != replica.term):
             del self.seats[id(host)]
 
     def applied(self, host: Host, entry: Entry, value: object) -> None:
@@ -124,53 +124,53 @@ class World(Watcher):
         """From here on this host acts for its region."""
         part = part_of(host)
         core = self.global_factory(part.me, Random(self.engine.random.random()), self.recovered(host), self.now(host))
-        seat = self.seats[id(host)] = RegionReplica(self.acting(part, host.term, core), host.life, host.term)
+        replica = self.seats[id(host)] = RegionReplica(self.acting(part, host.term, core), host.life, host.term)
         self.acting_changes += 1
-        self.later(host, 0.0, self._sync, host, seat)
+        self.later(host, 0.0, self._sync, host, replica)
 
     def stepped(self, host: Host) -> None:
-        seat = self.seat_of(host)
-        if seat is not None:
+        replica = self.seat_of(host)
+        if replica is not None:
             self.global_snapshots += part_of(host).installed is not None
-            self._carry_out(host, seat, seat.acting.progress(self.now(host)))
+            self._carry_out(host, replica, replica.acting.progress(self.now(host)))
 
     # -- the acting leader
 
     def feed(self, host: Host, event: Input) -> None:
-        seat = self.seat_of(host)
-        if seat is not None:
-            self._carry_out(host, seat, seat.acting.step(self.now(host), event))
+        replica = self.seat_of(host)
+        if replica is not None:
+            self._carry_out(host, replica, replica.acting.step(self.now(host), event))
 
-    def _carry_out(self, host: Host, seat: RegionReplica, effects: tuple[ActingEffect, ...]) -> None:
+    def _carry_out(self, host: Host, replica: RegionReplica, effects: tuple[ActingEffect, ...]) -> None:
         for effect in effects:
             if isinstance(effect, ToRegion):
                 self._send(host, effect)
             elif isinstance(effect, Answered):
-                reply = seat.tickets.pop(effect.ticket, None)
+                reply = replica.tickets.pop(effect.ticket, None)
                 if reply is not None:
                     reply(Answer("ok", effect.outcome, effect.index) if effect.outcome is not None else Answer("lost"))
             elif isinstance(effect, Refused):
-                reply = seat.tickets.pop(effect.ticket, None)
+                reply = replica.tickets.pop(effect.ticket, None)
                 if reply is not None:
                     reply(Answer(effect.reason))
             elif isinstance(effect, Changed):
-                self._on_changed(host, seat, effect)
-        self._offer(host, seat)
-        self._schedule(host, seat)
+                self._on_changed(host, replica, effect)
+        self._offer(host, replica)
+        self._schedule(host, replica)
 
-    def _on_changed(self, host: Host, seat: RegionReplica, effect: Changed) -> None:
+    def _on_changed(self, host: Host, replica: RegionReplica, effect: Changed) -> None:
         region = self.home[id(host)]
         region.note(f"{host.name}, for region {region.number + 1}: {effect.role} in global term {effect.term} {effect.why}")
         if effect.role == "leader":
             self.oracle.leads(region.number, effect.term)
-            seat.lead_since, seat.lead_time_ms = self.now(host), part_of(host).machine.time_ms
+            replica.lead_since, replica.lead_time_ms = self.now(host), part_of(host).machine.time_ms
 
-    def _offer(self, host: Host, seat: RegionReplica) -> None:
-        wanted = seat.acting.wanted()
+    def _offer(self, host: Host, replica: RegionReplica) -> None:
+        wanted = replica.acting.wanted()
         if wanted is not None:
-            self.later(host, 0.0, self._propose(host, seat, wanted))
+            self.later(host, 0.0, self._propose(host, replica, wanted))
 
-    def _propose(self, host: Host, seat: RegionReplica, wanted: bytes) -> Callable[[], None]:
+    def _propose(self, host: Host, replica: RegionReplica, wanted: bytes) -> Callable[[], None]:
         """To the own group, by this node alone: what an older leader wanted must not come in through another."""
         region = self.home[id(host)]
 
@@ -179,28 +179,28 @@ class World(Watcher):
                 self.later(host, RETRY_S, go)
 
         def go() -> None:
-            if self.seat_of(host) is seat:
+            if self.seat_of(host) is replica:
                 region.service.propose(host, Command(0, 0, 0, wanted), answered, self.hops)
 
         return go
 
-    def _schedule(self, host: Host, seat: RegionReplica) -> None:
-        due = (seat.acting.core.next_wake() - host.clock_offset) / host.clock_rate
-        if due < seat.wake_at:
-            seat.wake_at = due
-            self.engine.at(due, self._on_wake, host, seat, due)
+    def _schedule(self, host: Host, replica: RegionReplica) -> None:
+        due = (replica.acting.core.next_wake() - host.clock_offset) / host.clock_rate
+        if due < replica.wake_at:
+            replica.wake_at = due
+            self.engine.at(due, self._on_wake, host, replica, due)
 
-    def _on_wake(self, host: Host, seat: RegionReplica, due: float) -> None:
-        if self.seat_of(host) is not seat or due != seat.wake_at:
+    def _on_wake(self, host: Host, replica: RegionReplica, due: float) -> None:
+        if self.seat_of(host) is not replica or due != replica.wake_at:
             return
-        seat.wake_at = inf
+        replica.wake_at = inf
         if host.paused:
             self.later(host, 0.0, self.feed, host, WAKE)
-        elif seat.acting.core.next_wake() <= self.now(host) + ROUNDING_S:
-            host.last_now = max(host.last_now, seat.acting.core.next_wake())
-            self._carry_out(host, seat, seat.acting.step(max(self.now(host), seat.acting.core.next_wake()), WAKE))
+        elif replica.acting.core.next_wake() <= self.now(host) + ROUNDING_S:
+            host.last_now = max(host.last_now, replica.acting.core.next_wake())
+            self._carry_out(host, replica, replica.acting.step(max(self.now(host), replica.acting.core.next_wake()), WAKE))
         else:
-            self._schedule(host, seat)
+            self._schedule(host, replica)
 
     # -- between regions
 
@@ -227,18 +227,18 @@ class World(Watcher):
 
     # -- freshness
 
-    def _sync(self, host: Host, seat: RegionReplica) -> None:
+    def _sync(self, host: Host, replica: RegionReplica) -> None:
         """A command that changes nothing, for the region's copy to be known to be fresh."""
-        if self.seat_of(host) is not seat:
+        if self.seat_of(host) is not replica:
             return
         asked = self.now(host)
 
         def answered(answer: Answer) -> None:
-            if answer.status == "ok" and self.seat_of(host) is seat:
-                seat.acting.note_fresh(asked, answer.index)
+            if answer.status == "ok" and self.seat_of(host) is replica:
+                replica.acting.note_fresh(asked, answer.index)
 
         self.service.propose(host, Command(0, 0, 0, TICK), answered)
-        self.later(host, SYNC_S, self._sync, host, seat)
+        self.later(host, SYNC_S, self._sync, host, replica)
 
 
 class GlobalService:
@@ -249,27 +249,27 @@ class GlobalService:
 
     def propose(self, host: Host, command: Command, reply: Reply, hops: int = 0) -> None:
         world = self._world
-        seat = world.seat_of(host)
-        if seat is not None and seat.acting.leads:
-            seat.ticket += 1
-            seat.tickets[seat.ticket] = reply
-            time_ms = seat.lead_time_ms + int((world.now(host) - seat.lead_since) * 1000.0)
+        replica = world.seat_of(host)
+        if replica is not None and replica.acting.leads:
+            replica.ticket += 1
+            replica.tickets[replica.ticket] = reply
+            time_ms = replica.lead_time_ms + int((world.now(host) - replica.lead_since) * 1000.0)
             data = seal(time_ms, command.session, command.request, command.acked, command.data)
-            world.feed(host, Propose(((seat.ticket, data),)))
+            world.feed(host, Propose(((replica.ticket, data),)))
         elif hops < HOPS_MAX:
-            self._forward(host, seat, command, reply, hops + 1)
+            self._forward(host, replica, command, reply, hops + 1)
         else:
             reply(Answer("no_leader"))
 
-    def _forward(self, host: Host, seat: RegionReplica | None, command: Command, reply: Reply, hops: int) -> None:
+    def _forward(self, host: Host, replica: RegionReplica | None, command: Command, reply: Reply, hops: int) -> None:
         """To whoever leads the own region; from there, to the region that leads."""
         world = self._world
         region = world.home[id(host)]
-        if seat is None:
+        if replica is None:
             target = region.by_peer.get(host.core.leader) if host.core is not None else None
             there, network, here, far = region, region.network, host.index, target.index if target is not None else 0
         else:
-            leading = seat.acting.core.leader
+            leading = replica.acting.core.leader
             there = world.regions[leading - 1] if leading else region
             target = there.hosts[world.engine.random.randrange(len(there.hosts))] if leading else None
             network, here, far = world.across, region.number, there.number
@@ -287,9 +287,9 @@ class GlobalService:
     def read(self, host: Host, query: Query, consistency: str, reply: Reply, staleness_s: float) -> None:
         """Of the region's copy, if it is known to be fresh enough; else, and for what is to be linearizable, through the log."""
         world = self._world
-        seat = world.seat_of(host)
-        if consistency == STALE and seat is not None:
-            if seat.acting.staleness(world.now(host)) <= staleness_s:
+        replica = world.seat_of(host)
+        if consistency == STALE and replica is not None:
+            if replica.acting.staleness(world.now(host)) <= staleness_s:
                 part = part_of(host)
                 reply(Answer("ok", read(part.machine, query), part.applied))
             else:

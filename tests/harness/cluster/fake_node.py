@@ -140,9 +140,9 @@ class FakeFabric:
 class AdminThread:
     """An agent and its admin port in a thread. `do` runs a function on its loop. A context manager."""
 
-    def __init__(self, config: Path, fabric: FakeFabric | None = None) -> None:
+    def __init__(self, config: Path, node: FakeFabric | None = None) -> None:
         self._config = config
-        self.fabric = fabric
+        self.node = node
         self.address = ""
         self.agent: Any = None
         self.server: Any = None
@@ -162,7 +162,7 @@ class AdminThread:
     async def _start(self) -> None:
         settings = load(self._config, {})
         self.agent = Agent(settings, Logger("error", "json"))
-        self.agent.provide(CLUSTER, self.fabric)
+        self.agent.provide(CLUSTER, self.node)
 
         async def reload(cause: str) -> dict[str, object]:
             return dict(self.agent.reload)
@@ -172,7 +172,7 @@ class AdminThread:
         await self.agent.start()
         await self.server.start(settings.listen.admin)
         self.address = self.server.address
-        if self.fabric is not None:  # the real cluster feature would report this
+        if self.node is not None:  # the real cluster feature would report this
             self.agent.specs = (*self.agent.specs, FeatureSpec(name="fake", enabled=lambda _: False, status={"clustered": True}))
 
     async def _stop(self) -> None:

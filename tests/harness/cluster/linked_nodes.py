@@ -33,7 +33,7 @@ class FakeNet:
     """All members, by name. `states` overrides what the others see of one."""
 
     def __init__(self) -> None:
-        self.fabrics: dict[str, FakeFabric] = {}
+        self.nodes: dict[str, FakeFabric] = {}
         self.states: dict[str, str] = {}
 
     def make(self, name: str) -> "FakeFabric":
@@ -45,8 +45,8 @@ class FakeNet:
         self.told()
 
     def told(self) -> None:
-        for fabric in self.fabrics.values():
-            fabric.look()
+        for node in self.nodes.values():
+            node.look()
 
 
 class FakeFabric:
@@ -70,7 +70,7 @@ class FakeFabric:
 
     async def start(self) -> None:
         self.running = True
-        self.net.fabrics[self.name] = self
+        self.net.nodes[self.name] = self
         self.net.states[self.name] = "alive"
         self._task = asyncio.get_running_loop().create_task(self._run())
         self.publish()
@@ -90,8 +90,8 @@ class FakeFabric:
             self.on_judgements({peer.name: peer.said.judgements for peer in self._peers() if peer.said.judgements})
 
     def _peers(self) -> list["FakeFabric"]:
-        found = self.net.fabrics.items() if self.running else []
-        return [fabric for name, fabric in sorted(found) if name != self.name and self.net.states[name] in ("alive", "suspect")]
+        found = self.net.nodes.items() if self.running else []
+        return [node for name, node in sorted(found) if name != self.name and self.net.states[name] in ("alive", "suspect")]
 
     def look(self) -> None:
         endpoints: dict[str, tuple[AnnouncedEndpoint, ...]] = {}

@@ -90,16 +90,16 @@ class GlobalClient(Client):
 
     def request(self, method: str, path: str, body: bytes | None = None, query: str = "", **headers: str) -> tuple[int, Any, Any]:
         joined = f"{path}?scope=global" + (f"&{query}" if query else "")
-        status, octets, fields = self.call(method, joined, body, **headers)
+        status, data, fields = self.call(method, joined, body, **headers)
         try:
-            return status, json.loads(octets), fields
+            return status, json.loads(data), fields
         except ValueError:
-            return status, octets, fields
+            return status, data, fields
 
     def put(self, key: str, value: str, **headers: str) -> int:
         return self.request("PUT", f"/v1/kv/{key}", value.encode(), Content_Type="application/octet-stream", **headers)[0]
 
     def get(self, key: str, query: str = "") -> str | None:
         joined = f"/v1/kv/{key}?scope=global" + (f"&{query}" if query else "")
-        status, octets, _ = self.call("GET", joined)
-        return octets.decode() if status == 200 else None
+        status, data, _ = self.call("GET", joined)
+        return data.decode() if status == 200 else None

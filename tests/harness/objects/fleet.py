@@ -179,13 +179,13 @@ class Load:
         """Reads any key, writes mostly some of its agent's own: so that what is old elsewhere is not soon written over there."""
         try:
             while not self._over.wait(random.choice((0.001, 0.005, 0.02))):
-                space, number, chance = random.choice(self._spaces), random.randrange(self._keys), random.random()
-                if chance < 0.88 or not (own or self._all_write):
+                space, number, rng = random.choice(self._spaces), random.randrange(self._keys), random.random()
+                if rng < 0.88 or not (own or self._all_write):
                     session.get(space, f"k{number}")
                     continue
                 if not self._all_write or (own and random.random() < 0.9):
                     number = random.choice(own)
-                self._write(session.put if chance < 0.98 else session.delete, space, f"k{number}")
+                self._write(session.put if rng < 0.98 else session.delete, space, f"k{number}")
         except BaseException as error:
             self.errors.append(error)
         finally:

@@ -65,8 +65,8 @@ class ObjectsRig:
 
         return self._runner.run(begin())
 
-    def put(self, agent: ObjectService, key: bytes, value: bytes, namespace: str = "n", **wish: Any) -> Any:
-        return self.run(agent.put(agent.open(namespace), key, PutRequest(value, **wish)))
+    def put(self, agent: ObjectService, key: bytes, value: bytes, namespace: str = "n", **put_request: Any) -> Any:
+        return self.run(agent.put(agent.open(namespace), key, PutRequest(value, **put_request)))
 
     def get(self, agent: ObjectService, key: bytes, namespace: str = "n") -> tuple[str, bytes | None]:
         """The layer and the value."""

@@ -14,7 +14,7 @@ class MemoryTier:
 
     def __init__(self, name: str = "l2", wall_s: Callable[[], float] = time) -> None:
         self.name = name
-        self.figures = TierStats()
+        self.stats = TierStats()
         self.failing: Reason | None = None
         self.failing_writes: Reason | None = None
         self._wall_s = wall_s
@@ -125,9 +125,9 @@ class MemoryTier:
         """As a server that is short of memory."""
         self._tags.clear()
 
-    def set_raw(self, key: Key, octets: bytes) -> None:
+    def set_raw(self, key: Key, data: bytes) -> None:
         """Puts any octets there, as somebody else's program would."""
-        self._values[key] = (octets, float("inf"))
+        self._values[key] = (data, float("inf"))
 
     def _value(self, key: Key) -> bytes | None:
         value, ends = self._values.get(key, (None, 0.0))

@@ -69,9 +69,9 @@ class Load:
             self.lag_s = max(self.lag_s, self._loop.time() - due)
 
     async def _batch(self, keys: list[Key], at: int, stored: dict[Key, int]) -> None:
-        before = sum(self.tier.figures.errors.values())
+        before = sum(self.tier.stats.errors.values())
         found = await self.tier.get_many(keys)
-        if sum(self.tier.figures.errors.values()) > before:  # a batch does not say which part of it failed
+        if sum(self.tier.stats.errors.values()) > before:  # a batch does not say which part of it failed
             self.errors[("batch", "failed")] += 1
             return
         for key, one in zip(keys, found, strict=True):
@@ -115,7 +115,7 @@ class Load:
         await self.until(lambda: self.errors[(operation, reason)] >= wanted, f"{operation} to fail with {reason}")
 
     def states(self) -> list[tuple[str, str | None, str | None, int]]:
-        return [(node.name, node.reads.why, node.writes.why, len(node.lanes)) for node in self.tier.client.roster.nodes.values()]
+        return [(node.name, node.reads.why, node.writes.why, len(node.connections)) for node in self.tier.client.roster.nodes.values()]
 
     async def __aenter__(self) -> "Load":
         self._tasks = [asyncio.create_task(self._work(number)) for number in range(len(self.keys))]

@@ -69,8 +69,8 @@ class TierRig:
 
         return self._runner.run(whole())
 
-    def put_raw(self, key: Key, octets: bytes) -> None:
-        self.run(self._put_raw(self.tier, key, octets))
+    def put_raw(self, key: Key, data: bytes) -> None:
+        self.run(self._put_raw(self.tier, key, data))
 
     def close(self) -> None:
         close = getattr(self.tier, "close", None)

@@ -48,7 +48,7 @@ class Gossip:
         self.said: dict[str, tuple[str, Shares]] = {}
         self.version = 0
 
-    def fabric(self, name: str, region: str, keys: tuple[bytes, ...]) -> Any:
+    def node(self, name: str, region: str, keys: tuple[bytes, ...]) -> Any:
         gossip = self
 
         class Peers:
@@ -98,8 +98,8 @@ class Fleets:
         self.shelves: dict[str, Shelf] = {}
 
     async def add(self, name: str) -> PeerCache:
-        fabric = self.gossip.fabric(name, self.regions.get(name, "eu"), self.keys)
-        fleet = self.fleets[name] = PeerCache(self.config, fabric, lambda port: ("127.0.0.1", port), random.Random(name))
+        node = self.gossip.node(name, self.regions.get(name, "eu"), self.keys)
+        fleet = self.fleets[name] = PeerCache(self.config, node, lambda port: ("127.0.0.1", port), random.Random(name))
         shelf = self.shelves[name] = Shelf()
         fleet.spaces[SPACE] = shelf
         await fleet.start(("127.0.0.1", 0))

@@ -97,8 +97,8 @@ class AloneService:
 
         def asked(reason: str, index: int) -> None:
             assert through is not None
-            octets = through.answers(question) if not reason else b""
-            answer(*(("too_large", b"") if len(octets) > ANSWER_BYTES_MAX else (reason, octets)))
+            data = through.answers(question) if not reason else b""
+            answer(*(("too_large", b"") if len(data) > ANSWER_BYTES_MAX else (reason, data)))
 
         if through is None or self.refuse:
             self._loop.call_soon(answer, self.refuse or "timeout", b"")

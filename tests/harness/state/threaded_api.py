@@ -118,11 +118,11 @@ class StateRig:
 def request(method: str, target: str, body: bytes | str | dict[str, Any] | None = None, *lines: str) -> bytes:
     """The octets of a request."""
     head = [f"{method} {target} HTTP/1.1", "Host: localhost", *lines]
-    octets = b""
+    data = b""
     if body is not None:
-        octets = json.dumps(body).encode() if isinstance(body, dict) else body.encode() if isinstance(body, str) else body
-        head.append(f"Content-Length: {len(octets)}")
-    return "\r\n".join(head).encode("latin-1") + b"\r\n\r\n" + octets
+        data = json.dumps(body).encode() if isinstance(body, dict) else body.encode() if isinstance(body, str) else body
+        head.append(f"Content-Length: {len(data)}")
+    return "\r\n".join(head).encode("latin-1") + b"\r\n\r\n" + data
 
 
 def ask(client: RawClient, method: str, target: str, body: bytes | str | dict[str, Any] | None = None, *lines: str) -> Reply:

@@ -51,9 +51,9 @@ def ask(address: str, path: str, **headers: str) -> tuple[int, bytes, http.clien
 
 def change(admin: AdminThread, number: int, **values: object) -> None:
     """A member is otherwise from now on; nobody is told."""
-    fabric = admin.fabric
-    assert fabric is not None
-    admin.do(lambda: fabric.rows[number].update(values))
+    node = admin.node
+    assert node is not None
+    admin.do(lambda: node.rows[number].update(values))
 
 
 @needs_a_browser
@@ -112,13 +112,13 @@ def test_endpoint_source_and_unmeasured_latency(tmp_path: Path, browser: Browser
 
 @needs_a_browser
 def test_what_members_call_themselves_is_text(tmp_path: Path, browser: Browser) -> None:
-    fabric = FakeFabric()
-    fabric.rows[1] = member(HOSTILE, zone=HOSTILE, tags={HOSTILE: HOSTILE}, health={"level": HOSTILE, "reason": HOSTILE})
-    with AdminThread(configuration(tmp_path), fabric) as admin:
+    node = FakeFabric()
+    node.rows[1] = member(HOSTILE, zone=HOSTILE, tags={HOSTILE: HOSTILE}, health={"level": HOSTILE, "reason": HOSTILE})
+    with AdminThread(configuration(tmp_path), node) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#members", HOSTILE)
         browser.shows("#latency", HOSTILE)
-        admin.do(lambda: fabric.emit("join", HOSTILE, HOSTILE))
+        admin.do(lambda: node.emit("join", HOSTILE, HOSTILE))
         browser.shows("#events", HOSTILE)
         assert browser.evaluate("document.querySelectorAll('main img, main script').length") == 0
         assert browser.evaluate("document.title") == "Pilotfish test-1"
@@ -126,15 +126,15 @@ def test_what_members_call_themselves_is_text(tmp_path: Path, browser: Browser) 
 
 @needs_a_browser
 def test_events_are_followed_and_bring_news_at_once(tmp_path: Path, browser: Browser) -> None:
-    fabric = FakeFabric()
-    with AdminThread(configuration(tmp_path), fabric) as admin:
-        admin.do(lambda: fabric.emit("join", "early"))
+    node = FakeFabric()
+    with AdminThread(configuration(tmp_path), node) as admin:
+        admin.do(lambda: node.emit("join", "early"))
         browser.open(f"{admin.url}/")
         browser.shows("#events", "join", "early")
         ring = admin.cluster_api.ring
         wait_until(lambda: ring.readers == 1, "the page follows the stream")
         for kind in ("leave", "fail", "suspect", "refute", "update", "key", "reap", "conflict", "something"):
-            admin.do(lambda kind=kind: fabric.emit(kind, f"late-{kind}"))
+            admin.do(lambda kind=kind: node.emit(kind, f"late-{kind}"))
             browser.shows("#events", f"late-{kind}")
         browser.open("about:blank")
         wait_until(lambda: ring.readers == 0, "the page is gone from the stream")
@@ -142,8 +142,8 @@ def test_events_are_followed_and_bring_news_at_once(tmp_path: Path, browser: Bro
 
 @needs_a_browser
 def test_a_member_is_opened_from_the_keyboard_and_stays_open(tmp_path: Path, browser: Browser) -> None:
-    fabric = FakeFabric()
-    with AdminThread(configuration(tmp_path), fabric) as admin:
+    node = FakeFabric()
+    with AdminThread(configuration(tmp_path), node) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#members", "web-3")
         for _ in range(20):
@@ -152,8 +152,8 @@ def test_a_member_is_opened_from_the_keyboard_and_stays_open(tmp_path: Path, bro
                 break
         browser.key("Enter")
         browser.shows("details[open]", "web-2", "incarnation 3")
-        fabric.rows.insert(1, member("web-1"))  # before it, in the same zone
-        admin.do(lambda: fabric.emit("join", "web-1"))
+        node.rows.insert(1, member("web-1"))  # before it, in the same zone
+        admin.do(lambda: node.emit("join", "web-1"))
         browser.shows("#members", "web-1")
         assert "web-2" in browser.text("details[open]")
         assert browser.evaluate("document.activeElement.innerText.includes('web-2')")

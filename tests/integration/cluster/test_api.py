@@ -111,10 +111,10 @@ def test_a_key_that_cannot_be_used_is_not_repeated_in_the_answer(admin: AdminThr
 
 
 def test_health_names_those_that_are_not_well_and_why(admin: AdminThread) -> None:
-    assert admin.fabric is not None
-    admin.fabric.rows[1]["health"] = {"level": "degraded", "reason": "event loop lags 210 ms"}
-    admin.fabric.rows[2] = member("web-3", state="dead", health=None)
-    admin.fabric.rows.append(member("web-4", state="left"))
+    assert admin.node is not None
+    admin.node.rows[1]["health"] = {"level": "degraded", "reason": "event loop lags 210 ms"}
+    admin.node.rows[2] = member("web-3", state="dead", health=None)
+    admin.node.rows.append(member("web-4", state="left"))
     _, value, _ = ask(admin, "GET", "/cluster/health")
     assert value["counts"] == {"alive": 2, "suspect": 0, "dead": 1, "left": 1}
     assert value["unwell"] == [
@@ -124,9 +124,9 @@ def test_health_names_those_that_are_not_well_and_why(admin: AdminThread) -> Non
 
 
 def test_the_mesh_joins_endpoints_with_who_announces_them_and_what_peers_say(admin: AdminThread) -> None:
-    assert admin.fabric is not None
-    admin.fabric.rows[1]["announced"] = [{"service": "web", "address": "127.0.0.1:9", "weight": 1, "healthy": True, "tags": {}}]
-    admin.fabric.rows[2]["judgements"] = [{"service": "web", "address": "127.0.0.1:10", "breaker": "open", "ejected": False}]
+    assert admin.node is not None
+    admin.node.rows[1]["announced"] = [{"service": "web", "address": "127.0.0.1:9", "weight": 1, "healthy": True, "tags": {}}]
+    admin.node.rows[2]["judgements"] = [{"service": "web", "address": "127.0.0.1:10", "breaker": "open", "ejected": False}]
     _, value, _ = ask(admin, "GET", "/cluster/mesh")
     first, second = sorted(value["services"][0]["endpoints"], key=lambda endpoint: len(endpoint["address"]))
     assert (first["announced_by"], first["peers_say"]) == ("web-2", [])
@@ -179,9 +179,9 @@ class Reader:
 
 
 def emit(admin: AdminThread, kind: str, name: str, detail: str = "") -> None:
-    assert admin.fabric is not None
-    fabric = admin.fabric
-    admin.do(lambda: fabric.emit(kind, name, detail))
+    assert admin.node is not None
+    node = admin.node
+    admin.do(lambda: node.emit(kind, name, detail))
 
 
 def test_events_come_as_they_happen_and_a_reader_that_returns_misses_none(admin: AdminThread) -> None:
@@ -275,8 +275,8 @@ def test_open_streams_do_not_hold_the_agent_up_when_it_stops(tmp_path: Path) -> 
 def test_pages_of_other_sites_cannot_make_the_agent_do_things(admin: AdminThread, headers: dict[str, str], expected: int) -> None:
     status, _, _ = ask(admin, "POST", "/cluster/leave", {}, **headers)
     assert status == expected
-    assert admin.fabric is not None
-    assert admin.fabric.left == (expected == 200)
+    assert admin.node is not None
+    assert admin.node.left == (expected == 200)
     assert ask(admin, "GET", "/cluster", **headers)[0] == 200
 
 

@@ -34,8 +34,8 @@ def cluster(admin: AdminThread | str, *words: str, given: str = "") -> subproces
 
 
 def test_members_are_a_line_each_and_can_be_chosen(admin: AdminThread) -> None:
-    assert admin.fabric is not None
-    admin.fabric.rows.append(member("web-4", "b", "dead", health=None, load=None, rtt_ms=None))
+    assert admin.node is not None
+    admin.node.rows.append(member("web-4", "b", "dead", health=None, load=None, rtt_ms=None))
     done = cluster(admin, "members")
     assert done.returncode == 0, done.stderr
     assert re.search(r"^member +state +for +region +zone", done.stdout)
@@ -55,11 +55,11 @@ def test_an_agent_is_reached_by_its_socket_too(tmp_path: Path) -> None:
 
 
 def test_health_says_by_its_exit_code_whether_all_is_well(admin: AdminThread) -> None:
-    assert admin.fabric is not None
+    assert admin.node is not None
     done = cluster(admin, "health")
     assert (done.returncode, done.stderr) == (0, "")
     assert "test-1: ok; local health is good; encrypted" in done.stdout
-    admin.fabric.rows[1]["health"] = {"level": "degraded", "reason": "event loop lags"}
+    admin.node.rows[1]["health"] = {"level": "degraded", "reason": "event loop lags"}
     done = cluster(admin, "health")
     assert done.returncode == 1
     assert re.search(r"web-2 +alive +degraded \(event loop lags\)", done.stdout)
@@ -67,13 +67,13 @@ def test_health_says_by_its_exit_code_whether_all_is_well(admin: AdminThread) ->
 
 
 def test_health_says_that_nobody_lets_an_agent_in_that_is_well_itself(admin: AdminThread) -> None:
-    assert admin.fabric is not None
-    admin.fabric.trouble = "no member accepts this agent; 10.0.0.9:7946: refused"
+    assert admin.node is not None
+    admin.node.trouble = "no member accepts this agent; 10.0.0.9:7946: refused"
     done = cluster(admin, "health")
     assert done.returncode == 1
-    assert admin.fabric.trouble in done.stdout and "local health is good" not in done.stdout
+    assert admin.node.trouble in done.stdout and "local health is good" not in done.stdout
     found = json.loads(pilotfish("doctor", "--admin", admin.address, "--json").stdout)
-    assert any(one["what"] == admin.fabric.trouble and one["grave"] for one in found)
+    assert any(one["what"] == admin.node.trouble and one["grave"] for one in found)
 
 
 def test_a_rotation_in_its_steps(admin: AdminThread, tmp_path: Path) -> None:
@@ -103,8 +103,8 @@ def test_a_key_that_is_not_there_is_told(admin: AdminThread, words: tuple[str, .
 
 
 def test_keys_in_plaintext_say_so(admin: AdminThread) -> None:
-    assert admin.fabric is not None
-    admin.fabric.encrypted, admin.fabric.keyring = False, []
+    assert admin.node is not None
+    admin.node.encrypted, admin.node.keyring = False, []
     assert "not encrypted" in cluster(admin, "keys").stdout
     assert "NOT encrypted" in cluster(admin, "health").stdout
 
@@ -116,20 +116,20 @@ def test_ping_and_leave(admin: AdminThread) -> None:
     assert "no member is called 'web-9'" in nobody.stderr
     assert "web-3 does not respond" in cluster(admin, "ping", "web-3").stderr
     assert json.loads(cluster(admin, "leave", "--json").stdout) == {"status": "left"}
-    assert admin.fabric is not None
-    assert admin.fabric.left
+    assert admin.node is not None
+    assert admin.node.left
 
 
 def test_events_are_told_as_they_happen_until_ctrl_c(admin: AdminThread) -> None:
-    fabric = admin.fabric
-    assert fabric is not None
-    admin.do(lambda: fabric.emit("join", "web-7", "10.0.0.7:7946"))
+    node = admin.node
+    assert node is not None
+    admin.do(lambda: node.emit("join", "web-7", "10.0.0.7:7946"))
     command = [sys.executable, "-m", "agent", "cluster", "events", "--recent", "9", "--admin", admin.address]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as shown:
         assert shown.stdout is not None
         assert shown.stderr is not None
         assert re.search(r"\d\d:\d\d:\d\d\.\d{3}  join +web-7  10\.0\.0\.7:7946$", shown.stdout.readline().rstrip("\n"))
-        admin.do(lambda: fabric.emit("fail", HOSTILE))
+        admin.do(lambda: node.emit("fail", HOSTILE))
         assert shown.stdout.readline().endswith("fail     web\\x1b[2J\\x07[red]\n")
         shown.send_signal(signal.SIGINT)
         assert shown.wait(60) == 130
@@ -137,10 +137,10 @@ def test_events_are_told_as_they_happen_until_ctrl_c(admin: AdminThread) -> None
 
 
 def test_events_end_after_a_count_or_with_the_agent(admin: AdminThread) -> None:
-    fabric = admin.fabric
-    assert fabric is not None
+    node = admin.node
+    assert node is not None
     for number in range(3):
-        admin.do(lambda number=number: fabric.emit("join", f"m-{number}"))
+        admin.do(lambda number=number: node.emit("join", f"m-{number}"))
     done = cluster(admin, "events", "--recent", "2", "--count", "2", "--json")
     assert done.returncode == 0
     assert [json.loads(line)["member"] for line in done.stdout.splitlines()] == ["m-1", "m-2"]
@@ -155,8 +155,8 @@ def test_events_end_after_a_count_or_with_the_agent(admin: AdminThread) -> None:
 
 
 def test_names_that_members_gave_themselves_do_not_steer_the_terminal(admin: AdminThread) -> None:
-    assert admin.fabric is not None
-    admin.fabric.rows[1] = member(HOSTILE, zone="[bold]\x1b]0;x", health={"level": "unhealthy", "reason": "\x1b[31m"})
+    assert admin.node is not None
+    admin.node.rows[1] = member(HOSTILE, zone="[bold]\x1b]0;x", health={"level": "unhealthy", "reason": "\x1b[31m"})
     for command in ("members", "health"):
         done = cluster(admin, command)
         assert "\x1b" not in done.stdout

@@ -44,12 +44,12 @@ class Member:
         self.place = (host, PORT)
         self.delivered: list[bytes] = []
         address = bytes(int(part) for part in host.split("."))
-        chance = random.Random(name).random
-        self.core = Swim(CONFIG, NodeState(name, address, PORT, 1, 0), chance, time.monotonic(), encoded_size)
+        rng = random.Random(name).random
+        self.core = Swim(CONFIG, NodeState(name, address, PORT, 1, 0), rng, time.monotonic(), encoded_size)
         log = Logger("error")
         self.driver = Driver(self.core, transport, Envelope("blue", KeyRing([KEY], os.urandom)), self._tell, log)
-        self.joiner = Joiner(self.driver.join, self._live, time.monotonic, chance)
-        self.discovery = Discovery([AddressFile(str(seeds), PORT, 0.1)], self.joiner.on_found, log, chance)
+        self.joiner = Joiner(self.driver.join, self._live, time.monotonic, rng)
+        self.discovery = Discovery([AddressFile(str(seeds), PORT, 0.1)], self.joiner.on_found, log, rng)
 
     def _live(self) -> list[Place]:
         return [place_of(node.address, node.port) for node in self.core.members() if node.state < DEAD]

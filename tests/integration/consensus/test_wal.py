@@ -46,7 +46,7 @@ def test_many_batches_are_few_synchronisations(tmp_path: Path) -> None:
         return wal, syncs
 
     wal, syncs = asyncio.run(main())
-    assert wal.figures.persists == 1000
+    assert wal.stats.persists == 1000
     assert syncs < 200, "the thread writes what has been queued while it was busy in one write"
     close(opened(tmp_path / "log")[0])
 
@@ -244,7 +244,7 @@ def test_compaction_deletes_segments_and_keeps_what_an_older_snapshot_needs(tmp_
     newest = max(tmp_path.glob("*.snap"))
     newest.write_bytes(b"x" + newest.read_bytes()[1:])
     wal, recovered = opened(tmp_path)
-    assert wal.figures.bad_snapshots == 1
+    assert wal.stats.bad_snapshots == 1
     close(wal)
     assert recovered.snapshot == metas[-2]
     assert [entry.index for entry in recovered.entries] == list(range(191, 302))
@@ -319,14 +319,14 @@ def test_the_command_verifies_and_prints_a_log_and_says_the_way_out_of_damage(tm
     found = json.loads(command("verify", "--json", str(folder)).stdout)
     assert found["damage"] is None and found["recovery"]["recovered"]["entries"] == 100
     segment = sorted(folder.glob("*.wal"))[1]
-    octets = bytearray(segment.read_bytes())
-    octets[600] ^= 1
-    segment.write_bytes(octets)
+    data = bytearray(segment.read_bytes())
+    data[600] ^= 1
+    segment.write_bytes(data)
     bad = command("verify", str(folder))
     assert bad.returncode == 1
     assert f"damaged (checksum): {segment.name}, offset" in bad.stdout and "move the folder away" in bad.stdout
     assert "damaged:" in command("dump", str(segment)).stdout
-    assert segment.read_bytes() == octets
+    assert segment.read_bytes() == data
     with pytest.raises(WalCorrupt, match=segment.name):
         opened(folder)
     none = command("verify", str(tmp_path))

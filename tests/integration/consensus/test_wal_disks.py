@@ -47,7 +47,7 @@ def test_a_full_disk_acknowledges_nothing_and_goes_on_when_there_is_space(small_
             wal.persist(batch(number, number, octets=1500))
             await asyncio.sleep(0.001)
             assert number < 1000
-        assert heard.writable == [False] and wal.figures.full == 1
+        assert heard.writable == [False] and wal.stats.full == 1
         before = heard.numbers[-1]
         for extra in range(10):
             wal.persist(batch(number + 1 + extra, number + 1 + extra))

@@ -241,11 +241,11 @@ def test_what_the_agent_answers_by_itself_speaks_for_neither_version() -> None:
             with RawClient(agent.egress) as client:
                 assert [client.get(path).status for path in ("/fixed", "/up") * 20] == [200] * 40
 
-            def figures() -> Any:
+            def stats() -> Any:
                 status, found = ask(head, "GET", "/v1/agents/a")
                 return found["sections"]["services"]["web"] if status == 200 and "services" in found["sections"] else {"requests": 0}
 
-            found = wait_until(lambda: (one := figures())["requests"] == 40 and one, "the requests to be reported")
+            found = wait_until(lambda: (one := stats())["requests"] == 40 and one, "the requests to be reported")
             assert totals(found, 0).requests == 20 == len(old.requests)
 
 

@@ -32,8 +32,8 @@ def test_a_change_that_began_under_the_leader_before_is_refused(path: str, late:
         old = pair.each[pair.chief()]
         other = pair.other()
         begun = threading.Event()
-        admit = old.door.admit
-        old.door.admit = lambda *who: (admit(*who), begun.set())[0]  # type: ignore[method-assign]
+        admit = old.access_control.admit
+        old.access_control.admit = lambda *who: (admit(*who), begun.set())[0]  # type: ignore[method-assign]
         body = json.dumps(late).encode()
         connection = http.client.HTTPConnection(old.api.address, timeout=20)
         try:
@@ -58,7 +58,7 @@ def test_no_lease_is_extended_once_the_leadership_is_lost_however_long_it_takes_
     with Replicas("a", "b") as pair:
         old = pair.each[pair.chief()]
         told: list[FromCoordinator] = []
-        old.fleet.say = lambda agent, octets: bool(told.append(from_coordinator(octets))) or True
+        old.fleet.say = lambda agent, data: bool(told.append(from_coordinator(data))) or True
         pair.do(lambda: old.fleet.on_message("web-1", Enter(VERSION, 7), 10))
         numbers = iter(range(1, 10_000))
 

@@ -32,9 +32,9 @@ class Region:
         self.l3 = RedisTier("l3", settings(l2, nodes=(l3,), **timeout))
         config = ObjectsConfig(namespaces={"ttl": NamespaceConfig(coherence="ttl")})
         self.service = ObjectService(config, [self.l2, self.l3], name, f"{name}{agent}")
-        self.figures = StreamStats()
+        self.stats = StreamStats()
         coherence = self.coherence = Coherence(self.service, None)
-        coherence.speaker = StreamPublisher(name, self.l3.client, self.l3.names.stream, entries, self.figures)
+        coherence.speaker = StreamPublisher(name, self.l3.client, self.l3.names.stream, entries, self.stats)
         coherence.listener = StreamConsumer(
             name,
             f"{name}{agent}",
@@ -48,7 +48,7 @@ class Region:
             partial(coherence.carry_out, self.l2),
             self._sweep,
             Random(1),
-            self.figures,
+            self.stats,
         )
         for tier in (self.l2, self.l3):
             tier.start()
@@ -109,8 +109,8 @@ def test_what_another_region_wrote_goes_and_the_new_value_is_found(clean: list[R
         await gets(us, b"k", b"3")
         await eu.service.delete(eu.service.open("n"), b"k")
         await gets(us, b"k", None)
-        await until(lambda: us.figures.carried_out == 2, "the region to have carried out what it heard")
-        assert us.figures.gaps == eu.figures.gaps == 1  # the first look
+        await until(lambda: us.stats.carried_out == 2, "the region to have carried out what it heard")
+        assert us.stats.gaps == eu.stats.gaps == 1  # the first look
         length = l3.cli("XLEN", "pf:s")
         await eu.put(b"t", b"1", "ttl")
         assert l3.cli("XLEN", "pf:s") == length
@@ -142,7 +142,7 @@ def test_a_region_that_cannot_hear_the_others_does_not_trust_what_it_has_and_cat
             link.accept()
             await gets(us, b"k", b"2")
             await until(lambda: us.trusted, "the region to trust again")
-            assert us.figures.gaps == 1
+            assert us.stats.gaps == 1
             await us.close()
             await eu.close()
 
@@ -157,13 +157,13 @@ def test_what_was_trimmed_unread_empties_the_region_of_what_is_shared_and_of_not
         await until(lambda: us.trusted, "the region to read the stream")
         await us.put(b"k", b"1")
         await us.put(b"t", b"1", "ttl")
-        await until(lambda: us.figures.place, "a place")
+        await until(lambda: us.stats.place, "a place")
         await us.close()
         eu = Region("eu", eu_l2, l3.address)
         await eu.put(b"k", b"2")
         l3.cli("XTRIM", "pf:s", "MAXLEN", "1")
         again = Region("us", us_l2, l3.address, agent="2")
-        await until(lambda: again.figures.gaps == 1 and again.trusted, "the gap to be noticed and swept")
+        await until(lambda: again.stats.gaps == 1 and again.trusted, "the gap to be noticed and swept")
         names = us_l2.cli("KEYS", "pf:o:*")
         assert names == ["pf:o:ttl:{t}"]
         assert await again.get(b"k") == b"2"
@@ -178,16 +178,16 @@ def test_when_the_reader_goes_another_agent_of_its_region_takes_over_where_it_st
     async def story() -> None:
         eu_l2, us_l2, l3 = clean
         one = Region("us", us_l2, l3.address, agent="1")
-        await until(lambda: one.figures.reading and one.trusted, "one to read")
+        await until(lambda: one.stats.reading and one.trusted, "one to read")
         two, eu = Region("us", us_l2, l3.address, agent="2"), Region("eu", eu_l2, l3.address)
         await until(lambda: two.trusted, "the other to see that one reads")
         await two.put(b"k", b"1")
         await one.close()
         await eu.put(b"k", b"2")
         await gets(two, b"k", b"2")
-        await until(lambda: two.figures.reading, f"the other to read after {READER_MS} ms")
-        await until(lambda: two.figures.carried_out == 1 and two.trusted, "it to carry out what came meanwhile")
-        assert two.figures.gaps == 0
+        await until(lambda: two.stats.reading, f"the other to read after {READER_MS} ms")
+        await until(lambda: two.stats.carried_out == 1 and two.trusted, "it to carry out what came meanwhile")
+        assert two.stats.gaps == 0
         await two.close()
         await eu.close()
 
@@ -207,7 +207,7 @@ def test_what_cannot_be_said_at_once_is_said_later(clean: list[RedisServer]) -> 
                 await eu.put(b"k", b"%d" % number)
             link.accept()
             await gets(us, b"k", b"19")
-            assert eu.figures.said_late >= 1 and us.figures.gaps == 1
+            assert eu.stats.said_late >= 1 and us.stats.gaps == 1
             await us.close()
             await eu.close()
 
@@ -233,7 +233,7 @@ def test_more_than_can_be_said_later_is_said_as_one(clean: list[RedisServer], mo
             link.accept()
             for key in keys:
                 await gets(us, key, b"new")
-            assert us.figures.gaps > 1
+            assert us.stats.gaps > 1
             await us.close()
             await eu.close()
 

@@ -140,8 +140,8 @@ def test_what_is_no_redis_or_not_ready_is_told_apart(said: bytes, reason: str) -
         port = server.sockets[0].getsockname()[1]
 
         async def ask() -> None:
-            lane = await connect(TierConfig(nodes=(f"127.0.0.1:{port}",)), "127.0.0.1", port)
-            await lane.call("PING")
+            connection = await connect(TierConfig(nodes=(f"127.0.0.1:{port}",)), "127.0.0.1", port)
+            await connection.call("PING")
 
         with pytest.raises(TierError) as failed:
             await ask()
@@ -157,14 +157,14 @@ def test_a_process_that_was_held_up_does_not_blame_redis() -> None:
     async def scenario() -> None:
         ours, theirs = socket.socketpair()
         with RedisServer() as server, ours, theirs:
-            lane = await connect(settings(server, timeout=0.5), server.host, server.port)
+            connection = await connect(settings(server, timeout=0.5), server.host, server.port)
             asyncio.get_running_loop().add_reader(ours, lambda: time.sleep(0.8) if ours.recv(1) else None)
             for _ in range(2):
-                answers = [lane.call("PING") for _ in range(3)]
+                answers = [connection.call("PING") for _ in range(3)]
                 theirs.send(b"x")
                 assert await asyncio.gather(*answers) == [b"PONG"] * 3
             asyncio.get_running_loop().remove_reader(ours)
-            lane.close()
+            connection.close()
 
     uvloop.run(scenario())
 
@@ -179,13 +179,13 @@ def test_calls_wait_in_line_and_too_much_to_send_is_refused() -> None:
         server = await asyncio.start_server(swallow, "127.0.0.1", 0, limit=1024)
         loop = asyncio.get_running_loop()
         ended: asyncio.Future[str] = loop.create_future()
-        lane = Connection(loop, 0.3, lambda lane, why: ended.set_result(why))
-        await loop.create_connection(lambda: lane, *server.sockets[0].getsockname()[:2])
+        connection = Connection(loop, 0.3, lambda connection, why: ended.set_result(why))
+        await loop.create_connection(lambda: connection, *server.sockets[0].getsockname()[:2])
         block = b"x" * 4_000_000
-        calls = [lane.call("SET", "key", block) for _ in range(20)]
+        calls = [connection.call("SET", "key", block) for _ in range(20)]
         reasons = [error.reason for error in await asyncio.gather(*calls, return_exceptions=True) if isinstance(error, TierError)]
         assert len(reasons) == 20 and 5 < reasons.count("busy") < 15 and set(reasons) == {"busy", "timeout"}
-        assert "no replies" in await asyncio.wait_for(ended, 60) and lane.in_flight == 0
+        assert "no replies" in await asyncio.wait_for(ended, 60) and connection.in_flight == 0
         server.close()
 
     uvloop.run(scenario())
@@ -200,12 +200,12 @@ def test_a_late_answer_is_nobody_elses() -> None:
     async def scenario() -> None:
         server = await asyncio.start_server(answer_the_third, "127.0.0.1", 0)
         loop = asyncio.get_running_loop()
-        lane = Connection(loop, 20.0, lambda lane, why: None)
-        await loop.create_connection(lambda: lane, *server.sockets[0].getsockname()[:2])
+        connection = Connection(loop, 20.0, lambda connection, why: None)
+        await loop.create_connection(lambda: connection, *server.sockets[0].getsockname()[:2])
         with pytest.raises(TierError, match="timeout"):
-            await lane.call("PING", timeout_s=0.02)
-        assert await asyncio.gather(lane.call("PING"), lane.call("PING")) == [b"second", b"third"]
-        lane.close()
+            await connection.call("PING", timeout_s=0.02)
+        assert await asyncio.gather(connection.call("PING"), connection.call("PING")) == [b"second", b"third"]
+        connection.close()
         server.close()
 
     uvloop.run(scenario())

@@ -103,7 +103,7 @@ def test_a_planned_failover_loses_nothing_and_fails_no_call() -> None:
                 await asyncio.to_thread(replica.cli, "CLUSTER", "FAILOVER")
                 await load.until(lambda replica=replica, slot=slot: cluster.primary_of(slot) is replica, "the replica to take over")  # type: ignore[misc]
                 await load.until_more()
-            assert not load.wrong and not load.errors, (load.wrong, tier.figures.errors)
+            assert not load.wrong and not load.errors, (load.wrong, tier.stats.errors)
             assert {node.name for node in tier.client.roster.serving} == {cluster.primary_of(slot).address for slot in (0, 8000, 16000)}
         await tier.close()
         await asyncio.to_thread(cluster.wait_ok)

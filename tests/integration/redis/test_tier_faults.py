@@ -124,7 +124,7 @@ def test_a_connection_that_is_half_open(link: SlowLink) -> None:
         async with Load(tier) as load:
             link.stall()
             assert await load.until(lambda: not tier.available, "the breaker to open") <= 1.0 + load.lag_s
-            await load.until(lambda: not tier.client.roster.serving[0].lanes, "the dead connections to be given up")
+            await load.until(lambda: not tier.client.roster.serving[0].connections, "the dead connections to be given up")
             link.flow()
             await load.until_more()
             assert not load.wrong and link.accepted >= 2

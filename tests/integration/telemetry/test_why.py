@@ -14,8 +14,8 @@ from tests.harness.proxy.upstream import Close, Received, Upstream, response
 WHY = "X-Pilotfish-Why: 1"
 
 
-def steps(story: dict[str, Any], name: str) -> list[dict[str, Any]]:
-    return [step for step in story["steps"] if step["step"] == name]
+def steps(record: dict[str, Any], name: str) -> list[dict[str, Any]]:
+    return [step for step in record["steps"] if step["step"] == name]
 
 
 def test_a_miss_and_then_a_hit_are_explained_in_place_of_the_response() -> None:
@@ -25,30 +25,30 @@ def test_a_miss_and_then_a_hit_are_explained_in_place_of_the_response() -> None:
         with AgentProcess({"services": services, "why": {"header": True}}) as agent, RawClient(agent.egress) as client:
             reply = client.get("/a", "shop.local", WHY)
             assert (reply.status, reply.header("content-type"), reply.header("cache-control")) == (200, "application/json", "no-store")
-            story = json.loads(reply.body)
-            assert (story["agent"], story["service"], story["status"], story["outcome"]) == ("test-1", "web", 200, "miss")
-            assert [(step["route"], step["matched"]) for step in steps(story, "route")] == [("never", False), ("api", True)]
-            assert "does not begin with /never" in steps(story, "route")[0]["why_not"]
-            assert steps(story, "lookup") == [{**steps(story, "lookup")[0], "verdict": "nothing stored", "section": "RFC 9111 4"}]
-            admission = steps(story, "admission")[0]
+            record = json.loads(reply.body)
+            assert (record["agent"], record["service"], record["status"], record["outcome"]) == ("test-1", "web", 200, "miss")
+            assert [(step["route"], step["matched"]) for step in steps(record, "route")] == [("never", False), ("api", True)]
+            assert "does not begin with /never" in steps(record, "route")[0]["why_not"]
+            assert steps(record, "lookup") == [{**steps(record, "lookup")[0], "verdict": "nothing stored", "section": "RFC 9111 4"}]
+            admission = steps(record, "admission")[0]
             assert (admission["breaker"], admission["in_flight"], admission["requests_max"]) == ("closed", 1, 1_048_576)
-            tried = steps(story, "try")[0]
+            tried = steps(record, "try")[0]
             assert tried["endpoint"] == upstream.address
             assert tried["compared"][0]["address"] == upstream.address
-            storage = steps(story, "storage")[0]
+            storage = steps(record, "storage")[0]
             assert storage["store"] is True
             assert storage["lifetime"] == {"seconds": 60.0, "rule": "max-age", "section": "RFC 9111 5.2.2.1"}
-            assert story["endpoint"] == upstream.address
-            times = [step["at_ms"] for step in story["steps"] if "at_ms" in step]
+            assert record["endpoint"] == upstream.address
+            times = [step["at_ms"] for step in record["steps"] if "at_ms" in step]
             assert times == sorted(times)
-            assert story["ms"] >= times[-1] > 0
+            assert record["ms"] >= times[-1] > 0
 
-            story = json.loads(client.get("/a", "shop.local", WHY).body)
-            assert story["outcome"] == "hit"
-            found = steps(story, "lookup")[0]
+            record = json.loads(client.get("/a", "shop.local", WHY).body)
+            assert record["outcome"] == "hit"
+            found = steps(record, "lookup")[0]
             assert (found["verdict"], found["section"]) == ("fresh", "RFC 9111 4.2")
             assert 0 < found["fresh_for_s"] <= 60
-            assert not steps(story, "try")
+            assert not steps(record, "try")
             assert len(upstream.requests) == 1, "the first request was stored although its response was dropped"
             assert upstream.requests[0].header("x-pilotfish-why") is None, "the question is for this agent alone"
             assert client.get("/a", "shop.local").body == b"hello", "the connection goes on"
@@ -75,27 +75,27 @@ def test_every_kind_of_answer_can_be_asked_about() -> None:
         }
     }
     with AgentProcess({"services": services, "why": {"header": True}}) as agent, RawClient(agent.egress) as client:
-        story = json.loads(client.get("/", "nobody", WHY).body)
-        assert (story["status"], story["flag"]) == (404, "NR")
-        assert story["steps"][0] == {"step": "host", "host": "nobody", "matched": False, "claims": ["web"]}
+        record = json.loads(client.get("/", "nobody", WHY).body)
+        assert (record["status"], record["flag"]) == (404, "NR")
+        assert record["steps"][0] == {"step": "host", "host": "nobody", "matched": False, "claims": ["web"]}
 
-        story = json.loads(client.get("/direct", "web", WHY).body)
-        assert (story["status"], story["outcome"]) == (200, "local")
+        record = json.loads(client.get("/direct", "web", WHY).body)
+        assert (record["status"], record["outcome"]) == (200, "local")
 
-        story = json.loads(client.get("/fault", "web", WHY).body)
-        assert (story["status"], story["flag"]) == (418, "FI")
-        assert steps(story, "fault")[0]["abort_status"] == 418
+        record = json.loads(client.get("/fault", "web", WHY).body)
+        assert (record["status"], record["flag"]) == (418, "FI")
+        assert steps(record, "fault")[0]["abort_status"] == 418
 
-        story = json.loads(client.get("/", "web", WHY).body)
-        assert (story["status"], story["flag"]) == (503, "UF")
-        assert [step["outcome"] for step in steps(story, "try failed")] == ["connect-failure"] * 3
-        assert len(steps(story, "retry")) == 2
-        assert steps(story, "rate limit")[0] == {**steps(story, "rate limit")[0], "allowed": True, "tokens_left": 1.0}
+        record = json.loads(client.get("/", "web", WHY).body)
+        assert (record["status"], record["flag"]) == (503, "UF")
+        assert [step["outcome"] for step in steps(record, "try failed")] == ["connect-failure"] * 3
+        assert len(steps(record, "retry")) == 2
+        assert steps(record, "rate limit")[0] == {**steps(record, "rate limit")[0], "allowed": True, "tokens_left": 1.0}
 
         json.loads(client.get("/", "web", WHY).body)
-        story = json.loads(client.get("/", "web", WHY).body)
-        assert (story["status"], story["flag"]) == (429, "RL")
-        assert steps(story, "rate limit")[0]["allowed"] is False
+        record = json.loads(client.get("/", "web", WHY).body)
+        assert (record["status"], record["flag"]) == (429, "RL")
+        assert steps(record, "rate limit")[0]["allowed"] is False
 
 
 def test_a_body_that_breaks_off_and_a_post_are_explained() -> None:
@@ -108,13 +108,13 @@ def test_a_body_that_breaks_off_and_a_post_are_explained() -> None:
         services = {"web": {"hosts": ["*"], "endpoints": [upstream.address]}}
         with AgentProcess({"services": services, "why": {"header": True}}) as agent:
             with RawClient(agent.egress) as client:
-                story = json.loads(client.get("/", "x", WHY).body)
-                assert (story["status"], story["flag"]) == (200, "UC")
-                assert steps(story, "try failed")[0]["outcome"] == "reset"
+                record = json.loads(client.get("/", "x", WHY).body)
+                assert (record["status"], record["flag"]) == (200, "UC")
+                assert steps(record, "try failed")[0]["outcome"] == "reset"
             with RawClient(agent.egress) as client:
                 client.send(b"POST /p HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nX-Pilotfish-Why: 1\r\n\r\nabc")
-                story = json.loads(client.reply("POST").body)
-                assert (story["request"]["method"], story["status"]) == ("POST", 200)
+                record = json.loads(client.reply("POST").body)
+                assert (record["request"]["method"], record["status"]) == ("POST", 200)
                 assert upstream.requests[-1].body == b"abc"
 
 
@@ -141,16 +141,16 @@ def test_recent_requests_are_explained_by_id() -> None:
         services["two"] = {"hosts": ["two"], "endpoints": [upstream.address, other.address]}
         with AgentProcess({"services": services, "why": {"recent": 3}}) as agent, RawClient(agent.egress) as client:
             assert client.get("/a", "x", "X-Request-Id: first").body == b"hello"
-            story = agent.get("/why?id=first")
-            assert story["id"] == "first"
-            assert [step["status"] for step in steps(story, "response discarded")] == [502]
-            assert [step["number"] for step in steps(story, "try")] == [1, 2]
-            assert [step["status"] for step in steps(story, "response")] == [200]
+            record = agent.get("/why?id=first")
+            assert record["id"] == "first"
+            assert [step["status"] for step in steps(record, "response discarded")] == [502]
+            assert [step["number"] for step in steps(record, "try")] == [1, 2]
+            assert [step["status"] for step in steps(record, "response")] == [200]
 
             assert client.get("/a", "x", "X-Request-Id: second").body == b"hello"
-            story = agent.get("/why?id=second")
-            assert (story["outcome"], story["service"]) == ("hit", "web")
-            assert steps(story, "lookup")[0]["section"] == "RFC 9111 4.2"
+            record = agent.get("/why?id=second")
+            assert (record["outcome"], record["service"]) == ("hit", "web")
+            assert steps(record, "lookup")[0]["section"] == "RFC 9111 4.2"
 
             client.get("/b", "two")
             made = agent.get("/why?target=/b")

@@ -42,8 +42,8 @@ def test_cut_is_slicing(body: bytes, data: st.DataObject, start: int, end: int) 
 def test_a_range_of_a_whole_response(body: bytes, data: st.DataObject, wish: str) -> None:
     entry = Entry(b"k", "web", b"a.test", b"/", 200, b"OK")
     entry.body, entry.length = pieces(data, body), len(body)
-    status, octets, content_range = selected(entry, request(f"Range: bytes={wish}"))
-    got = b"".join(octets)
+    status, payload, content_range = selected(entry, request(f"Range: bytes={wish}"))
+    got = b"".join(payload)
     first, _, last = wish.partition("-")
     wanted = wanted_of(wish, len(body))
     if first and last and int(last) < int(first):
@@ -74,14 +74,14 @@ def test_parts_say_nothing_but_what_the_representation_says(body: bytes, data: s
         last = data.draw(st.integers(first, size - 1))
         etag = data.draw(st.sampled_from([b'"a"', b'"a"', b'"a"', b'"b"', b'W/"a"', b""]))
         fresh = part_of(body, first, last, etag)
-        octets = set(range(first, last + 1))
+        payload = set(range(first, last + 1))
         if stored is not None and joinable(stored, fresh):
             assert stored.etag == etag and etag.startswith(b'"')
-            octets |= covered
+            payload |= covered
             join(stored, fresh)
         elif stored is not None and stored.etag == etag == b'"a"':
             assert covered & set(range(first - 1, last + 2)) == set(), "only a gap keeps two parts of one representation apart"
-        stored, covered = fresh, octets
+        stored, covered = fresh, payload
         assert set(range(stored.first, stored.last + 1)) == covered
         assert b"".join(stored.body) == body[stored.first : stored.last + 1] and stored.length == len(covered)
         wish = data.draw(wishes)

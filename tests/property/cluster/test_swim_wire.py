@@ -100,9 +100,9 @@ def test_any_octets_expand_within_the_bound_or_are_refused(data: bytes, bound: i
 
 @given(st.binary(max_size=300), st.sampled_from(sorted([*range(14), 244, 255])), envelopes)
 def test_any_octets_are_a_packet_or_a_wire_error(data: bytes, kind: int, envelope: Envelope) -> None:
-    for octets in (data, bytes((kind,)) + data):
+    for payload in (data, bytes((kind,)) + data):
         try:
-            assert decode_packet(envelope.open_packet(octets))
+            assert decode_packet(envelope.open_packet(payload))
         except WireError as error:
             assert error.reason in REASONS  # noqa: PT017 (a refusal is an answer here)
 
@@ -129,13 +129,13 @@ def test_a_changed_octet_in_an_encrypted_stream_is_seen_or_waits(message: Messag
 
 @given(stream_messages, st.binary(max_size=60), st.data())
 def test_any_octets_in_a_stream_are_read_or_are_a_wire_error(message: Message, noise: bytes, data: st.DataObject) -> None:
-    octets = bytearray(encode_stream(message))
-    at = data.draw(st.integers(0, len(octets)))
-    octets[at : at + len(noise)] = noise
+    payload = bytearray(encode_stream(message))
+    at = data.draw(st.integers(0, len(payload)))
+    payload[at : at + len(noise)] = noise
     reader = StreamReader(Envelope(), True)
     try:
-        for cut in range(0, len(octets), 50):
-            if reader.feed(bytes(octets[cut : cut + 50])) is not None:
+        for cut in range(0, len(payload), 50):
+            if reader.feed(bytes(payload[cut : cut + 50])) is not None:
                 break
     except WireError as error:
         assert error.reason in REASONS  # noqa: PT017 (a refusal is an answer here)

@@ -32,7 +32,7 @@ def test_what_is_said_is_heard(message: messages.Message) -> None:
 
 @given(every, st.data())
 def test_a_message_with_an_octet_changed_is_a_message_or_refused(message: messages.Message, data: st.DataObject) -> None:
-    octets = bytearray(messages.encode(message))
-    octets[data.draw(st.integers(0, len(octets) - 1))] ^= data.draw(st.integers(1, 255))
+    payload = bytearray(messages.encode(message))
+    payload[data.draw(st.integers(0, len(payload) - 1))] ^= data.draw(st.integers(1, 255))
     with suppress(*messages.UNREADABLE):
-        messages.decode(bytes(octets))
+        messages.decode(bytes(payload))

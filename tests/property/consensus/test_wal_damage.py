@@ -152,9 +152,9 @@ def test_a_record_is_read_back_only_where_it_was_written_and_no_sector_of_it_is_
     payload: bytes, slot: int, salt: int, previous: int
 ) -> None:
     offset = slot * 8
-    octets, crc = frame.encode(2, payload, offset, previous, 0, salt)
-    assert len(octets) == frame.frame_bytes(len(payload)) and len(octets) % 8 == 0
-    data = bytes(offset) + octets
+    raw, crc = frame.encode(2, payload, offset, previous, 0, salt)
+    assert len(raw) == frame.frame_bytes(len(payload)) and len(raw) % 8 == 0
+    data = bytes(offset) + raw
     read = frame.decode(data, offset, salt)
     assert read is not None and (read.payload, read.crc, read.previous, read.end) == (payload, crc, previous, len(data))
     assert frame.decode(bytes(8) + data, offset + 8, salt) is None
@@ -170,13 +170,13 @@ def test_a_record_is_read_back_only_where_it_was_written_and_no_sector_of_it_is_
 def test_what_a_crash_leaves_of_a_record_is_torn_or_whole_and_never_damage(payload: bytes, slot: int, kept: set[int], end: int) -> None:
     """Some sectors and not others; or a part of 8 octets or more at its beginning, all but the last octet excepted."""
     offset = slot * 8
-    octets, _ = frame.encode(2, payload, offset, 1, 0, 9)
-    whole = bytes(offset) + octets
+    data, _ = frame.encode(2, payload, offset, 1, 0, 9)
+    whole = bytes(offset) + data
     sectors = bytearray(whole)
     for number in range(offset // 512, len(whole) // 512 + 1):
         if number - offset // 512 not in kept:
             sectors[max(number * 512, offset) : (number + 1) * 512] = bytes(len(sectors[max(number * 512, offset) : (number + 1) * 512]))
-    part = whole[: offset + (end if end < len(octets) - 1 else len(octets))]
+    part = whole[: offset + (end if end < len(data) - 1 else len(data))]
     for left in (bytes(sectors), part, part + bytes(5000)):
         at_end = not left[offset:].strip(b"\0")
         assert at_end or frame.decode(left, offset, 9) is not None or frame.is_torn(left, offset, 9)

@@ -125,13 +125,13 @@ class Life:
         if model.last > hard.commit and random.random() < 0.2:
             first = random.randrange(hard.commit + 1, model.last + 1)
             term = hard.term + 1
-        entries = tuple(Entry(term, first + number, random.randrange(4), self.octets()) for number in range(random.randrange(0, 5)))
+        entries = tuple(Entry(term, first + number, random.randrange(4), self.to_bytes()) for number in range(random.randrange(0, 5)))
         last = entries[-1].index if entries else model.last
         commit = random.randrange(hard.commit, max(last, hard.commit) + 1) if random.random() < 0.6 and not hold_commit else hard.commit
         new = HardState(term, random.randrange(3), commit, b"") if random.random() < 0.7 or entries else None
         return Persist(1, new, entries)
 
-    def octets(self) -> bytes:
+    def to_bytes(self) -> bytes:
         size = self.random.choice((0, 3, 20, 200, 700, 1500))
         return bytes(size) if self.random.random() < 0.3 else self.random.randbytes(size)
 

@@ -20,28 +20,28 @@ STEPS = st.lists(st.tuples(PICTURES, st.sampled_from(["arrives", "arrives", "arr
 @given(STEPS)
 @example([({"state": 1, "vitals": 1}, "arrives"), ({"vitals": 1}, "lost"), ({}, "arrives"), ({}, "lost")])
 def test_a_receiver_has_exactly_what_the_sender_had(steps: list[tuple[dict[str, Any], str]]) -> None:
-    teller, listener = DeltaEncoder(), DeltaDecoder()
+    encoder, listener = DeltaEncoder(), DeltaDecoder()
     had: dict[str, Any] = {}
     for picture, fate in steps:
         if fate == "reconnect":
-            teller.begin_again()
+            encoder.begin_again()
             listener = DeltaDecoder()
             had = {}
-        told = teller.report(plain(picture))
+        told = encoder.report(plain(picture))
         if fate == "lost":
             continue
         if told is not None:
             for _ in range(2 if fate == "twice" else 1):
-                octets = messages.encode(told)
-                report = messages.from_agent(octets)
+                data = messages.encode(told)
+                report = messages.from_agent(data)
                 assert isinstance(report, Report)
-                if listener.take(report, len(octets)):
+                if listener.take(report, len(data)):
                     had = picture
                 else:  # it says Again
-                    teller.begin_again()
+                    encoder.begin_again()
         assert same(listener.picture, plain(had)) or not listener.whole
     for _ in range(2):  # once nothing is lost any more
-        last = teller.report(plain({"end": 1}))
+        last = encoder.report(plain({"end": 1}))
         if last is not None and not listener.take(messages.from_agent(messages.encode(last)), 0):  # type: ignore[arg-type]
-            teller.begin_again()
+            encoder.begin_again()
     assert listener.picture == {"end": 1}

@@ -35,26 +35,26 @@ def any_record(draw: st.DrawFn) -> Record:
 
 @given(any_record())
 def test_what_is_written_is_read(record: Record) -> None:
-    octets = records.encode(record)
-    found = records.decode(octets)
+    data = records.encode(record)
+    found = records.decode(data)
     for name in Record.__slots__:
         assert getattr(found, name) == getattr(record, name), name
-    assert records.encode(found) == octets
-    assert records.version_of(octets) == record.version
+    assert records.encode(found) == data
+    assert records.version_of(data) == record.version
 
 
 @given(any_record(), st.data())
 def test_damaged_octets_are_a_record_or_an_error(record: Record, data: st.DataObject) -> None:
-    octets = bytearray(records.encode(record))
-    at = data.draw(st.integers(0, len(octets) - 1))
+    payload = bytearray(records.encode(record))
+    at = data.draw(st.integers(0, len(payload) - 1))
     if data.draw(st.booleans()):
-        octets[at] ^= data.draw(st.integers(1, 255))
+        payload[at] ^= data.draw(st.integers(1, 255))
     else:
-        del octets[at:]
+        del payload[at:]
     with contextlib.suppress(RecordError):
-        assert records.encode(records.decode(bytes(octets))) == octets
+        assert records.encode(records.decode(bytes(payload))) == payload
     with contextlib.suppress(RecordError):
-        records.version_of(bytes(octets))
+        records.version_of(bytes(payload))
 
 
 @given(st.binary(max_size=200).map(lambda rest: b"\xd0\x01\x00\x00" + rest) | st.binary(max_size=64))
@@ -87,7 +87,7 @@ def test_compression_is_for_what_gets_smaller() -> None:
     noise = Record(version, bytes(range(256)), 0, 0, 0)
     assert records.packed(noise, 10, zlib.compress) is noise
 
-    def fails(octets: bytes) -> bytes:
+    def fails(data: bytes) -> bytes:
         raise ValueError("no")
 
     with pytest.raises(RecordError):

@@ -149,7 +149,7 @@ class FleetMachine(RuleBasedStateMachine):
                 self.heal(name)
             for agent in self.rig.agents.values():
                 assert self.rig.run(agent.drain(10.0)) == 0
-                assert agent.figures.writes_lost == 0
+                assert agent.stats.writes_lost == 0
             for key, written in self.written.items():
                 expected = max(written.items(), default=(None, None))[1]
                 for agent in self.rig.agents.values():

@@ -102,8 +102,8 @@ def test_a_write_ranks_above_all_that_its_writer_has_seen(seen: Version, region:
 
 @given(ANY, st.binary(max_size=4), st.binary(max_size=4))
 def test_octets_and_text_say_the_version_again(version: Version, before: bytes, after: bytes) -> None:
-    octets = versions.encode(version)
-    assert versions.decode(before + octets + after, len(before)) == (version, len(before) + len(octets))
+    data = versions.encode(version)
+    assert versions.decode(before + data + after, len(before)) == (version, len(before) + len(data))
     written = versions.text(version)
     assert versions.parse(written) == version
     assert written.isascii() and written.isprintable() and not set(written) & set(' ",\\')
@@ -127,10 +127,10 @@ def test_any_octets_are_a_version_or_a_version_error(octets: bytes) -> None:
 
 @given(ANY, st.data())
 def test_damaged_octets_are_another_version_or_a_version_error(version: Version, data: st.DataObject) -> None:
-    octets = bytearray(versions.encode(version))
-    octets[data.draw(st.integers(0, len(octets) - 1))] ^= data.draw(st.integers(1, 255))
+    payload = bytearray(versions.encode(version))
+    payload[data.draw(st.integers(0, len(payload) - 1))] ^= data.draw(st.integers(1, 255))
     with contextlib.suppress(VersionError):
-        assert versions.decode(bytes(octets))[0] != version
+        assert versions.decode(bytes(payload))[0] != version
 
 
 @given(st.text(max_size=40))

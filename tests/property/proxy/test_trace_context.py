@@ -33,24 +33,24 @@ VALUES = st.lists(st.one_of(PRINTABLE, HEX, NEARLY), max_size=2)
 def story_of(values: list[bytes], sample: float = 0.5) -> tuple[RequestRecord, list[Any]]:
     lines = b"".join(b"TraceParent: %b\r\n" % value for value in values)
     head = parse_request_head(b"GET /a?b HTTP/1.1\r\nHost: web\r\n" + lines + b"\r\n")
-    story = RequestRecord(head, RouteTable({}), perf_counter())
+    record = RequestRecord(head, RouteTable({}), perf_counter())
     offered: list[Any] = []
     tracer = Tracer(sample, True, offered.append)
-    tracer.begin(story)
-    story.status = 500
-    tracer.end(story, b"::1", 0, "web", 3)
-    return story, offered
+    tracer.begin(record)
+    record.status = 500
+    tracer.end(record, b"::1", 0, "web", 3)
+    return record, offered
 
 
 @given(VALUES)
 def test_the_upstream_gets_one_good_traceparent(values: list[bytes]) -> None:
-    story, offered = story_of(values)
-    trace = story.trace
+    record, offered = story_of(values)
+    trace = record.trace
     assert trace is not None
-    assert offered == [story]
-    passed = b"".join(b"%b\r\n" % field.line for field in story.head.fields if trace.came or field.name != b"traceparent")
+    assert offered == [record]
+    passed = b"".join(b"%b\r\n" % field.line for field in record.head.fields if trace.came or field.name != b"traceparent")
     sent = trace.into(b"GET /a?b HTTP/1.1\r\n" + passed)
-    again = wire_of_try(sent, story, 2, 0.0)
+    again = wire_of_try(sent, record, 2, 0.0)
     for one in (sent, again):
         (value,) = re.findall(rb"(?im)^traceparent: *([^\r]*)\r", one)
         assert GOOD.fullmatch(value), value
@@ -58,7 +58,7 @@ def test_the_upstream_gets_one_good_traceparent(values: list[bytes]) -> None:
             assert value[3:35] == values[0][3:35]
             assert value[54:55] == (b"1" if int(values[0][53:55], 16) & 1 else b"0")
     assert sent != again
-    (span,) = read(wire.request([], "pilotfish", "1", "https://schema", SpanMaker(lambda: 1.7e9, True).spans(story)))
+    (span,) = read(wire.request([], "pilotfish", "1", "https://schema", SpanMaker(lambda: 1.7e9, True).spans(record)))
     assert span.trace.encode() == trace.trace_id
 
 

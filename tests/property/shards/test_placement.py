@@ -121,8 +121,8 @@ def test_a_slot_too_hot_for_one_gets_more_owners_where_it_may_and_loses_them_whe
 @pytest.mark.parametrize("joining", [1, 5])
 def test_new_members_get_their_share_at_once_and_nothing_else_moves(kind: str, joining: int) -> None:
     there = [Member(f"web-{number}") for number in range(5 + joining)]
-    chance = Random(1)
-    load = Loads({chance.randrange(SLOTS): chance.expovariate(0.1) for _ in range(4000)})
+    rng = Random(1)
+    load = Loads({rng.randrange(SLOTS): rng.expovariate(0.1) for _ in range(4000)})
     slices: tuple[Slice, ...] = ()
     for _ in range(8):
         slices = carried_out(PLANNERS[kind](slices, there[:5], load, Rules()))
@@ -138,7 +138,7 @@ def test_new_members_get_their_share_at_once_and_nothing_else_moves(kind: str, j
     assert not PLANNERS[kind](slices, there, load, Rules(), spread=False).moves
 
 
-def counted(chance: Random, slices: Iterable[Slice], each_s: float, more: Mapping[str, float]) -> Loads:
+def counted(rng: Random, slices: Iterable[Slice], each_s: float, more: Mapping[str, float]) -> Loads:
     """What is known of the load after a minute in which each member was asked so often a second, and some `more` often."""
     held: dict[str, list[int]] = {}
     for slot, (owner,) in enumerate(owners(slices)):
@@ -147,8 +147,8 @@ def counted(chance: Random, slices: Iterable[Slice], each_s: float, more: Mappin
     for name, slots in held.items():
         rates = Rates(0.0)
         for second in range(1, 61):
-            count = sum(chance.random() < 0.1 for _ in range(round((each_s + more.get(name, 0.0)) * 10)))
-            rates.take(Counter(chance.choices(slots, k=count)), second)
+            count = sum(rng.random() < 0.1 for _ in range(round((each_s + more.get(name, 0.0)) * 10)))
+            rates.take(Counter(rng.choices(slots, k=count)), second)
         reports.append({"hot": [[slot, rate] for slot, rate in rates.by_slot.items()]})
     return Loads(gathered(reports), len(held) * base_rate(Rules().tolerance))
 
@@ -157,16 +157,16 @@ def counted(chance: Random, slices: Iterable[Slice], each_s: float, more: Mappin
 @pytest.mark.parametrize("kind", sorted(PLANNERS))
 @pytest.mark.parametrize("each_s", [0.3, 5.0, 50.0])
 def test_what_is_uneven_by_chance_stays_where_it_is(kind: str, each_s: float) -> None:
-    chance = Random(7)
+    rng = Random(7)
     there = [Member(f"web-{number}") for number in range(12)]
     slices: tuple[Slice, ...] = ()
     for _ in range(4):
         slices = carried_out(PLANNERS[kind](slices, there, Loads(), Rules()))
     for _ in range(10):
-        plan = PLANNERS[kind](slices, there, counted(chance, slices, each_s, {}), Rules())
+        plan = PLANNERS[kind](slices, there, counted(rng, slices, each_s, {}), Rules())
         slices = carried_out(plan)
         assert plan.keys_moved < 0.002 and plan.imbalance_before < 1.15, plan.why
-    plan = PLANNERS[kind](slices, there, counted(chance, slices, each_s, {"web-3": 40.0}), Rules())
+    plan = PLANNERS[kind](slices, there, counted(rng, slices, each_s, {"web-3": 40.0}), Rules())
     assert plan.keys_moved > 0.005 and plan.imbalance_before > 1.25 > 1.12 > plan.imbalance_after, plan.why
 
 

@@ -132,7 +132,7 @@ async def talk(data: bytes, cuts: list[int]) -> bytes:
     api.writes.stop()
     service.stop()
     assert not faults, faults
-    assert not server.connections and not api.figures.watches and not len(api.waits)
+    assert not server.connections and not api.stats.watches and not len(api.waits)
     return transport.written
 
 

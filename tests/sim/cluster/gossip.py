@@ -83,11 +83,11 @@ def main() -> None:
         if args.only in (None, name):
             began = perf_counter()
             if name == "invalidations":
-                figures = invalidations(args.nodes, args.loss, args.seed, args.count, 0.2)
+                stats = invalidations(args.nodes, args.loss, args.seed, args.count, 0.2)
             else:
-                figures = state(args.nodes, args.loss, args.seed, args.changes, 10.0)
+                stats = state(args.nodes, args.loss, args.seed, args.changes, 10.0)
             print(f"{name}: {args.nodes} nodes, {args.loss:.0%} loss, seed {args.seed} ({perf_counter() - began:.0f} s to simulate)")
-            for what, figure in figures.items():
+            for what, figure in stats.items():
                 print(f"  {what:40} {figure}")
 
 

@@ -52,8 +52,8 @@ def name_of(number: int) -> str:
 
 def facts(number: int, members: int) -> dict[str, Fact]:
     """What an agent of that many tells by default."""
-    chance = random.Random(number)
-    told = {name_of(other): round(chance.uniform(0.0002, 0.004), 5) for other in range(members if members <= PEERS_MAX else PEERS_OF_MANY)}
+    rng = random.Random(number)
+    told = {name_of(other): round(rng.uniform(0.0002, 0.004), 5) for other in range(members if members <= PEERS_MAX else PEERS_OF_MANY)}
     load = Load(0.31, 0.42, 0.0, 4, 0, 0.0, {"web": Latency(0.0042, 0.031), "api": Latency(0.0021, 0.012)})
     return {
         "health": Health(),
@@ -119,7 +119,7 @@ class Crowd:
 
     async def _talk(self) -> None:
         """What each member gets from all the others together, whatever their number: a ping an interval, a digest each half second."""
-        chance, wait_s = random.Random(3), LAN.probe_interval_s
+        rng, wait_s = random.Random(3), LAN.probe_interval_s
         owed = 0.0
         while True:
             await asyncio.sleep(wait_s)
@@ -127,11 +127,11 @@ class Crowd:
             if node is None:
                 continue
             here = (socket.inet_aton(self.host), PORT)
-            self.driver.feed(Tell(place_of(node.address, node.port), Ping(chance.randrange(1 << 31), "self", *here, name_of(1))))
+            self.driver.feed(Tell(place_of(node.address, node.port), Ping(rng.randrange(1 << 31), "self", *here, name_of(1))))
             owed += wait_s / 0.5
             while owed >= 1.0:
                 owed -= 1.0
-                name = name_of(chance.randrange(1, self.members))
+                name = name_of(rng.randrange(1, self.members))
                 positions = self.gossip.nodes.digest(time.monotonic(), 1_100)
                 self.driver.feed(SendUser("self", self._framed(encode_gossip(Digest(name, 2, positions)))))
 
@@ -168,13 +168,13 @@ def pss(agent: AgentProcess) -> int:
 
 def measure(members: int) -> int:
     """Octets of a real agent that knows so many."""
-    with Crowd(members) as crowd:
+    with Crowd(members) as trimmer:
         section = {"bind": f"{loopback_address()}:{PORT}", "name": "blue", "preset": "lan", "plaintext": True}
         alone = {"agent": {"id": "self", "region": "eu", "zone": "a"}, "cluster": section}
         with AgentProcess(alone) as agent:
             time.sleep(SETTLE_S)
             before = pss(agent)
-        with AgentProcess({**alone, "cluster": {**section, "seeds": [f"{crowd.host}:{PORT}"]}}) as agent:
+        with AgentProcess({**alone, "cluster": {**section, "seeds": [f"{trimmer.host}:{PORT}"]}}) as agent:
             wait_until(lambda: agent.metric("pilotfish_cluster_members", state="alive") >= members, "all members", 60.0)
             wait_until(lambda: agent.metric("pilotfish_cluster_nodes") >= members, "what they say", 120.0)
             # Who joins tells everybody's arrival on, which takes a minute at a thousand.

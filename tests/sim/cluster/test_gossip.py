@@ -16,10 +16,10 @@ from tests.sim.cluster.gossip_net import Net
 @pytest.mark.parametrize(("loss", "seed"), [(0.0, 1), (0.05, 2)])
 def test_invalidations_reach_a_large_lan_in_time(loss: float, seed: int) -> None:
     """Simulated time, so no matter of this machine's speed. 1,000 nodes: `python -m tests.sim.cluster.gossip`."""
-    figures = invalidations(200, loss, seed, count=3, every_s=0.2)
-    assert figures["p99 ms"] < 250
-    assert figures["missed"] == 0
-    assert figures["marked stale"] == 0
+    stats = invalidations(200, loss, seed, count=3, every_s=0.2)
+    assert stats["p99 ms"] < 250
+    assert stats["missed"] == 0
+    assert stats["marked stale"] == 0
 
 
 @pytest.mark.parametrize("seed", sampled(range(3)))

@@ -31,7 +31,7 @@ class BlindLeader(Raft):
             return made
 
         ordering.begin = begin_blind  # type: ignore[method-assign]
-        self._desk.witness.conflicts = lambda keys: False  # type: ignore[method-assign]
+        self._context.witness.conflicts = lambda keys: False  # type: ignore[method-assign]
 
 
 class Committed(RaftContext):
@@ -43,7 +43,7 @@ class EarlyReads(Raft):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._desk.__class__ = Committed
+        self._context.__class__ = Committed
 
 
 MUTANTS = (NoReplay, BlindLeader, EarlyReads)

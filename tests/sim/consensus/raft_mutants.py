@@ -115,10 +115,10 @@ class CommitsOldTerms(Raft):
 
 class CommitsByCount(Leader):
     def advance(self) -> None:
-        desk = self._desk
+        context = self._context
         index = self._quorum_index()
-        if desk.commit < index and desk.log.term(index) != desk.term:
-            desk.commit_to(index)
+        if context.commit < index and context.log.term(index) != context.term:
+            context.commit_to(index)
         super().advance()
 
 
@@ -142,7 +142,7 @@ class ReadsUnconfirmed(Raft):
     def step(self, now: float, event: Any) -> Any:
         if isinstance(event, Read) and self.role == "leader":
             self._reads._answer((0, event.ticket, False), self.commit)
-            return self._desk.finish()
+            return self._context.finish()
         return super().step(now, event)
 
 
@@ -165,8 +165,8 @@ class AcknowledgesEarly(Raft):
     def step(self, now: float, event: Any) -> Any:
         effects = super().step(now, event)
         if isinstance(event, Receive) and self.role == "follower" and self._follower._owed and self.leader == event.sender:
-            self._desk.send(event.sender, AppendReply(self.term, self._follower._verified))
-            effects += self._desk.finish()
+            self._context.send(event.sender, AppendReply(self.term, self._follower._verified))
+            effects += self._context.finish()
         return effects
 
 
@@ -184,7 +184,7 @@ class ElectsAnybody(Raft):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._desk.log.is_as_new = lambda last_index, last_term: True  # type: ignore[method-assign]
+        self._context.log.is_as_new = lambda last_index, last_term: True  # type: ignore[method-assign]
 
 
 class OneMajority(Raft):
@@ -206,6 +206,6 @@ class CommitsUnverified(Raft):
     def step(self, now: float, event: Any) -> Any:
         if isinstance(event, Receive) and type(event.message).__name__ == "Heartbeat":
             event = Receive(event.sender, replace(event.message, commit=1 << 40))
-            desk = self._desk
-            event = Receive(event.sender, replace(event.message, commit=desk.log.last))
+            context = self._context
+            event = Receive(event.sender, replace(event.message, commit=context.log.last))
         return super().step(now, event)

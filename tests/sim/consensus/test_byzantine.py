@@ -111,7 +111,7 @@ def test_who_was_away_gets_a_snapshot_that_is_proven_and_goes_on() -> None:
     swarm, fetched = outage(())
     check(swarm)
     assert fetched and all(ok for _, ok in fetched)
-    assert all(len(node.core.board.history) < 100 for node in swarm.nodes.values())
+    assert all(len(node.core.replica_state.history) < 100 for node in swarm.nodes.values())
 
 
 def test_a_wrong_snapshot_or_wrong_entries_are_thrown_away_and_blamed_on_their_sender() -> None:
@@ -125,11 +125,13 @@ def test_floods_fill_no_table() -> None:
     swarm = simulate(Plan(4, liars=("flooder",), good_s=30.0))
     config = swarm.plan.config
     for me in swarm.correct:
-        board = swarm.nodes[me].core.board
-        assert len(board.slots) <= config.window
-        assert len(board.checkpoints) <= swarm.plan.voters * (config.window // config.checkpoint_interval + 2)
-        assert len(board.pending) <= swarm.plan.voters * config.pending_max
-        assert all(slot.seq <= board.slots.low + config.window and len(slot.commits) <= 4 for slot in board.slots.in_order())
+        replica_state = swarm.nodes[me].core.replica_state
+        assert len(replica_state.slots) <= config.window
+        assert len(replica_state.checkpoints) <= swarm.plan.voters * (config.window // config.checkpoint_interval + 2)
+        assert len(replica_state.pending) <= swarm.plan.voters * config.pending_max
+        assert all(
+            slot.seq <= replica_state.slots.low + config.window and len(slot.commits) <= 4 for slot in replica_state.slots.in_order()
+        )
         assert len(swarm.nodes[me].core.suspicions.kept) <= 32
 
 
@@ -138,7 +140,7 @@ def test_floods_fill_no_table() -> None:
 
 def fewer_than_a_quorum(core: Pbft) -> None:
     """2f are enough for it."""
-    core.desk.quorum -= 1
+    core.context.quorum -= 1
 
 
 def unchecked_new_view(core: Pbft) -> None:
@@ -146,21 +148,21 @@ def unchecked_new_view(core: Pbft) -> None:
 
 
 def signatures_ignored(core: Pbft) -> None:
-    core.desk._verify = lambda member, data, sig: True
+    core.context._verify = lambda member, data, sig: True
 
 
 def nothing_waits_for_the_disk(core: Pbft) -> None:
-    desk = core.desk
+    context = core.context
 
     def hold(message: Any, to: int = 0) -> None:
-        desk.dirty = True
+        context.dirty = True
         if to:
-            desk.send(to, message)
+            context.send(to, message)
         else:
-            desk.send_all(message)
-            core._handlers[type(message)](desk.me, message)
+            context.send_all(message)
+            core._handlers[type(message)](context.me, message)
 
-    desk.hold = hold  # type: ignore[method-assign]
+    context.hold = hold  # type: ignore[method-assign]
 
 
 @pytest.mark.slow

@@ -97,9 +97,9 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
     assert mine > 10
 
     leader = leader_of(lonely)
-    seat = world.seat_of(leader)
-    assert seat is not None
-    staleness = seat.acting.staleness(world.now(leader))
+    replica = world.seat_of(leader)
+    assert replica is not None
+    staleness = replica.acting.staleness(world.now(leader))
     assert engine.now - cut - 0.1 <= staleness <= engine.now - cut + 1.0
     bounded, unbounded = Asked(), Asked()
     world.service.read(leader, Query("k"), STALE, bounded, 1.0)
@@ -109,8 +109,8 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
 
     world.across.heal()
     engine.run(engine.now + 4.0)
-    seat = world.seat_of(leader_of(lonely))
-    assert seat is not None and seat.acting.staleness(world.now(leader_of(lonely))) < 1.0
+    replica = world.seat_of(leader_of(lonely))
+    assert replica is not None and replica.acting.staleness(world.now(leader_of(lonely))) < 1.0
     fresh = Asked()
     world.service.read(leader_of(lonely), Query("k"), STALE, fresh, 1.0)
     assert fresh.answers[0].value in ("there", "here")

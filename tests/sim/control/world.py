@@ -22,8 +22,8 @@ class Machine:
 
     def __init__(self, world: "World") -> None:
         self.world = world
-        self.rate = 1.0 + world.chance.uniform(-DRIFT, DRIFT)
-        self.offset = world.chance.uniform(0.0, 1000.0)
+        self.rate = 1.0 + world.rng.uniform(-DRIFT, DRIFT)
+        self.offset = world.rng.uniform(0.0, 1000.0)
         self.asleep_until = 0.0
 
     def clock(self) -> float:
@@ -38,7 +38,7 @@ class Machine:
     def run(self, work: Callable[[], None]) -> None:
         """Now, or in any order with everything else that waits for the machine to wake."""
         if self.asleep_until > self.world.now:
-            self.world.at(self.asleep_until + self.world.chance.random() * 1e-6, lambda: self.run(work))
+            self.world.at(self.asleep_until + self.world.rng.random() * 1e-6, lambda: self.run(work))
         else:
             work()
 
@@ -58,11 +58,11 @@ class Head(Machine):
         self.fleet.look()
         self.after(self.fleet.timings.beat_s / 4, self._look)
 
-    def _say(self, agent: str, octets: bytes) -> bool:
+    def _say(self, agent: str, data: bytes) -> bool:
         member = self.world.agents[int(agent)]
         if member.head is not self:
             return False
-        self.world.carry(member, member.connection, lambda: member.hear(from_coordinator(octets)))
+        self.world.carry(member, member.connection, lambda: member.hear(from_coordinator(data)))
         return True
 
     def _judge(self, happening: Happening, record: AgentRecord) -> None:
@@ -100,8 +100,8 @@ class Member(Machine):
             self.world.carry(head, None, lambda: head.fleet.on_message(self.name, message, 10) if connection == self.connection else None)
 
     def _beat(self) -> None:
-        if self.head is None or not self.welcome or self.world.chance.random() < 0.02:
-            self.connect(self.world.chance.choice(self.world.heads))
+        if self.head is None or not self.welcome or self.world.rng.random() < 0.02:
+            self.connect(self.world.rng.choice(self.world.heads))
         else:
             self._say(Beat(self.lease.beat(self.clock())))
         self.after(1.0, self._beat)
@@ -120,7 +120,7 @@ class World:
     """Runs one seed."""
 
     def __init__(self, seed: int, heads: int = 2, agents: int = 6) -> None:
-        self.chance = Random(seed)
+        self.rng = Random(seed)
         self.now = 0.0
         self.deaths = 0
         self.wrong: list[str] = []
@@ -139,7 +139,7 @@ class World:
     def carry(self, to: Machine, connection: int | None, work: Callable[[], None]) -> None:
         """A message on its way. It is lost with its connection, and never overtakes by much."""
         member = to if isinstance(to, Member) else None
-        delay = self.chance.expovariate(100.0) if self.chance.random() < 0.97 else self.chance.uniform(0.0, 3.0)
+        delay = self.rng.expovariate(100.0) if self.rng.random() < 0.97 else self.rng.uniform(0.0, 3.0)
 
         def arrive() -> None:
             if member is None or member.connection == connection:
@@ -150,17 +150,17 @@ class World:
     def _elect(self) -> None:
         """Another leads. The one before hears of it in time by its own clock, unless it stands still."""
         self._term += 1
-        new = self.chance.choice(self.heads)
+        new = self.rng.choice(self.heads)
         new.fleet.lead(self._term)
         new.fleet.know(AgentRecord(member.name, instance=1 + int(member.name)) for member in self.agents)
-        lasts_s = self.chance.uniform(5.0, 40.0)
+        lasts_s = self.rng.uniform(5.0, 40.0)
         self.at(self.now + lasts_s, lambda: new.run(new.fleet.rest))
-        self.at(self.now + lasts_s + self.chance.uniform(0.0, TERM_S), self._elect)
+        self.at(self.now + lasts_s + self.rng.uniform(0.0, TERM_S), self._elect)
 
     def _disturb(self) -> None:
-        machine: Machine = self.chance.choice([*self.heads, *self.agents])
-        machine.asleep_until = self.now + self.chance.choice((0.3, 1.2, 3.0, 5.0, 9.0))
-        self.at(self.now + self.chance.uniform(0.5, 8.0), self._disturb)
+        machine: Machine = self.rng.choice([*self.heads, *self.agents])
+        machine.asleep_until = self.now + self.rng.choice((0.3, 1.2, 3.0, 5.0, 9.0))
+        self.at(self.now + self.rng.uniform(0.5, 8.0), self._disturb)
 
     def run(self, until_s: float) -> None:
         while self._events[0][0] < until_s:

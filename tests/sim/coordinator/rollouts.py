@@ -91,7 +91,7 @@ class Version:
         self.requests += count
         self.errors += sum(self._random.random() < failing for _ in range(count))
 
-    def figures(self) -> dict[str, Any]:
+    def stats(self) -> dict[str, Any]:
         return {"requests": self.requests, "errors": self.errors, "latency": list(self.latency), "endpoints_up": 1}
 
 
@@ -117,7 +117,7 @@ def play(seed: int, world: World, plan: Plan) -> tuple[str, float, str]:
         new.serve(
             over, factor * (world.full if rollout.share == 1.0 else 1.0), world.stalls, world.errors + (world.failing if bad else 0.0)
         )
-        record.sections["services"] = {"web": old.figures(), "web-2": new.figures()}
+        record.sections["services"] = {"web": old.stats(), "web-2": new.stats()}
         if watcher.since is None:
             watcher.begin(rollout, now)
         look = watcher.look(rollout, fleet, now)

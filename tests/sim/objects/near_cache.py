@@ -65,14 +65,14 @@ class World:
     def _something(self) -> None:
         self._at(self.random.choice((0.001, 0.02, 0.1)), self._something)
         key = self.random.choice(KEYS)
-        chance = self.random.random()
-        if chance < 0.7:
+        rng = self.random.random()
+        if rng < 0.7:
             self._read(key)
-        elif chance < 0.95:
+        elif rng < 0.95:
             self._write(key)
-        elif chance < 0.98:
+        elif rng < 0.98:
             self._cut(self.random.choice(SERVERS))
-        elif chance < 0.985:
+        elif rng < 0.985:
             self._flush(self.random.choice(SERVERS))
         else:
             self._move(key)

@@ -33,7 +33,7 @@ class Replica(Machine):
         self.fleet.topics.defer = lambda work: self.after(0.05 * world.random.random(), work)
         if broken != "no guard":
             self.fleet.guards.add(GUARD)
-        self.steward: ShardController | None = None
+        self.controller: ShardController | None = None
         self.term = 0
         self.until = 0.0
         self.busy = False
@@ -41,12 +41,12 @@ class Replica(Machine):
         self.after(world.random.random(), self._stand)
         self.after(0.25, self._look)
 
-    def _say(self, agent: str, octets: bytes) -> bool:
+    def _say(self, agent: str, data: bytes) -> bool:
         found = self.lines.get(agent)
         if found is None or found[0].closed:
             return False
         line, other = found
-        line.send(other, lambda: other.hears(line, octets))
+        line.send(other, lambda: other.hears(line, data))
         return True
 
     # -- leading
@@ -66,15 +66,15 @@ class Replica(Machine):
             return
         self.term, self.until = term, sent_at + Store.TTL_S
         self.fleet.lead(term)
-        self.steward = None
+        self.controller = None
         read = lambda: self.store.ask(self, lambda: self.store.data.get(SET), lambda found: self._begin(term, found))  # noqa: E731
         self.after(self.world.random.random(), read)  # there is a lot to read
 
     def _begin(self, term: int, stored: Any) -> None:
         if self.term == term:
-            self.steward = ShardController(self.fleet)
-            self.steward.know(SET, self.policy, decode(stored) if stored else None, PlacementHistory())
-            self.steward.begin()
+            self.controller = ShardController(self.fleet)
+            self.controller.know(SET, self.policy, decode(stored) if stored else None, PlacementHistory())
+            self.controller.begin()
             self.busy = False
 
     def _renewed(self, term: int, sent_at: float, good: bool) -> None:
@@ -92,7 +92,7 @@ class Replica(Machine):
 
     def _lost(self) -> None:
         self.term = 0
-        self.steward = None
+        self.controller = None
         self.fleet.rest()
 
     def _look(self) -> None:
@@ -105,12 +105,12 @@ class Replica(Machine):
     # -- shards
 
     def _decide(self) -> None:
-        steward = self.steward
-        if steward is None or self.busy:
+        controller = self.controller
+        if controller is None or self.busy:
             return
         spread = self.clock() >= self.spread_at
-        steward.hands = OperatorOverrides({f"agent-{int(self.world.now / 7) % 5}": 0.0})  # somebody is always being drained
-        change = steward.decide(SET, self.world.now, spread)
+        controller.overrides = OperatorOverrides({f"agent-{int(self.world.now / 7) % 5}": 0.0})  # somebody is always being drained
+        change = controller.decide(SET, self.world.now, spread)
         if spread:
             self.spread_at = self.clock() + 5.0
         if change is None:
@@ -118,20 +118,20 @@ class Replica(Machine):
         if self.broken == "nobody lets go":
             change = self._hurry(change)
         self.busy = True
-        octets, term = encode(change.map), self.term
-        self.store.ask(self, lambda: self.store.commit(SET, octets, term), lambda good: self._stored(steward, change, good))
+        data, term = encode(change.map), self.term
+        self.store.ask(self, lambda: self.store.commit(SET, data, term), lambda good: self._stored(controller, change, good))
 
     def _hurry(self, change: Change) -> Change:
         """A rule that gives away what was not let go of."""
         rows = tuple(Row(row.end, row.to or row.owners, change.map.version if row.to else row.generation) for row in change.map.rows)
         return replace(change, map=replace(change.map, rows=rows))
 
-    def _stored(self, steward: ShardController, change: Change, good: bool) -> None:
-        if self.steward is not steward:
+    def _stored(self, controller: ShardController, change: Change, good: bool) -> None:
+        if self.controller is not controller:
             return
         self.busy = False
         if good:
-            steward.publish(change)
+            controller.publish(change)
         else:
             self._lost()
 
@@ -173,7 +173,7 @@ class Agent(Machine):
         self.heard_at = 0.0
         self.entered_at = 0.0
         self.digest = b""
-        self.teller = DeltaEncoder()
+        self.encoder = DeltaEncoder()
         self.told: Any = None
         self.term = 0
         self.revived: Callable[[], None] = lambda: None
@@ -219,14 +219,14 @@ class Agent(Machine):
         mine = {"up": True, "version": version, "busy": self.shards.busy(), "address": f"{self.name}:1"}
         if self.connected and mine != self.told:
             self.told = mine
-            report = self.teller.report({"shards": {SET: mine}})
+            report = self.encoder.report({"shards": {SET: mine}})
             if report is not None:
                 self._say(report)
 
-    def hears(self, line: Line, octets: bytes) -> None:
+    def hears(self, line: Line, data: bytes) -> None:
         if line is not self.line:
             return
-        message = from_coordinator(octets)
+        message = from_coordinator(data)
         self.heard_at = self.clock()
         lapsed = self.heard_at >= self.lease.until
         if isinstance(message, Pulse):
@@ -235,7 +235,7 @@ class Agent(Machine):
             self.lease.begin(self.entered_at if message.counts else 0.0, message.lease_s)
             self.connected = True
             self.term = message.term
-            self.teller.begin_again()
+            self.encoder.begin_again()
             self.told = None
         elif isinstance(message, Elsewhere):
             line.closed = True

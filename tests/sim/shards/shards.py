@@ -46,19 +46,19 @@ class Judge:
 def play(seed: int, seconds: float = 60.0, broken: str = "", drift: float = 0.02, keep: bool = False) -> Judge:
     """Raises TwoOwners. drift: how far clocks may be from the right speed."""
     world = World(seed)
-    chance = world.random
+    rng = world.random
     store = Store(world)
     policy = ShardPolicy(mode="exclusive", silent_owners="keep" if keep else "replace")
-    replicas = [Replica(world, f"replica-{number}", chance.uniform(-drift, drift), store, policy, broken) for number in range(REPLICAS)]
-    agents = [Agent(world, f"agent-{number}", chance.uniform(-drift, drift), replicas, broken) for number in range(AGENTS)]
+    replicas = [Replica(world, f"replica-{number}", rng.uniform(-drift, drift), store, policy, broken) for number in range(REPLICAS)]
+    agents = [Agent(world, f"agent-{number}", rng.uniform(-drift, drift), replicas, broken) for number in range(AGENTS)]
     judge = Judge(world)
     for agent in agents:
         agent.revived = lambda agent=agent: [judge.asks(agent, slot) for slot in SLOTS]  # type: ignore[misc]
     names = [machine.name for machine in (*replicas, *agents)] + ["store"]
 
     def ask() -> None:
-        world.at(world.now + 0.03 * chance.random(), ask)
-        agent, slot = chance.choice(agents), chance.choice(SLOTS)
+        world.at(world.now + 0.03 * rng.random(), ask)
+        agent, slot = rng.choice(agents), rng.choice(SLOTS)
         agent.hear(lambda: judge.asks(agent, slot))
 
     def part(one: set[str], length_s: float) -> None:
@@ -68,15 +68,15 @@ def play(seed: int, seconds: float = 60.0, broken: str = "", drift: float = 0.02
         world.at(world.now + length_s, lambda: world.cut.difference_update(links))
 
     def trouble() -> None:
-        world.at(world.now + chance.expovariate(0.3), trouble)
-        length_s = chance.choice((chance.uniform(0.3, 3.0), chance.uniform(4.0, 6.5), 12.0))
+        world.at(world.now + rng.expovariate(0.3), trouble)
+        length_s = rng.choice((rng.uniform(0.3, 3.0), rng.uniform(4.0, 6.5), 12.0))
         leader = next((replica for replica in replicas if replica.term), replicas[0])
-        agent = chance.choice(agents)
-        kind = chance.random()
+        agent = rng.choice(agents)
+        kind = rng.random()
         if kind < 0.3:
-            chance.choice([*replicas, *agents, *agents]).pause(length_s)
+            rng.choice([*replicas, *agents, *agents]).pause(length_s)
         elif kind < 0.6:
-            part({agent.name} if kind < 0.45 else set(chance.sample(names, 2)), length_s)
+            part({agent.name} if kind < 0.45 else set(rng.sample(names, 2)), length_s)
         elif kind < 0.8:  # an agent is taken for dead, and back when another replica has just begun to lead
             part({agent.name}, 8.0)
             world.at(world.now + 6.0, lambda: leader.pause(12.0))

@@ -184,7 +184,7 @@ LABEL = ServiceKey("label")
 class ExamplePart(Part):
     name = "example"
 
-    def figures(self):
+    def stats(self):
         return [("example", (), 3.0)]
 
 

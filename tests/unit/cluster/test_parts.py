@@ -99,19 +99,19 @@ class Slow:
 
 def test_a_storm_takes_a_share_of_the_loop_and_no_peer_takes_all_of_the_queue() -> None:
     async def work() -> None:
-        inlet = PacketThrottle(MemoryTransport(MemoryNetwork(), ("10.0.0.1", 1)))
-        await inlet.listen()
+        throttle = PacketThrottle(MemoryTransport(MemoryNetwork(), ("10.0.0.1", 1)))
+        await throttle.listen()
         receiver = Slow(0.0005)
-        await inlet.start(receiver)  # type: ignore[arg-type]
+        await throttle.start(receiver)  # type: ignore[arg-type]
         bad, good = ("10.0.0.66", 1), ("10.0.0.2", 1)
         for number in range(3 * WAITING_MAX):
-            inlet.on_packet(bad, b"%d" % number)
+            throttle.on_packet(bad, b"%d" % number)
         assert len(receiver.got) < 200, "the rest waits"
-        assert inlet.waiting <= WAITING_MAX // 4
-        shed = inlet.shed
+        assert throttle.waiting <= WAITING_MAX // 4
+        shed = throttle.shed
         assert shed > WAITING_MAX
-        inlet.on_packet(good, b"good")
-        assert inlet.shed == shed
+        throttle.on_packet(good, b"good")
+        assert throttle.shed == shed
         turns = 0
 
         def other() -> None:
@@ -124,7 +124,7 @@ def test_a_storm_takes_a_share_of_the_loop_and_no_peer_takes_all_of_the_queue() 
         await until(lambda: b"good" in receiver.got, "the good peer to be heard")
         assert turns > len(receiver.got) / 10, "others had their turns in between"
         assert receiver.got[: len(receiver.got) - 1] == sorted(receiver.got[:-1], key=int), "in order"
-        await inlet.close()
+        await throttle.close()
 
     run(work)
 
@@ -263,14 +263,14 @@ def test_what_cannot_be_said_does_not_silence_the_rest() -> None:
 def test_lost_time_and_throttling_make_us_doubt_ourselves(tmp_path: Path) -> None:
     path = tmp_path / "cpu.stat"
     path.write_text("usage_usec 5\nnr_throttled 1\nthrottled_usec 1000000\n")
-    wellbeing = LocalHealth(Throttle(str(path)))
-    assert wellbeing.look(10.0, 0.0) == 0, "what was before we began does not count"
+    local_health = LocalHealth(Throttle(str(path)))
+    assert local_health.look(10.0, 0.0) == 0, "what was before we began does not count"
     path.write_text("usage_usec 5\nnr_throttled 9\nthrottled_usec 1500000\n")
-    assert wellbeing.look(11.0, 0.0) == 4
-    assert [wellbeing.look(12.0 + second, 0.0) for second in range(5)] == [3, 2, 1, 0, 0]
-    assert wellbeing.look(17.0, 5.0) == 7
+    assert local_health.look(11.0, 0.0) == 4
+    assert [local_health.look(12.0 + second, 0.0) for second in range(5)] == [3, 2, 1, 0, 0]
+    assert local_health.look(17.0, 5.0) == 7
     path.unlink()
-    assert wellbeing.look(18.0, 5.0) == 6
+    assert local_health.look(18.0, 5.0) == 6
 
 
 def test_the_cgroup_s_file_is_found_in_both_versions(tmp_path: Path) -> None:
@@ -293,33 +293,33 @@ def test_the_cgroup_s_file_is_found_in_both_versions(tmp_path: Path) -> None:
 def test_questions_are_answered_by_those_asked_and_old_ones_by_nobody() -> None:
     async def work() -> None:
         wall = 10_000_000
-        asks: dict[str, MemberRpc] = {}
+        rpc: dict[str, MemberRpc] = {}
         sent: list[bytes] = []
 
-        def send(to: str, is_answer: bool, octets: bytes) -> None:
+        def send(to: str, is_answer: bool, data: bytes) -> None:
             if is_answer:
-                asks[to].on_answer(octets)
-                asks[to].on_answer(octets)  # replayed
+                rpc[to].on_answer(data)
+                rpc[to].on_answer(data)  # replayed
             else:
-                sent.append(octets)
+                sent.append(data)
                 if to != "silent":
-                    asks[to].on_ask(octets, wall)
+                    rpc[to].on_ask(data, wall)
 
         def act(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
             if what == "no":
                 raise ValueError("cannot be done")
             return arguments
 
-        asks.update((name, MemberRpc(name, send, act)) for name in "abc")
-        answers = await asks["a"].ask(["b", "c", "silent"], make(wall), "echo", ("x",), 0.05)
+        rpc.update((name, MemberRpc(name, send, act)) for name in "abc")
+        answers = await rpc["a"].ask(["b", "c", "silent"], make(wall), "echo", ("x",), 0.05)
         assert {name: answer.values for name, answer in answers.items()} == {"b": ("x",), "c": ("x",)}
-        assert (await asks["a"].ask(["b"], make(wall), "no", (), 0.05))["b"].error == "cannot be done"
-        assert await asks["a"].ask(["b"], make(wall - AGE_MAX_MS - 1), "echo", (), 0.05) == {}
-        assert asks["b"].refused == 1
-        for octets in (b"\xc1", b"\x95\x01\xa1\x80\x00\xa0\x90"):  # no msgpack; a name that is no UTF-8
-            asks["b"].on_ask(octets, wall)
-            asks["b"].on_answer(octets)
-        assert asks["b"].refused == 5
+        assert (await rpc["a"].ask(["b"], make(wall), "no", (), 0.05))["b"].error == "cannot be done"
+        assert await rpc["a"].ask(["b"], make(wall - AGE_MAX_MS - 1), "echo", (), 0.05) == {}
+        assert rpc["b"].refused == 1
+        for data in (b"\xc1", b"\x95\x01\xa1\x80\x00\xa0\x90"):  # no msgpack; a name that is no UTF-8
+            rpc["b"].on_ask(data, wall)
+            rpc["b"].on_answer(data)
+        assert rpc["b"].refused == 5
 
     run(work)
 
@@ -339,10 +339,10 @@ def test_a_watcher_that_fails_is_counted_and_the_others_hear() -> None:
 
 def test_memory_is_given_back_once_after_a_crowd_has_come_and_been_told_of() -> None:
     given: list[int] = []
-    crowd = MemoryTrimmer(lambda: bool(given.append(1)))
+    trimmer = MemoryTrimmer(lambda: bool(given.append(1)))
     for members, queued in ((1, 0), (300, 250), (300, 10), (300, 0), (300, 0), (350, 0), (250, 0), (349, 0)):
-        crowd.look(members, queued)
+        trimmer.look(members, queued)
     assert len(given) == 1
-    crowd.look(350, 0)
+    trimmer.look(350, 0)
     assert len(given) == 2
     assert give_back() in (True, False)

@@ -19,7 +19,7 @@ class Side:
         self.said: dict[str, dict[str, Any]] = {}
         self.peers: Any = SimpleNamespace(live={}, facts=lambda member: self.said.get(member, {}))
         self.told: dict[str, Any] = {}
-        self.publisher = SimpleNamespace(tell_doors=self._tell)
+        self.publisher = SimpleNamespace(advertise_endpoints=self._tell)
 
     def _tell(self, values: dict[str, bytes]) -> None:
         self.told = {key: decode(key, value) for key, value in values.items()}
@@ -59,7 +59,10 @@ def test_an_agent_hears_of_others_by_its_gateways_and_by_themselves() -> None:
     lan.hear("g", "eu", doors_main_us=RegionEndpoints((door("x"),)), doors_other_us=RegionEndpoints((door("z"),)), door_main=door())
     lan.hear("b", "ap", door_main=door(port=9), door_other=door())
     found = known(lan, "main")  # type: ignore[arg-type]
-    assert {region: {name: one.port for name, one in doors.items()} for region, doors in found.items()} == {"us": {"x": 1}, "ap": {"b": 9}}
+    assert {region: {name: one.port for name, one in endpoints.items()} for region, endpoints in found.items()} == {
+        "us": {"x": 1},
+        "ap": {"b": 9},
+    }
 
 
 def test_only_so_many_are_told_and_the_leaders_first() -> None:

@@ -31,7 +31,7 @@ class Agents:
     def make(self, name: str) -> Bootstrap:
         return Bootstrap("blue", "main", name, self.ids[name], self.bootstrap, self.expect, SETTLE_S, self.floors.get(name, 0))
 
-    def seat(self, name: str) -> MemberInfo:
+    def info(self, name: str) -> MemberInfo:
         part = self.parts[name]
         return MemberInfo(
             group_id=self.founded.get(name, 0),
@@ -44,7 +44,7 @@ class Agents:
         )
 
     def seats(self, name: str) -> dict[str, MemberInfo]:
-        return {other: self.seat(other) for other in self.parts if other != name and (name, other) not in self.hidden}
+        return {other: self.info(other) for other in self.parts if other != name and (name, other) not in self.hidden}
 
     def look(self, name: str) -> str:
         part = self.parts[name]
@@ -60,11 +60,11 @@ class Agents:
             self.parts[name] = self.make(name)
         return step
 
-    def run(self, seconds: float, chance: random.Random | None = None) -> None:
+    def run(self, seconds: float, rng: random.Random | None = None) -> None:
         for _ in range(int(seconds / 0.25)):
             names = list(self.parts)
-            if chance is not None:
-                chance.shuffle(names)
+            if rng is not None:
+                rng.shuffle(names)
             for name in names:
                 self.look(name)
             self.now += 0.25
@@ -117,18 +117,18 @@ def test_a_promise_whose_others_never_come_is_withdrawn_under_a_new_id() -> None
 @pytest.mark.parametrize("seed", sampled(range(200), quick=20))
 def test_whoever_sees_whom_no_two_groups_get_the_same_agent_and_names_give_only_one(seed: int) -> None:
     """Views change at random, agents lose their ids; whatever is founded shares no voter with anything else that is."""
-    chance = random.Random(seed)
-    named = chance.random() < 0.5
-    agents = Agents("abcdef"[: 3 if named else chance.randint(3, 6)], ("a", "b", "c") if named else (), 0 if named else 3)
-    agents.floors = {name: chance.choice((0, 5, 9)) for name in agents.parts}
+    rng = random.Random(seed)
+    named = rng.random() < 0.5
+    agents = Agents("abcdef"[: 3 if named else rng.randint(3, 6)], ("a", "b", "c") if named else (), 0 if named else 3)
+    agents.floors = {name: rng.choice((0, 5, 9)) for name in agents.parts}
     agents.parts = {name: agents.make(name) for name in agents.parts}
     voters: dict[int, tuple[tuple[str, int], ...]] = {}
     floors: dict[int, int] = {}
     for _ in range(60):
-        agents.hidden = {(one, other) for one in agents.parts for other in agents.parts if chance.random() < 0.3}
-        if chance.random() < 0.1:
+        agents.hidden = {(one, other) for one in agents.parts for other in agents.parts if rng.random() < 0.3}
+        if rng.random() < 0.1:
             agents.now += PROMISE_S
-        agents.run(chance.choice((0.25, 1.0, 3.0)), chance)
+        agents.run(rng.choice((0.25, 1.0, 3.0)), rng)
         for name, ballot in agents.founded.items():
             voters[ballot] = agents.parts[name].voters
             assert floors.setdefault(ballot, agents.parts[name].floor) == agents.parts[name].floor, "they begin from one state"

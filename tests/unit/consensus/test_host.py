@@ -144,7 +144,7 @@ def test_what_one_turn_brings_is_one_proposal_one_write_and_one_flush_and_is_ans
         await rig.turn()
         assert [job.told[0].revision for job in jobs] == list(range(1, 51))
         assert rig.host.applier.index == 50 and Applied(50) in rig.core.inputs
-        assert rig.host.figures.commit_s.count == 50 and rig.host.under_way == 0
+        assert rig.host.stats.commit_s.count == 50 and rig.host.under_way == 0
 
     run(work)
 
@@ -321,7 +321,7 @@ def test_who_is_told_and_raises_is_counted_and_harms_nobody_else() -> None:
         rig.stored()
         await rig.turn()
         assert len(good.told) == 1 and not rig.host.broken
-        assert rig.host.figures.faults == 3
+        assert rig.host.stats.faults == 3
 
     run(work)
 

@@ -16,21 +16,21 @@ WISH = VoterPolicy(voters=3, learners=0, replace_after_s=60.0)
 
 def agent(name: str, member: int, zone: str = "", **more: Any) -> ObservedMember:
     alive, failed_s = more.pop("alive", True), more.pop("failed_s", 0.0)
-    seat = MemberInfo(group_id=GROUP, member=member, wants=more.pop("wants", VOTER), durable=True, **more)
-    return ObservedMember(name, seat, alive, failed_s, zone)
+    info = MemberInfo(group_id=GROUP, member=member, wants=more.pop("wants", VOTER), durable=True, **more)
+    return ObservedMember(name, info, alive, failed_s, zone)
 
 
 def group(voters: list[ObservedMember], learners: tuple[ObservedMember, ...] = ()) -> Members:
     everyone = [*voters, *learners]
     return Members(
-        voters=tuple(sorted(one.seat.member for one in voters)),
-        learners=tuple(sorted(one.seat.member for one in learners)),
-        peers=tuple(sorted((Peer(one.seat.member, one.name, one.zone) for one in everyone), key=lambda peer: peer.id)),
+        voters=tuple(sorted(one.info.member for one in voters)),
+        learners=tuple(sorted(one.info.member for one in learners)),
+        peers=tuple(sorted((Peer(one.info.member, one.name, one.zone) for one in everyone), key=lambda peer: peer.id)),
     )
 
 
-def ask(members: Members, there: list[ObservedMember], wish: VoterPolicy = WISH, me: int = 1, gone_s: float = 0.0) -> Plan | None:
-    return plan(View(members, me, GROUP, {one.name: one for one in there}, lambda member: gone_s), wish)
+def ask(members: Members, there: list[ObservedMember], voter_policy: VoterPolicy = WISH, me: int = 1, gone_s: float = 0.0) -> Plan | None:
+    return plan(View(members, me, GROUP, {one.name: one for one in there}, lambda member: gone_s), voter_policy)
 
 
 A, B, C, D, E = (agent(name, number) for number, name in enumerate("abcde", 1))
@@ -78,10 +78,10 @@ def test_a_voter_that_came_back_without_its_log_is_replaced_at_once_by_itself() 
 
 def test_two_of_five_that_are_gone_are_given_up_where_nobody_can_replace_them() -> None:
     gone = [agent("d", 4, alive=False, failed_s=100.0), agent("e", 5, alive=False, failed_s=90.0)]
-    wish = VoterPolicy(voters=5, learners=0)
-    found = ask(group([A, B, C, D, E]), [A, B, C, *gone], wish)
+    voter_policy = VoterPolicy(voters=5, learners=0)
+    found = ask(group([A, B, C, D, E]), [A, B, C, *gone], voter_policy)
     assert found is not None and found.members.voters == (1, 2, 3, 5)
-    assert ask(group([A, B, C, D, E]), [A, B, C, D, gone[1]], wish) is None
+    assert ask(group([A, B, C, D, E]), [A, B, C, D, gone[1]], voter_policy) is None
 
 
 def test_nothing_is_done_while_no_majority_is_there_or_a_change_is_under_way() -> None:
@@ -127,13 +127,13 @@ def test_of_too_many_one_after_the_other_stands_back_and_never_the_leader() -> N
 
 
 def test_spare_learners_are_kept_and_clients_are_not() -> None:
-    wish = VoterPolicy(voters=3, learners=1)
+    voter_policy = VoterPolicy(voters=3, learners=1)
     client = agent("d", 4, wants=CLIENT)
-    found = ask(group([A, B, C]), [A, B, C, client, E], wish)
+    found = ask(group([A, B, C]), [A, B, C, client, E], voter_policy)
     assert found is not None and found.members.learners == (5,) and found.members.voters == (1, 2, 3)
-    assert ask(group([A, B, C], (E,)), [A, B, C, client, E], wish) is None
+    assert ask(group([A, B, C], (E,)), [A, B, C, client, E], voter_policy) is None
     wanted = agent("d", 4, wants=LEARNER)
-    found = ask(group([A, B, C], (E,)), [A, B, C, wanted, E], wish)
+    found = ask(group([A, B, C], (E,)), [A, B, C, wanted, E], voter_policy)
     assert found is not None and found.members.learners == (4, 5)
 
 
@@ -173,7 +173,7 @@ def test_a_change_always_leaves_a_majority_that_is_there_and_a_group_that_is_one
             held.append(one)
     members = group(voters, tuple(held))
     found = ask(members, there, VoterPolicy(wanted, learners, 60.0))
-    alive = {one.seat.member for one in there if one.alive}
+    alive = {one.info.member for one in there if one.alive}
     if found is None:
         return
     after = found.members
@@ -185,4 +185,4 @@ def test_a_change_always_leaves_a_majority_that_is_there_and_a_group_that_is_one
     assert after != members
     gone_or_going = set(members.voters) - set(after.voters)
     assert len(gone_or_going) <= 1
-    assert len(after.voters) >= min(len(members.voters), 3, wanted) or any(one.seat.leaving for one in there)
+    assert len(after.voters) >= min(len(members.voters), 3, wanted) or any(one.info.leaving for one in there)

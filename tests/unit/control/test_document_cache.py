@@ -25,12 +25,12 @@ def test_no_damaged_file_is_taken(place: int, flip: int, cut: bool) -> None:
 
 def test_an_agent_begins_with_the_latest_document_that_was_kept(tmp_path: Path) -> None:
     async def work() -> None:
-        shelf = DocumentCache(tmp_path / "kept", LOG)
+        document_cache = DocumentCache(tmp_path / "kept", LOG)
         for body in (b"first", b"second", b"third"):
-            shelf.keep("shards", body[:1], body)
-        await shelf.close()
+            document_cache.keep("shards", body[:1], body)
+        await document_cache.close()
         heard: list[bytes] = []
-        control: ControlClient = agent("one", shelf=DocumentCache(tmp_path / "kept", LOG))
+        control: ControlClient = agent("one", document_cache=DocumentCache(tmp_path / "kept", LOG))
         control.follow("shards", heard.append)
         control.follow("others", heard.append)
         assert heard == [b"third"]
@@ -46,10 +46,10 @@ def test_an_agent_begins_with_the_latest_document_that_was_kept(tmp_path: Path) 
 def test_a_folder_that_cannot_be_written_changes_nothing_else(tmp_path: Path) -> None:
     async def work() -> None:
         (tmp_path / "file").write_text("no folder")
-        shelf = DocumentCache(tmp_path / "file" / "kept", LOG)
-        shelf.keep("shards", b"", b"first")
-        await shelf.close()
-        assert shelf.read("shards") is None
-        assert shelf.failures >= 2
+        document_cache = DocumentCache(tmp_path / "file" / "kept", LOG)
+        document_cache.keep("shards", b"", b"first")
+        await document_cache.close()
+        assert document_cache.read("shards") is None
+        assert document_cache.failures >= 2
 
     asyncio.run(work())

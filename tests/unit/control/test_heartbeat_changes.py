@@ -22,7 +22,7 @@ class Replica:
         self.late_s = 0.0
         self.told: list[FromCoordinator] = []
         self.fleet = Fleet(timings=Timings(beat_s), now=self.now, name=name)
-        self.fleet.say = self.fleet.topics.say = lambda agent, octets: self.told.append(from_coordinator(octets)) is None
+        self.fleet.say = self.fleet.topics.say = lambda agent, data: self.told.append(from_coordinator(data)) is None
         context = Context(self.fleet, store, Audit(store, name, time.time), Logger("error"), CoordinatorConfig(), name, self.now, time.time)
         self.part = AgentsPart(context)
         self.store = store

@@ -33,8 +33,8 @@ class Line:
         self.fleet.topics.waiting = lambda agent: 2**30 if self.slow else 0
         self.fleet.lead(1)
 
-    def _say(self, agent: str, octets: bytes) -> bool:
-        self.told.append(from_coordinator(octets))
+    def _say(self, agent: str, data: bytes) -> bool:
+        self.told.append(from_coordinator(data))
         return True
 
     def hears(self, message: FromAgent) -> list[type]:

@@ -22,13 +22,13 @@ class Unsure(MemoryStore):
 
     def __init__(self, seed: int) -> None:
         super().__init__()
-        self.chance = Random(seed)
+        self.rng = Random(seed)
 
     async def commit(
         self, puts: Mapping[str, bytes], deletes: Collection[str] = (), expect: Mapping[str, int] = {}, term: Term | None = None
     ) -> int:
         await asyncio.sleep(0)
-        fate = self.chance.random()
+        fate = self.rng.random()
         if fate < 0.2:
             raise OutcomeUnknown("lost on the way there")
         made = await super().commit(puts, deletes, expect, term)

@@ -14,86 +14,88 @@ from agent.core.placement.model import Loads, Member
 NAMES = tuple(f"web-{number}" for number in range(6))
 
 
-def owners(keeper: ShardPlanner, dead: Iterable[str] = (), version: int | None = None, names: Iterable[str] = NAMES) -> dict[str, Owner]:
+def owners(planner: ShardPlanner, dead: Iterable[str] = (), version: int | None = None, names: Iterable[str] = NAMES) -> dict[str, Owner]:
     """All of them, knowing the latest map or `version`."""
-    knows = version if version is not None else keeper.map.version if keeper.map is not None else 0
+    knows = version if version is not None else planner.map.version if planner.map is not None else 0
     gone = set(dead)
     return {name: Owner(Member(name), "dead" if name in gone else "alive", True, Held(knows), knows) for name in names}
 
 
-def look(keeper: ShardPlanner, there: dict[str, Owner], wall: float, sure: bool = True, hands: OperatorOverrides | None = None) -> bool:
+def look(
+    planner: ShardPlanner, there: dict[str, Owner], wall: float, sure: bool = True, overrides: OperatorOverrides | None = None
+) -> bool:
     """Carry out what is decided; whether it was anything."""
-    keeper.mourn(there, wall)
-    change = keeper.next(there, hands or OperatorOverrides(), Loads(), wall, sure, False)
+    planner.mourn(there, wall)
+    change = planner.next(there, overrides or OperatorOverrides(), Loads(), wall, sure, False)
     if change is not None:
-        keeper.map = change.map
+        planner.map = change.map
     return change is not None
 
 
-def owner_of(keeper: ShardPlanner, slot: int) -> str:
-    assert keeper.map is not None
-    return next(one.owners[0] if one.owners else "" for one in keeper.map.slices() if one.start <= slot < one.end)
+def owner_of(planner: ShardPlanner, slot: int) -> str:
+    assert planner.map is not None
+    return next(one.owners[0] if one.owners else "" for one in planner.map.slices() if one.start <= slot < one.end)
 
 
 def test_a_key_that_kills_its_hosts_does_not_get_a_fourth() -> None:
-    keeper = ShardPlanner("carts", ShardPolicy(mode="slices"), None, PlacementHistory())
-    look(keeper, owners(keeper), 0.0)
+    planner = ShardPlanner("carts", ShardPolicy(mode="slices"), None, PlacementHistory())
+    look(planner, owners(planner), 0.0)
     dead: list[str] = []
     for death in range(5):
-        victim = owner_of(keeper, 7000)
+        victim = owner_of(planner, 7000)
         if victim not in dead:
             dead.append(victim)
-        look(keeper, owners(keeper), 10.0 * death)  # they live to have it
-        look(keeper, owners(keeper, dead), 10.0 * death + 5.0)
+        look(planner, owners(planner), 10.0 * death)  # they live to have it
+        look(planner, owners(planner, dead), 10.0 * death + 5.0)
     assert len(dead) == 3
-    assert owner_of(keeper, 7000) == dead[-1]
-    assert keeper.map is not None
-    orphans = sum(one.end - one.start for one in keeper.map.slices() if one.owners[0] in dead)
+    assert owner_of(planner, 7000) == dead[-1]
+    assert planner.map is not None
+    orphans = sum(one.end - one.start for one in planner.map.slices() if one.owners[0] in dead)
     assert orphans < 2000  # all that the three had in common
     # Ten minutes later it is tried again.
-    look(keeper, owners(keeper, dead), 1000.0)
-    assert owner_of(keeper, 7000) not in dead
+    look(planner, owners(planner, dead), 1000.0)
+    assert owner_of(planner, 7000) not in dead
 
 
 def test_a_coordinator_that_has_forgotten_gives_out_nothing_before_all_have_let_go() -> None:
-    keeper = ShardPlanner("carts", ShardPolicy(mode="exclusive"), None, PlacementHistory())
-    assert look(keeper, owners(keeper, version=40), 0.0, sure=False)
-    assert keeper.map is not None and keeper.map.version == 41
-    assert owner_of(keeper, 0) == ""
-    assert not look(keeper, owners(keeper), 1.0, sure=False)  # somebody may be there who was not heard yet
-    assert not look(keeper, owners(keeper, version=40), 5.0)
-    assert look(keeper, owners(keeper), 6.0)
-    assert keeper.map.version == 42 and owner_of(keeper, 0) in NAMES
+    planner = ShardPlanner("carts", ShardPolicy(mode="exclusive"), None, PlacementHistory())
+    assert look(planner, owners(planner, version=40), 0.0, sure=False)
+    assert planner.map is not None and planner.map.version == 41
+    assert owner_of(planner, 0) == ""
+    assert not look(planner, owners(planner), 1.0, sure=False)  # somebody may be there who was not heard yet
+    assert not look(planner, owners(planner, version=40), 5.0)
+    assert look(planner, owners(planner), 6.0)
+    assert planner.map.version == 42 and owner_of(planner, 0) in NAMES
 
 
 def test_a_silent_owner_is_kept_until_somebody_buries_it() -> None:
-    keeper = ShardPlanner("carts", ShardPolicy(mode="exclusive", silent_owners="keep"), None, PlacementHistory())
+    planner = ShardPlanner("carts", ShardPolicy(mode="exclusive", silent_owners="keep"), None, PlacementHistory())
     for wall in range(3):
-        look(keeper, owners(keeper), wall)
-    mine: ShardMap | None = keeper.map
+        look(planner, owners(planner), wall)
+    mine: ShardMap | None = planner.map
     assert mine is not None and mine.keeps
-    victim = owner_of(keeper, 0)
-    assert not look(keeper, owners(keeper, [victim]), 10.0)
-    assert look(keeper, owners(keeper, [victim]), 20.0, hands=OperatorOverrides(buried={victim: 1.0}))
-    assert owner_of(keeper, 0) not in ("", victim)
+    victim = owner_of(planner, 0)
+    assert not look(planner, owners(planner, [victim]), 10.0)
+    assert look(planner, owners(planner, [victim]), 20.0, overrides=OperatorOverrides(buried={victim: 1.0}))
+    assert owner_of(planner, 0) not in ("", victim)
 
 
 @pytest.mark.parametrize("mode", ["affinity", "slices"])
 def test_an_owner_that_keeps_failing_has_to_answer_for_a_while_before_it_gets_its_share_again(mode: Any) -> None:
-    keeper = ShardPlanner("carts", ShardPolicy(mode=mode), None, PlacementHistory())
-    look(keeper, owners(keeper), 0.0)
+    planner = ShardPlanner("carts", ShardPolicy(mode=mode), None, PlacementHistory())
+    look(planner, owners(planner), 0.0)
 
     def has_some() -> bool:
-        assert keeper.map is not None
-        return any("web-2" in one.owners for one in keeper.map.slices())
+        assert planner.map is not None
+        return any("web-2" in one.owners for one in planner.map.slices())
 
     for fall in range(1, 4):
         assert has_some()
-        look(keeper, owners(keeper, ["web-2"]), 10.0 * fall)
+        look(planner, owners(planner, ["web-2"]), 10.0 * fall)
         assert not has_some()
-        look(keeper, owners(keeper), 10.0 * fall + 5.0)
+        look(planner, owners(planner), 10.0 * fall + 5.0)
     assert not has_some()
-    look(keeper, owners(keeper), 89.0)
+    look(planner, owners(planner), 89.0)
     assert not has_some()
-    look(keeper, owners(keeper), 91.0)
+    look(planner, owners(planner), 91.0)
     assert has_some()

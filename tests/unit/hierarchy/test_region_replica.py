@@ -66,57 +66,57 @@ def run(test: Callable[[Region, RegionReplica], Awaitable[None]]) -> None:
         region = Region()
         broken: list[str] = []
         host: Any = SimpleNamespace(term=region.term, submit=region.submit)
-        seat = RegionReplica(host, region.part, TIMING, GlobalStats(), lambda member, message: None, lambda changed: None, broken.append)
-        seat.start()
-        await test(region, seat)
-        seat.end()
+        replica = RegionReplica(host, region.part, TIMING, GlobalStats(), lambda member, message: None, lambda changed: None, broken.append)
+        replica.start()
+        await test(region, replica)
+        replica.end()
         assert broken == []
 
     asyncio.run(go())
 
 
-async def elected(region: Region, seat: RegionReplica) -> None:
-    while not seat.leads or region.jobs:
-        await until(lambda: region.jobs or seat.leads)
+async def elected(region: Region, replica: RegionReplica) -> None:
+    while not replica.leads or region.jobs:
+        await until(lambda: region.jobs or replica.leads)
         jobs, region.jobs = region.jobs, []
         for job in jobs:
             job.finish(region.decide(job.command))
-            seat.progress()
+            replica.progress()
 
 
 def test_a_command_is_answered_when_the_region_has_kept_that_it_is_committed() -> None:
-    async def test(region: Region, seat: RegionReplica) -> None:
-        await elected(region, seat)
+    async def test(region: Region, replica: RegionReplica) -> None:
+        await elected(region, replica)
         asked = Asked(encode_command(Put(b"k", b"v")))
-        seat.submit(asked)
-        await elected_after(region, seat, asked)
+        replica.submit(asked)
+        await elected_after(region, replica, asked)
         assert asked.told == [1] and region.part.machine.kv.records[b"k"].value == b"v"
 
     run(test)
 
 
 def test_global_time_goes_on_where_the_last_leader_was_also_if_that_is_applied_later() -> None:
-    async def test(region: Region, seat: RegionReplica) -> None:
-        await elected(region, seat)
+    async def test(region: Region, replica: RegionReplica) -> None:
+        await elected(region, replica)
         region.part.machine.shared.time_ms = 3_600_000
-        assert seat.machine_ms() == 3_600_000
-        await until(lambda: seat.machine_ms() > 3_600_000, "the time to go on")
+        assert replica.machine_ms() == 3_600_000
+        await until(lambda: replica.machine_ms() > 3_600_000, "the time to go on")
 
     run(test)
 
 
-async def elected_after(region: Region, seat: RegionReplica, asked: Asked) -> None:
+async def elected_after(region: Region, replica: RegionReplica, asked: Asked) -> None:
     """Decide all that is wanted until the command has its answer."""
     while not asked.told:
         await until(lambda: region.jobs or asked.told)
-        await elected(region, seat)
+        await elected(region, replica)
 
 
 def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once() -> None:
-    async def test(region: Region, seat: RegionReplica) -> None:
-        await elected(region, seat)
+    async def test(region: Region, replica: RegionReplica) -> None:
+        await elected(region, replica)
         asked = Asked(encode_command(Put(b"k", b"v")))
-        seat.submit(asked)
+        replica.submit(asked)
         await until(lambda: region.jobs)
         first = region.jobs.pop()
         first.fail("lost", 0)
@@ -125,8 +125,8 @@ def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once(
         assert again.command == first.command
         assert region.decide(first.command).error == ""
         assert region.decide(again.command).error == "conflict"
-        seat.progress()
-        await elected_after(region, seat, asked)
+        replica.progress()
+        await elected_after(region, replica, asked)
         assert region.part.machine.kv.records[b"k"].version == 1
         # It is kept: nothing is said again.
         again.fail("lost", 0)
@@ -137,14 +137,14 @@ def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once(
 
 
 def test_when_the_region_has_another_leader_nobody_knows_what_came_of_commands() -> None:
-    async def test(region: Region, seat: RegionReplica) -> None:
-        await elected(region, seat)
+    async def test(region: Region, replica: RegionReplica) -> None:
+        await elected(region, replica)
         asked, late = Asked(encode_command(Put(b"k", b"v"))), Asked(encode_command(Put(b"k", b"v")))
-        seat.submit(asked)
+        replica.submit(asked)
         await until(lambda: region.jobs)
-        seat.end()
-        assert asked.told == ["unknown"] and not seat.leads
-        seat.submit(late)
+        replica.end()
+        assert asked.told == ["unknown"] and not replica.leads
+        replica.submit(late)
         await until(lambda: late.told)
         assert late.told == ["not_leader"]
 

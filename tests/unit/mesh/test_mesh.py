@@ -38,7 +38,7 @@ class Rig:
             store=CacheStore(1_000_000),
             table=RouteTable({"web": self.service}),
             tell=None,
-            beyond=None,
+            remote_cache=None,
             draining=False,
         )
         self.agent = SimpleNamespace(
@@ -54,13 +54,13 @@ class Rig:
             ready=lambda: (True, ""),
         )
         self.mesh = Mesh(self.agent, 300.0)
-        self.fabric = self.net.make("a")
-        self.mesh.attach(self.fabric)
+        self.node = self.net.make("a")
+        self.mesh.attach(self.node)
         self.peers: dict[str, FakeFabric] = {}
         self.said: dict[str, LocalFacts] = {}
 
     async def start(self) -> None:
-        await self.fabric.start()
+        await self.node.start()
         for number, name in enumerate(PEERS):
             peer = self.peers[name] = self.net.make(name)
             self.said[name] = LocalFacts(endpoints=(Announced("web", f"10.0.0.{number}", 80),))
@@ -70,8 +70,8 @@ class Rig:
 
     async def stop(self) -> None:
         self.mesh.stop()
-        for fabric in [self.fabric, *self.peers.values()]:
-            await fabric.stop()
+        for node in [self.node, *self.peers.values()]:
+            await node.stop()
 
     def endpoint(self, name: str) -> Any:
         return next(one for one in self.cluster.endpoints if one.origin == f"member {name}")
@@ -175,7 +175,7 @@ def test_what_cannot_be_dialled_is_refused_and_counted() -> None:
 
 def test_other_regions_are_as_far_as_the_gateways_say() -> None:
     async def work(rig: Rig) -> None:
-        rig.fabric.regions = {"us": 0.09, "ap": 0.2, "eu-2": 0.0}  # the last was not measured yet
+        rig.node.regions = {"us": 0.09, "ap": 0.2, "eu-2": 0.0}  # the last was not measured yet
         rig.mesh._look_at = 0.0
         rig.mesh.tick(rig.agent.loop.time())
         assert rig.mesh._classes == {"us": latency_class(0.09), "ap": latency_class(0.2)}

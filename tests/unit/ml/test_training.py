@@ -144,4 +144,4 @@ def test_an_agent_dismisses_a_ranker_that_does_worse_than_its_chain() -> None:
                 planner.fetched(wanted, now, 10, True)
         if planner.ranker is None:
             break
-    assert planner.figures.dismissed == 1
+    assert planner.stats.dismissed == 1

@@ -11,17 +11,17 @@ FAR = GroupStats(5, 100.0, 0.0, 0.02, 0.0)
 
 
 def windows(
-    controller: Controller, mode: int, figures: GroupStats, count: int, hierarchical: bool = False
+    controller: Controller, mode: int, stats: GroupStats, count: int, hierarchical: bool = False
 ) -> list[ModeRecommendation | None]:
-    return [controller.look(mode, hierarchical, figures) for _ in range(count)]
+    return [controller.look(mode, hierarchical, stats) for _ in range(count)]
 
 
 def first(wishes: list[ModeRecommendation | None]) -> tuple[int, int]:
     """After how many windows, what."""
-    at = next(i for i, wish in enumerate(wishes, 1) if wish is not None)
-    wish = wishes[at - 1]
-    assert wish is not None
-    return at, wish.mode
+    at = next(i for i, recommendation in enumerate(wishes, 1) if recommendation is not None)
+    recommendation = wishes[at - 1]
+    assert recommendation is not None
+    return at, recommendation.mode
 
 
 def test_far_apart_and_without_conflicts_is_fast_after_the_epoch_has_rested() -> None:
@@ -29,15 +29,15 @@ def test_far_apart_and_without_conflicts_is_fast_after_the_epoch_has_rested() ->
 
 
 def test_near_each_other_or_with_conflicts_or_loss_is_ordered() -> None:
-    for figures in (replace(FAR, rtt_s=0.0005), replace(FAR, conflicts=0.5), replace(FAR, loss=0.2)):
-        assert not any(windows(Controller(RULES), ORDERED, figures, 50))
-        assert first(windows(Controller(RULES), FAST, figures, 9)) == (5, ORDERED)
+    for stats in (replace(FAR, rtt_s=0.0005), replace(FAR, conflicts=0.5), replace(FAR, loss=0.2)):
+        assert not any(windows(Controller(RULES), ORDERED, stats, 50))
+        assert first(windows(Controller(RULES), FAST, stats, 9)) == (5, ORDERED)
 
 
 def test_between_the_thresholds_nothing_changes() -> None:
-    for figures in (replace(FAR, conflicts=0.05), replace(FAR, rtt_s=0.004), replace(FAR, loss=0.03)):
-        assert not any(windows(Controller(RULES), ORDERED, figures, 50))
-        assert not any(windows(Controller(RULES), FAST, figures, 50))
+    for stats in (replace(FAR, conflicts=0.05), replace(FAR, rtt_s=0.004), replace(FAR, loss=0.03)):
+        assert not any(windows(Controller(RULES), ORDERED, stats, 50))
+        assert not any(windows(Controller(RULES), FAST, stats, 50))
 
 
 def test_one_window_that_is_another_begins_the_count_anew() -> None:
@@ -73,9 +73,13 @@ def test_what_an_operator_pinned_stays() -> None:
 
 def test_regions_whose_commands_stay_at_home_are_layered() -> None:
     world = GroupStats(6, 100.0, 0.5, 0.08, 0.0, regions=3, cross_region=0.1)
-    wishes = [wish for wish in windows(Controller(RULES), ORDERED, world, 9) if wish]
+    wishes = [recommendation for recommendation in windows(Controller(RULES), ORDERED, world, 9) if recommendation]
     assert wishes[0].hierarchical and wishes[0].mode == ORDERED
     assert not any(windows(Controller(RULES), ORDERED, replace(world, cross_region=0.5), 20))
     assert not any(windows(Controller(RULES), ORDERED, replace(world, cross_region=0.5), 20, hierarchical=True))
-    leaves = [wish for wish in windows(Controller(RULES), ORDERED, replace(world, cross_region=0.8), 9, hierarchical=True) if wish]
+    leaves = [
+        recommendation
+        for recommendation in windows(Controller(RULES), ORDERED, replace(world, cross_region=0.8), 9, hierarchical=True)
+        if recommendation
+    ]
     assert not leaves[0].hierarchical

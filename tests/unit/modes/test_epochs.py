@@ -155,7 +155,7 @@ def test_that_an_epoch_is_closed_is_not_forgotten() -> None:
     assert epochs.is_closed() and not epochs.is_closed(ends_only=True)
     # What still comes the fast way is ordered, and answered once it is committed.
     effects = run(epochs, disk, io.FastPropose(((8, b"x", (1,)),)))
-    assert not epochs.core._desk.fast_open  # type: ignore[attr-defined]
+    assert not epochs.core._context.fast_open  # type: ignore[attr-defined]
     assert [type(one) for one in effects if isinstance(one, io.Proposed | io.FastDecided | io.Refused)] == [io.Proposed]
 
 
@@ -174,18 +174,20 @@ def test_after_a_crash_the_epoch_goes_on_where_it_began() -> None:
 
 
 def test_nothing_from_an_end_on_is_written_down_as_committed_before_it_has_ended_the_epoch() -> None:
-    paper = EpochStorage(Recovered(io.HardState(1), SnapshotMeta(1, 1, MEMBERS)), None)
+    epoch_storage = EpochStorage(Recovered(io.HardState(1), SnapshotMeta(1, 1, MEMBERS)), None)
     entries = tuple(
         Entry(1, index, kind, data) for index, kind, data in ((2, 0, b"x"), (3, EPOCH, encode_epoch(Epoch(1, FAST))), (4, 1, b""))
     )
-    written = paper.batch(io.Persist(1, io.HardState(1, 0, 4), entries))
+    written = epoch_storage.batch(io.Persist(1, io.HardState(1, 0, 4), entries))
     assert written.hard is not None and written.hard.commit == 2
     # Another's entry takes its place: it was no end.
-    written = paper.batch(io.Persist(2, io.HardState(2, 0, 4), (Entry(2, 3, 1, b""), Entry(2, 4, 1, b""))))
+    written = epoch_storage.batch(io.Persist(2, io.HardState(2, 0, 4), (Entry(2, 3, 1, b""), Entry(2, 4, 1, b""))))
     assert written.hard is not None and written.hard.commit == 4
-    paper.batch(io.Persist(3, io.HardState(2, 0, 4), (Entry(2, 5, EPOCH, encode_epoch(Epoch(1, FAST, close=True))),)))
-    assert paper.batch(io.Persist(4, io.HardState(2, 0, 5))).hard == io.HardState(2, 0, 5), "which closes the fast path, and ends nothing"
-    assert [paper.stored(number) for number in (2, 4, 4)] == [2, 4, 4]
+    epoch_storage.batch(io.Persist(3, io.HardState(2, 0, 4), (Entry(2, 5, EPOCH, encode_epoch(Epoch(1, FAST, close=True))),)))
+    assert epoch_storage.batch(io.Persist(4, io.HardState(2, 0, 5))).hard == io.HardState(2, 0, 5), (
+        "which closes the fast path, and ends nothing"
+    )
+    assert [epoch_storage.stored(number) for number in (2, 4, 4)] == [2, 4, 4]
 
 
 def test_an_end_that_stands_in_the_log_is_seen_again_after_a_start() -> None:
@@ -196,7 +198,7 @@ def test_an_end_that_stands_in_the_log_is_seen_again_after_a_start() -> None:
     again = Epochs(1, make, disk.recovered()[0], 0.0)
     assert again.is_closed() and not again.is_closed(ends_only=True)
     again.step(0.0, io.FastPropose(((8, b"x", (1,)),)))
-    assert not again.core._desk.fast_open  # type: ignore[attr-defined]
+    assert not again.core._context.fast_open  # type: ignore[attr-defined]
 
 
 def test_tickets_are_forgotten_when_they_are_answered() -> None:

@@ -61,8 +61,8 @@ def test_a_write_at_one_agent_goes_at_another_that_has_older(fleet: Fleet) -> No
     fleet.settle()
     assert rig.get(b, b"k") == ("miss", None) and rig.get(b, b"other") == ("l1", b"1")
     assert rig.get(a, b"k") == ("l1", b"2")
-    assert fleet.agents["b"].figures.received == {"gossip": 1} and fleet.agents["a"].figures.sent == {"gossip": 1}
-    assert sum(fleet.agents["b"].figures.lags["gossip"].buckets) == 1
+    assert fleet.agents["b"].stats.received == {"gossip": 1} and fleet.agents["a"].stats.sent == {"gossip": 1}
+    assert sum(fleet.agents["b"].stats.lags["gossip"].buckets) == 1
 
 
 def test_what_is_known_already_or_newer_stays(fleet: Fleet) -> None:
@@ -88,7 +88,7 @@ def test_a_key_that_no_packet_holds_makes_its_namespace_stale_elsewhere(fleet: F
     fleet.settle()
     assert fleet.said[-1] == (OBJECTS, b"n", bytes(8))
     assert rig.get(b, b"k")[0] == "stale" and rig.get(b, b"k", "ttl")[0] == "l1"
-    assert fleet.agents["b"].figures.doubted == 1
+    assert fleet.agents["b"].stats.doubted == 1
 
 
 def test_purges_are_told_whatever_the_mode(fleet: Fleet) -> None:
@@ -112,7 +112,7 @@ def test_what_gossip_missed_is_doubted_where_there_is_no_other_way(fleet: Fleet)
 @pytest.mark.parametrize("said", [(OBJECT, b"n", b""), (OBJECTS, b"\xff", bytes(8)), ("fence", b"", b"")])
 def test_what_makes_no_sense_is_counted_and_does_nothing(fleet: Fleet, said: tuple[str, bytes, bytes]) -> None:
     fleet.agents["b"].heard(*said)
-    assert fleet.agents["b"].figures.malformed == 1
+    assert fleet.agents["b"].stats.malformed == 1
 
 
 def test_what_belongs_to_its_region_is_no_other_regions_business(make: Make) -> None:

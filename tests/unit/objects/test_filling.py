@@ -30,7 +30,7 @@ def test_one_of_an_agent_loads_and_the_others_wait_for_it(make: Make, tiers: boo
     assert a.filler.waiting == 10
     rig.put(a, b"k", b"v", token=first.token)
     assert {rig.run(each).layer for each in waiting} == {"l1"}
-    assert a.figures.fills == 1 and a.figures.waits == 10 and a.filler.waiting == 0
+    assert a.stats.fills == 1 and a.stats.waits == 10 and a.filler.waiting == 0
 
 
 def test_one_of_the_fleet_loads(make: Make) -> None:
@@ -44,7 +44,7 @@ def test_one_of_the_fleet_loads(make: Make) -> None:
     found = [rig.run(each) for each in waiting]
     assert sum(answer.token != 0 for answer in found) == 1
     assert {answer.record.payload for answer in found if answer.record is not None} == {b"v"}
-    assert sum(agent.figures.fills for agent in agents) == 1
+    assert sum(agent.stats.fills for agent in agents) == 1
 
 
 def test_the_next_loads_when_the_first_gives_up_or_dies(make: Make) -> None:
@@ -75,7 +75,7 @@ def test_a_write_meanwhile_voids_the_lease(make: Make) -> None:
         rig.put(writer, b"k", b"new")
         with pytest.raises(Refused) as refused:
             rig.put(a, b"k", b"read before", token=first.token)
-        assert refused.value.code == "fill_void" and a.figures.fills_void == 1
+        assert refused.value.code == "fill_void" and a.stats.fills_void == 1
         assert rig.get(a, b"k")[1] == b"new"
         rig.run(writer.delete(writer.open("n"), b"k"))
         a.invalidate("n", b"k")
@@ -182,8 +182,8 @@ def test_a_fill_without_a_lease_is_refused(make: Make) -> None:
 
 
 def test_wish_is_what_it_says() -> None:
-    wish = PutRequest(b"v", ttl_s=1.0)
-    assert wish.ttl_s == 1.0 and wish.token == 0 and wish.expect is None
+    put_request = PutRequest(b"v", ttl_s=1.0)
+    assert put_request.ttl_s == 1.0 and put_request.token == 0 and put_request.expect is None
 
 
 @pytest.mark.parametrize("tag", [b"t", b""])

@@ -75,7 +75,7 @@ def test_a_key_that_one_agent_is_asked_for_much_comes_to_all(fleet: Fleet) -> No
     fleet.read("a", b"k", 1_000)
     fleet.pass_s(1.0)
     assert [fleet.holds(name, b"k") for name in "abc"] == [b"1"] * 3
-    assert [hot.service.figures.hot_fetches["pulled"] for hot in fleet.hot.values()] == [1, 1, 1]
+    assert [hot.service.stats.hot_fetches["pulled"] for hot in fleet.hot.values()] == [1, 1, 1]
     row = fleet.hot["b"].listing(5)[0]
     assert (row["namespace"], row["key"], row["hot"], row["held"], row["agents"], row["here"]) == ("n", "k", True, True, 1, 0.0)
 
@@ -105,9 +105,9 @@ def test_a_hot_object_is_renewed_though_its_time_is_long(fleet: Fleet) -> None:
     assert [fleet.holds(name, b"k") for name in "abc"] == [b"2"] * 3
     fleet.pass_s(120.0)  # nobody asks any more: it is an object like any other
     fleet.rig.put(writer, b"k", b"3")
-    renewed = [dict(hot.service.figures.hot_fetches) for hot in fleet.hot.values()]
+    renewed = [dict(hot.service.stats.hot_fetches) for hot in fleet.hot.values()]
     fleet.pass_s(10.0)
-    assert [hot.service.figures.hot_fetches for hot in fleet.hot.values()] == renewed
+    assert [hot.service.stats.hot_fetches for hot in fleet.hot.values()] == renewed
     assert [fleet.holds(name, b"k") for name in "abc"] == [b"2"] * 3
 
 
@@ -150,7 +150,7 @@ def test_copies_take_the_reads_off_the_key_itself() -> None:
     assert len(names) > 2
     # 8 agents renew every 2 s: 120 reads, of which those of copies that had run out go on to the key.
     assert sum(key.key == b"k" for key in asked) < 90
-    assert sum(hot.service.figures.hot_fetches["copied"] for hot in fleet.hot.values()) > 20
+    assert sum(hot.service.stats.hot_fetches["copied"] for hot in fleet.hot.values()) > 20
     fleet.put_elsewhere(b"k", b"2")
     fleet.pass_s(3 * 2.5)
     assert [fleet.holds(name, b"k") for name in "abcdefgh"] == [b"2"] * 8

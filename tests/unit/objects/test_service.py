@@ -50,7 +50,7 @@ def test_what_is_asked_of_l3_often_enough_comes_into_l2(make: Make) -> None:
     assert rig.get(two, b"k")[0] == "l3"
     one.invalidate("n", b"k")
     assert rig.get(one, b"k")[0] == "l3"  # its second time
-    assert rig.get(three, b"k")[0] == "l2" and one.figures.promoted == 1
+    assert rig.get(three, b"k")[0] == "l2" and one.stats.promoted == 1
 
 
 def test_what_was_asked_for_often_and_has_no_room_goes_to_l2(make: Make) -> None:
@@ -60,7 +60,7 @@ def test_what_was_asked_for_often_and_has_no_room_goes_to_l2(make: Make) -> None
     assert [rig.get(one, b"k")[0] for _ in range(4)] == ["l3", "l1", "l1", "l1"]
     for number in range(4):
         rig.put(one, b"%d" % number, bytes(20_000))
-    assert one.figures.demoted == 1
+    assert one.stats.demoted == 1
     assert rig.get(rig.agent("two", "us"), b"k")[0] == "l2"
 
 
@@ -74,7 +74,7 @@ def test_a_namespace_that_writes_behind_is_answered_at_once_and_coalesced(make: 
     assert rig.run(a.drain(2.0)) == 0
     rig.agent("b").invalidate("n", b"k")
     assert rig.get(rig.agent("b"), b"k") == ("l2", b"4")
-    assert a.figures.writes_lost == 0
+    assert a.stats.writes_lost == 0
 
 
 def test_as_much_as_may_wait_does_and_more_is_written_through(make: Make) -> None:
@@ -106,7 +106,7 @@ def test_a_tier_that_fails_degrades_a_write_and_gets_it_later(make: Make) -> Non
     outcome = rig.put(a, b"k", b"new")
     assert outcome.stored == ("l1", "l3") and outcome.degraded == "l2 read_only"
     assert rig.get(a, b"k") == ("l1", b"new")
-    assert len(a.queues["l2"]) == 1 and a.figures.writes_degraded == 1
+    assert len(a.queues["l2"]) == 1 and a.stats.writes_degraded == 1
     rig.l2["eu"].failing_writes = None
     assert rig.run(a.drain(5.0)) == 0
     assert rig.get(rig.agent("b"), b"k") == ("l2", b"new")
@@ -132,7 +132,7 @@ def test_a_write_that_was_stamped_below_what_is_there_is_stamped_anew(make: Make
     rig.put(a, b"k", b"from the future")
     rig.now -= 3600
     outcome = rig.put(b, b"k", b"later")
-    assert b.figures.superseded == 1 and outcome.stored == ("l1", "l2", "l3")
+    assert b.stats.superseded == 1 and outcome.stored == ("l1", "l2", "l3")
     a.invalidate("n", b"k")
     assert rig.get(a, b"k") == ("l2", b"later")
     rig.run(b.delete(space(rig, "b"), b"k"))
@@ -164,19 +164,19 @@ def test_octets_that_are_no_record_are_dropped_and_counted(make: Make) -> None:
         b.invalidate("n", b"k")
     rig.l2["eu"].set_raw(Key("n", b"k"), b"\xd0\x01\x40\x00" + good[4:])
     assert rig.run(b.get_many(space(rig, "b"), [b"k"]))[b"k"].layer == "l3"
-    assert b.figures.malformed >= 2
+    assert b.stats.malformed >= 2
 
 
 def test_values_above_a_size_are_compressed_for_the_tiers(make: Make) -> None:
     rig = make(default=NamespaceConfig(compress_above=100))
     a = rig.agent()
     rig.put(a, b"k", b"text " * 1000)
-    octets = rig.run(rig.l2["eu"].get(Key("n", b"k")))
-    assert octets is not None and len(octets) < 500 and records.decode(octets).flags == ZSTD
+    data = rig.run(rig.l2["eu"].get(Key("n", b"k")))
+    assert data is not None and len(data) < 500 and records.decode(data).flags == ZSTD
     assert rig.get(rig.agent("b"), b"k") == ("l2", b"text " * 1000)
-    bomb = records.encode(records.decode(octets).with_payload(b"not zstd", ZSTD))
+    bomb = records.encode(records.decode(data).with_payload(b"not zstd", ZSTD))
     rig.l2["eu"].set_raw(Key("n", b"k"), bomb)
-    assert rig.get(rig.agent("c"), b"k")[0] == "l3" and rig.agent("c").figures.malformed == 1
+    assert rig.get(rig.agent("c"), b"k")[0] == "l3" and rig.agent("c").stats.malformed == 1
 
 
 def test_a_value_that_is_too_large_for_one_agent_stays_for_the_others(make: Make) -> None:
@@ -253,7 +253,7 @@ def test_reads_of_one_key_at_a_time_ask_the_tiers_once(make: Make) -> None:
         return [answer.layer for answer in await asyncio.gather(*(b.get(part, b"k") for _ in range(20)))]
 
     assert rig.run(all_at_once()) == ["l2"] * 20
-    assert len(asked) == 1 and b.figures.joined == 19
+    assert len(asked) == 1 and b.stats.joined == 19
 
 
 def test_namespaces_are_bounded_or_named(make: Make) -> None:

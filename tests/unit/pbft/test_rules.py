@@ -100,10 +100,10 @@ def test_what_was_prepared_before_a_crash_is_said_in_the_next_view_change() -> N
     rig.hear(3, prepare(3, ONE))
     rig.crash()
     rig.core.views.give_up("to see")
-    rig.core.desk.dirty = True
+    rig.core.context.dirty = True
     (change,) = said(rig.step(io.Wake()), m.ViewChange)
     assert [(cert.seq, cert.digest) for cert in change.prepared] == [(1, ONE.proposal.digest)]
-    assert not wrong_with_view_change(Rig(3).core.desk, change)
+    assert not wrong_with_view_change(Rig(3).core.context, change)
 
 
 def test_a_replica_that_comes_back_prepares_nothing_else_in_the_place() -> None:
@@ -134,13 +134,13 @@ def test_executed_entries_are_delivered_again_after_a_crash_and_the_state_is_the
         one = pre_prepare(0, seq, request(3, seq))
         rig.hear(1, one, commit(1, one))
         rig.hear(3, prepare(3, one), commit(3, one))
-    before = rig.core.board.executed
+    before = rig.core.replica_state.executed
     assert rig.delivered == [b"3/%d" % seq for seq in range(1, 6)]
     rig.slow = False
     rig.hear(1, m.Status(0, True, 5, 0))
     rig.crash()
     assert rig.delivered[:4] == [b"3/%d" % seq for seq in range(1, 5)]
-    assert rig.core.board.executed.seq >= before.seq - 1
+    assert rig.core.replica_state.executed.seq >= before.seq - 1
 
 
 def test_state_on_disk_that_nobody_wrote_stops_the_start() -> None:
@@ -206,7 +206,7 @@ def test_of_two_certificates_the_later_view_counts() -> None:
     ],
 )
 def test_forged_certificates_do_not_hold(cert: m.Prepared, why: str) -> None:
-    assert why in wrong_with_view_change(Rig(3).core.desk, signed(1, m.ViewChange(1, 0, (), (cert,), 1)))
+    assert why in wrong_with_view_change(Rig(3).core.context, signed(1, m.ViewChange(1, 0, (), (cert,), 1)))
 
 
 def new_view(proposals: tuple[m.Proposal, ...], *, given: tuple[m.ViewChange, ...] = ()) -> m.NewView:
@@ -233,9 +233,9 @@ def proposal(seq: int, digest: bytes, view: int = 1, by: int = 2) -> m.Proposal:
 )
 def test_a_new_view_that_does_not_follow_is_refused(bad: m.NewView) -> None:
     rig = Rig(3)
-    assert wrong_with_new_view(rig.core.desk, bad, {})
+    assert wrong_with_new_view(rig.core.context, bad, {})
     rig.hear(2, bad)
-    assert rig.core.board.view == 0
+    assert rig.core.replica_state.view == 0
 
 
 def test_a_new_view_that_follows_is_entered() -> None:
@@ -252,9 +252,9 @@ def test_old_views_said_again_change_nothing() -> None:
     rig.hear(2, old)
     later = tuple(signed(who, m.ViewChange(2, 0, (), (), who)) for who in (1, 2, 4))
     rig.hear(1, *later)
-    assert rig.core.board.view == 2 and rig.core.leader == 3
+    assert rig.core.replica_state.view == 2 and rig.core.leader == 3
     rig.hear(2, old, *changes(1))
-    assert rig.core.board.view == 2 and rig.core.leader == 3
+    assert rig.core.replica_state.view == 2 and rig.core.leader == 3
 
 
 def test_signatures_of_another_group_or_epoch_are_worth_nothing() -> None:

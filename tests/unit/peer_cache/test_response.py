@@ -32,8 +32,8 @@ def entry_of(*lines: bytes, body: bytes = b"hello", request: tuple[bytes, ...] =
     return entry
 
 
-def back(octets: bytes, shift_s: float = 0.0) -> Copy:
-    copy = response.decode(octets, shift_s)
+def back(data: bytes, shift_s: float = 0.0) -> Copy:
+    copy = response.decode(data, shift_s)
     assert isinstance(copy, Copy)
     return copy
 
@@ -89,9 +89,9 @@ def test_octets_that_are_no_response_are_said_to_be_none(octets):
 
 @given(st.data())
 def test_a_damaged_response_is_read_whole_or_not_at_all(data):
-    octets = response.encode(entry_of(b"Cache-Control: max-age=60", b'ETag: "x"'), NOW)
-    at = data.draw(st.integers(0, len(octets) - 1))
-    damaged = octets[:at] + bytes([data.draw(st.integers(0, 255))]) + octets[at + 1 :]
+    payload = response.encode(entry_of(b"Cache-Control: max-age=60", b'ETag: "x"'), NOW)
+    at = data.draw(st.integers(0, len(payload) - 1))
+    damaged = payload[:at] + bytes([data.draw(st.integers(0, 255))]) + payload[at + 1 :]
     try:
         copy = response.decode(damaged)
     except Unreadable:

@@ -19,10 +19,10 @@ def made(count: int = 5) -> tuple[ShardMap, tuple[Slice, ...]]:
 
 def test_a_map_says_after_its_journey_what_it_said_before() -> None:
     shard_map, slices = made()
-    octets = encode(shard_map)
-    assert len(octets) < 8000  # 629 runs
-    assert decode(octets) == shard_map
-    assert decode(octets).slices() == slices
+    data = encode(shard_map)
+    assert len(data) < 8000  # 629 runs
+    assert decode(data) == shard_map
+    assert decode(data).slices() == slices
 
 
 @pytest.mark.parametrize(

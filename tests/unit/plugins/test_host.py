@@ -194,13 +194,13 @@ def test_background_work_is_bounded_and_a_failure_is_a_fault() -> None:
     async def main() -> None:
         host, _ = host_of(Half(None), faults_max=1000)
         (entry,) = host.loaded
-        gate = asyncio.Event()
+        listener_context = asyncio.Event()
         running = 0
 
         async def wait() -> None:
             nonlocal running
             running += 1
-            await gate.wait()
+            await listener_context.wait()
 
         async def fail() -> None:
             raise RuntimeError("late")
@@ -209,7 +209,7 @@ def test_background_work_is_bounded_and_a_failure_is_a_fault() -> None:
         assert not host.enqueue(entry, wait, ()) and entry.background_dropped == 1
         await asyncio.sleep(0)
         assert running == WORKERS and host.enqueue(entry, fail, ())
-        gate.set()
+        listener_context.set()
         assert entry.backlog is not None
         await entry.backlog.finish(60.0)
         assert (running, entry.background_done, entry.faults, len(entry.backlog)) == (BACKGROUND_MAX, BACKGROUND_MAX, 1, 0)

@@ -65,5 +65,5 @@ def test_in_simulated_sessions_misses_go_where_there_is_a_pattern_and_little_is_
 
     base, ahead = run(0.95, None), run(0.95, Price(0.2, 10.0))
     assert ahead.waited_ms < 0.75 * base.waited_ms
-    figures = run(0.05, Price(0.2, 10.0)).planner.figures
-    assert figures.fetched < 200
+    stats = run(0.05, Price(0.2, 10.0)).planner.stats
+    assert stats.fetched < 200

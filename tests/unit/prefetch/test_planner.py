@@ -59,11 +59,11 @@ def test_what_always_follows_is_fetched_ahead_and_counted_as_used() -> None:
     assert desk.visit(b"new", A) == [B]
     desk.come(900)
     desk.held.add(B)
-    figures = desk.planner.figures
-    used = figures.used
+    stats = desk.planner.stats
+    used = stats.used
     desk.visit(b"new", B)
-    assert figures.used == used + 1
-    assert figures.saved_ms >= 100.0
+    assert stats.used == used + 1
+    assert stats.saved_ms >= 100.0
 
 
 def test_what_is_held_is_not_fetched() -> None:
@@ -80,17 +80,17 @@ def test_what_costs_more_than_it_saves_is_not_fetched() -> None:
 def test_the_budget_is_kept_whatever_it_would_save() -> None:
     desk = Desk(budget=Budget(0.0, 1e9, 100)).taught()
     assert desk.visit(b"new", A) == []
-    assert desk.planner.figures.over_budget > 0
+    assert desk.planner.stats.over_budget > 0
 
 
 def test_what_nobody_asks_for_in_time_is_wasted() -> None:
     desk = Desk().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(700)
-    wasted = desk.planner.figures.wasted_bytes
+    wasted = desk.planner.stats.wasted_bytes
     desk.now += 31.0
     desk.visit(b"other", C)
-    assert desk.planner.figures.wasted_bytes == wasted + 700
+    assert desk.planner.stats.wasted_bytes == wasted + 700
 
 
 def test_what_cannot_be_kept_is_left_alone_for_a_while() -> None:
@@ -146,9 +146,9 @@ def test_at_a_simulated_site_misses_go_and_the_books_balance() -> None:
     world = World(Site(pages=2_000, skew=3.0), 1)
     without = Browsing(world, 2, None, Budget(0.0, 0.0, 0), None).run(12_000)
     found = Browsing(world, 2, Price(20.0, 20.0), Budget(50.0, 5e6, 64), None).run(12_000)
-    figures = found.figures
-    assert without.figures.fetched == 0
+    stats = found.stats
+    assert without.stats.fetched == 0
     assert found.misses < 0.9 * without.misses
     assert found.waited_ms < 0.9 * without.waited_ms
-    assert figures.used > 0.3 * figures.fetched
-    assert figures.used + figures.late + figures.wasted <= figures.fetched + 64
+    assert stats.used > 0.3 * stats.fetched
+    assert stats.used + stats.late + stats.wasted <= stats.fetched + 64

@@ -101,15 +101,15 @@ def test_the_budget_bounds_fetches_octets_and_how_many_are_under_way() -> None:
 
 @given(st.lists(st.tuples(st.floats(0.0, 0.5), st.integers(0, 500)), max_size=200))
 def test_no_more_is_fetched_than_the_rate_allows(asks: list[tuple[float, int]]) -> None:
-    budget, now, begun, octets = Budget(5.0, 1_000.0, 1_000), 0.0, 0, 0
+    budget, now, begun, data = Budget(5.0, 1_000.0, 1_000), 0.0, 0, 0
     for wait, size in asks:
         now += wait
         if budget.take(size, now):
             begun += 1
-            octets += size
+            data += size
             budget.end(size, size)
     assert begun <= 5.0 * (now + 1.0) + 1e-6
-    assert octets <= 1_000.0 * (now + 1.0) + 500
+    assert data <= 1_000.0 * (now + 1.0) + 500
 
 
 def test_no_budget_is_none_at_all() -> None:

@@ -184,9 +184,9 @@ def test_a_read_that_waits_is_lost_with_the_leadership() -> None:
 def test_what_is_committed_is_held_no_longer() -> None:
     stage = staged()
     decide(stage, 2, 7, X)
-    assert all(X in stage.raft[one]._desk.witness.commands for one in (1, 2, 3))
+    assert all(X in stage.raft[one]._context.witness.commands for one in (1, 2, 3))
     stage.settle()
-    assert not any(stage.raft[one]._desk.witness.commands for one in (1, 2, 3))
+    assert not any(stage.raft[one]._context.witness.commands for one in (1, 2, 3))
     stage.pass_time(0.2)
     decide(stage, 2, 8, Z)
     assert [one.ticket for one in stage.told_of(2, io.FastDecided)] == [7, 8]  # type: ignore[attr-defined]
@@ -197,7 +197,7 @@ def test_what_is_held_for_long_is_ordered_by_the_leader() -> None:
     stage = staged()
     stage.feed(3, io.Receive(2, FastRecord(2, (Record(99, K, Z),))))
     stage.pass_time(stage.config.fast_hold_s + 0.5)
-    assert Z in stage.commands(1) and not stage.raft[3]._desk.witness.commands
+    assert Z in stage.commands(1) and not stage.raft[3]._context.witness.commands
 
 
 def test_what_came_after_it_was_committed_is_forgotten_when_the_leader_says_so() -> None:
@@ -207,9 +207,9 @@ def test_what_came_after_it_was_committed_is_forgotten_when_the_leader_says_so()
     stage.carry(FastRecord, to=3, drop=True)
     stage.settle()
     stage.feed(3, io.Receive(2, late[0][2]))
-    assert X in stage.raft[3]._desk.witness.commands
+    assert X in stage.raft[3]._context.witness.commands
     stage.pass_time(stage.config.fast_hold_s + 0.5)
-    assert not stage.raft[3]._desk.witness.commands
+    assert not stage.raft[3]._context.witness.commands
     assert stage.commands(1) == [X], "once"
 
 

@@ -55,17 +55,17 @@ class RepliesEarly(Raft):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        desk, said = self._desk, self._desk.say_when_stored
+        context, said = self._context, self._context.say_when_stored
 
         def say(to: int, message: Any) -> None:
             if not isinstance(message, FastReply):
                 said(to, message)
-            elif to == desk.me:
+            elif to == context.me:
                 self._submissions.on_reply(to, message)
             else:
-                desk.send(to, message)
+                context.send(to, message)
 
-        desk.say_when_stored = say  # type: ignore[method-assign]
+        context.say_when_stored = say  # type: ignore[method-assign]
 
 
 def test_were_it_said_before_it_is_durable_it_could_be_lost() -> None:
@@ -127,7 +127,7 @@ class BlindWitness(Raft):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self._desk.witness.conflicts = lambda keys: False  # type: ignore[method-assign]
+        self._context.witness.conflicts = lambda keys: False  # type: ignore[method-assign]
 
 
 def first_x_then_another(stage: Stage) -> list[bytes]:

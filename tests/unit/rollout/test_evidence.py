@@ -98,9 +98,9 @@ def test_a_meter_gives_what_came_between_reports_of_one_life() -> None:
 
 
 def test_what_the_cache_answered_is_not_the_version_s_doing() -> None:
-    figures = {"requests": 100, "answered": 90, "errors": 2, "latency": [90, 5, 3, 2]}
-    assert totals(figures, 2) == Window(10, 2, 5)
-    assert totals({**figures, "own": 4}, 2) == Window(6, 2, 5)
+    stats = {"requests": 100, "answered": 90, "errors": 2, "latency": [90, 5, 3, 2]}
+    assert totals(stats, 2) == Window(10, 2, 5)
+    assert totals({**stats, "own": 4}, 2) == Window(6, 2, 5)
 
 
 def test_slow_is_what_takes_clearly_longer_than_the_upstream_s_usual_requests() -> None:

@@ -26,9 +26,9 @@ def test_nobody_waits_for_who_does_not_read_the_log(monkeypatch: pytest.MonkeyPa
         speaker.join(20)
         assert not speaker.is_alive()
         assert log.dropped > 0
-        octets = reader.read(1 << 20)
+        data = reader.read(1 << 20)
         log.info("heard again")
-        octets += reader.read(1 << 20)
-        events = [json.loads(line)["event"] for line in octets.splitlines()]  # none is torn
+        data += reader.read(1 << 20)
+        events = [json.loads(line)["event"] for line in data.splitlines()]  # none is torn
         assert events == [*(f"event {number}" for number in range(len(events) - 1)), "heard again"]
         assert len(events) + log.dropped == 201

@@ -25,34 +25,34 @@ def agent(name: str, cpu: float, requests: float, state: str = "alive") -> Agent
 
 
 def test_a_new_leader_does_not_take_replicas_away_that_it_has_not_heard_yet() -> None:
-    keeper = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=10, replicas=10), 0.0)
+    autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=10, replicas=10), 0.0)
     heard = Observations([agent(f"web-{number}", 0.5, 50) for number in range(3)])
-    assert keeper.decide(5.0, 5.0, heard, 10).replicas == 10
+    assert autoscaler.decide(5.0, 5.0, heard, 10).replicas == 10
     quiet = Observations([agent(f"web-{number}", 0.1, 10) for number in range(10)])
-    assert keeper.decide(10.0, 10.0, quiet, 10).replicas == 10, "the last leader's word counts for the window"
-    assert keeper.decide(300.0, 300.0, quiet, 10).replicas == 2
+    assert autoscaler.decide(10.0, 10.0, quiet, 10).replicas == 10, "the last leader's word counts for the window"
+    assert autoscaler.decide(300.0, 300.0, quiet, 10).replicas == 2
 
 
 def test_who_is_suspect_or_on_its_way_out_is_no_reason_to_scale() -> None:
-    keeper = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
+    autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
     leaving = agent("web-9", 0.0, 0)
     leaving.draining = True
-    sight = Observations([*(agent(f"web-{number}", 0.5, 50) for number in range(4)), agent("web-8", 0.0, 0, "suspect"), leaving])
-    decision = keeper.decide(0.0, 0.0, sight, None)
+    observations = Observations([*(agent(f"web-{number}", 0.5, 50) for number in range(4)), agent("web-8", 0.0, 0, "suspect"), leaving])
+    decision = autoscaler.decide(0.0, 0.0, observations, None)
     assert (decision.before, decision.replicas) == (5, 5)
 
 
 @pytest.mark.parametrize("wished", [None, 4], ids=["counted", "as Kubernetes has it"])
 def test_replicas_that_are_silent_may_be_serving_and_none_is_taken_away_for_it(wished: int | None) -> None:
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0)
-    keeper = Autoscaler("web", policy, ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
+    autoscaler = Autoscaler("web", policy, ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
 
     def decided(now: float, heard: float, state: str) -> tuple[int, int]:
         others = [agent(f"web-{number}", 0.5, 50, state) for number in (2, 3)]
-        decision = keeper.decide(
+        decision = autoscaler.decide(
             now, now, Observations([agent("web-0", heard, 100 * heard), agent("web-1", heard, 100 * heard), *others]), wished
         )
-        keeper.stand(decision, now, None)
+        autoscaler.stand(decision, now, None)
         return decision.before, decision.replicas
 
     assert decided(0.0, 0.5, "alive") == (4, 4)
@@ -64,40 +64,40 @@ def test_replicas_that_are_silent_may_be_serving_and_none_is_taken_away_for_it(w
 
 def test_a_new_leader_takes_no_replica_away_for_agents_that_it_knows_by_name_alone() -> None:
     """It went with the zone that they are in."""
-    keeper = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
+    autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), ScalingStatus(at=1.0, current=4, replicas=4), 0.0)
     lost = [AgentRecord(f"web-{number}", state="dead") for number in (2, 3, 4)]
     for now in (0.0, 300.0):
-        decision = keeper.decide(now, now, Observations([agent("web-0", 0.5, 50), agent("web-1", 0.5, 50), *lost]), None)
+        decision = autoscaler.decide(now, now, Observations([agent("web-0", 0.5, 50), agent("web-1", 0.5, 50), *lost]), None)
         assert (decision.before, decision.replicas) == (4, 4)
 
 
 def test_requests_keep_and_wake_a_service_whose_load_is_forecast_by_another_metric() -> None:
     """Between two short requests none is in flight when an agent looks."""
     policy = ScalingPolicy(min_replicas=0, max_replicas=20, metrics=CPU, idle=60.0, forecast=Ahead(metric="in_flight"))
-    keeper = Autoscaler("web", policy, NOTHING, 0.0)
+    autoscaler = Autoscaler("web", policy, NOTHING, 0.0)
     beside = {"service": "web", "metrics": {"cpu": 0.5, "in_flight": 0.0, "requests": 20.0}}
     busy = AgentRecord("web-0", state="alive", sections={"replica": beside, "state": {"ready": True}})
-    assert [keeper.decide(now, now, Observations([busy]), 1).replicas for now in (0.0, 100.0)] == [1, 1]
+    assert [autoscaler.decide(now, now, Observations([busy]), 1).replicas for now in (0.0, 100.0)] == [1, 1]
     beside["metrics"] = {"cpu": 0.0, "in_flight": 0.0, "requests": 0.0}
-    assert [keeper.decide(now, now, Observations([busy]), 1).replicas for now in (110.0, 200.0)] == [1, 0]
+    assert [autoscaler.decide(now, now, Observations([busy]), 1).replicas for now in (110.0, 200.0)] == [1, 0]
     callers = [AgentRecord("shop", state="alive", sections={"services": {"web": {"requests_per_s": rate}}}) for rate in (0.0, 5.0)]
-    assert [keeper.decide(300.0, 300.0, Observations([caller]), 0).replicas for caller in callers] == [0, 1]
-    keeper.woken = True
-    assert keeper.decide(310.0, 310.0, Observations([callers[0]]), 0).replicas == 1
+    assert [autoscaler.decide(300.0, 300.0, Observations([caller]), 0).replicas for caller in callers] == [0, 1]
+    autoscaler.woken = True
+    assert autoscaler.decide(310.0, 310.0, Observations([callers[0]]), 0).replicas == 1
 
 
 def test_loads_are_stored_by_the_hour_and_the_next_day_is_planned_from_them() -> None:
     pools = (Pool(name="fixed", price_hour=0.5),)
-    keeper = Autoscaler("web", ScalingPolicy(max_replicas=100, metrics=CPU, pools=pools), NOTHING, 0.0)
-    assert keeper.plan() == []
+    autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=100, metrics=CPU, pools=pools), NOTHING, 0.0)
+    assert autoscaler.plan() == []
     for minute in range(5 * DAY + 30):
-        keeper.engine.forecaster.learn(minute, 100 * (1 + sin(2 * pi * minute / DAY) / 2))
-    hours = keeper.unstored()
+        autoscaler.engine.forecaster.learn(minute, 100 * (1 + sin(2 * pi * minute / DAY) / 2))
+    hours = autoscaler.unstored()
     assert len(hours) == 48 and len(hours[119]) == 60 and len(hours[120]) == 30
-    keeper.stored()
-    assert list(keeper.unstored()) == [120], "an hour is stored whole, so what it has so far is kept"
-    keeper.engine.carried = 10.0
-    plan = keeper.plan()
+    autoscaler.stored()
+    assert list(autoscaler.unstored()) == [120], "an hour is stored whole, so what it has so far is kept"
+    autoscaler.engine.carried = 10.0
+    plan = autoscaler.plan()
     assert len(plan) == 24 and plan[0].at == 5 * DAY * 60
     noon = plan[6]
     assert noon.replicas is not None and noon.replicas[1] == 15 and noon.price_hour is not None and noon.price_hour[1] == 7.5
@@ -108,8 +108,8 @@ def test_loads_are_stored_by_the_hour_and_the_next_day_is_planned_from_them() ->
 def test_replicas_that_carry_more_than_others_count_for_what_they_carry(cpu: float, expected: int) -> None:
     """Five of them carry as much as ten of the first pool."""
     pools = (Pool(name="fixed", price_hour=0.1), Pool(name="large", price_hour=0.15, capacity=2))
-    keeper = Autoscaler("web", ScalingPolicy(max_replicas=40, metrics=CPU, pools=pools), NOTHING, 0.0)
-    decision = keeper.decide(0.0, 0.0, Observations([agent(f"web-{number}", cpu, 100) for number in range(5)]), 10, 2.0)
+    autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=40, metrics=CPU, pools=pools), NOTHING, 0.0)
+    decision = autoscaler.decide(0.0, 0.0, Observations([agent(f"web-{number}", cpu, 100) for number in range(5)]), 10, 2.0)
     assert (decision.before, decision.replicas) == (10, expected)
     assert decision.mix is not None and decision.mix.replicas == {"fixed": 0, "large": expected // 2}
 
@@ -141,19 +141,19 @@ def test_a_version_without_replicas_gets_them_before_its_first_requests_and_the_
     assert decision.replicas == 4 and "will shift here" in decision.reasons[0]
     rollout = Rollout(service="web", plan=rollout.plan, phase="done", history=(RolloutEvent(0.0, 1.0, "done", ""),))
     idle = Observations([agent(f"web-{number}", 0.0, 0) for number in range(4)])
-    keeper = Autoscaler("web", policy, NOTHING, 0.0)
+    autoscaler = Autoscaler("web", policy, NOTHING, 0.0)
     for floor, expected in ((floors([rollout], lambda _: 4)["web"], 4), (floors([], lambda _: 4).get("web"), 0)):
         more = {"floor": floor} if floor is not None else {}
-        assert keeper.decide(1000.0, 1000.0, idle, 4, **more).replicas == expected
+        assert autoscaler.decide(1000.0, 1000.0, idle, 4, **more).replicas == expected
 
 
 def test_a_webhook_is_told_what_is_news_to_it() -> None:
-    keeper = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
+    autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
 
     def told(before: int, replicas: int) -> bool:
-        found = keeper.to_tell(Decision(before, replicas, replicas, (), None, None, ()), None)
+        found = autoscaler.to_tell(Decision(before, replicas, replicas, (), None, None, ()), None)
         if found:
-            keeper.told = replicas
+            autoscaler.told = replicas
         return found
 
     assert [told(2, 2), told(2, 5), told(2, 5), told(3, 5), told(5, 5)] == [False, True, False, False, False]

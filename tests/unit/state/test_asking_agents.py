@@ -54,14 +54,14 @@ def test_questions_that_are_none_are_refused(rig: StateRig) -> None:
     import msgspec
     import pytest
 
-    for octets in (
+    for data in (
         b"",
         b"\xc1",
         msgspec.msgpack.encode(["PUT /v1/kv/{name}", b"k", {}, False]),
         msgspec.msgpack.encode(["x", b"", {}, True]),
     ):
         with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
-            rig.run(lambda octets=octets: rig.api.questions.answer(octets))
+            rig.run(lambda data=data: rig.api.questions.answer(data))
 
 
 def test_a_watch_hears_everything_once_and_goes_on(rig: StateRig) -> None:
@@ -82,7 +82,7 @@ def test_a_watch_hears_everything_once_and_goes_on(rig: StateRig) -> None:
     assert [again.next() for _ in range(2)] == told[4:]
     for one in (watcher, own, again):
         one.close()
-    wait_until(lambda: rig.run(lambda: rig.asking_api.figures.watches) == 0, "the watches' end")
+    wait_until(lambda: rig.run(lambda: rig.asking_api.stats.watches) == 0, "the watches' end")
     with asking.client() as client:
         client.send(request("GET", "/v1/events?after=12&wait=20s&key=x"))
         rig.ask("PUT", "/v1/kv/x", b"!")

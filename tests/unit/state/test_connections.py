@@ -159,9 +159,9 @@ def test_a_client_may_close_its_side_and_wait(rig: StateRig) -> None:
 
 def test_a_request_that_does_not_end_is_given_up() -> None:
     with state_rig(head_timeout=0.2) as rig:
-        for octets in (b"GET /v1/sta", b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nabc"):
+        for data in (b"GET /v1/sta", b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nabc"):
             with rig.client() as client:
-                client.send(octets)
+                client.send(data)
                 assert client.reply().status == 408 and client.rest() == b""
 
 

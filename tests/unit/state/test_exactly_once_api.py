@@ -69,7 +69,7 @@ def test_an_agents_session_that_has_ended_is_followed_by_another(rig: StateRig) 
     assert rig.json("POST", "/v1/counters/c", {}) == {"value": 2}
     wait_until(lambda: rig.run(lambda: 1 not in rig.machine.sessions.table), "the first session's end")
     assert rig.json("POST", "/v1/counters/c", {}) == {"value": 3}
-    assert rig.run(lambda: rig.api.figures.own_sessions) == 2
+    assert rig.run(lambda: rig.api.stats.own_sessions) == 2
 
 
 def test_where_no_session_can_be_opened_the_commands_are_refused(rig: StateRig) -> None:

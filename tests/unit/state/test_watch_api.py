@@ -57,7 +57,7 @@ def test_events_are_told_as_they_happen(rig: StateRig) -> None:
     assert told[1][1] == "put" and told[1][2]["value_base64"] == "/w==" and told[1][2]["lease"] > 0
     assert told[2:] == [("5", "delete", {"key": "a", "revision": 5}), ("6", "delete", {"key": "ab", "expired": True, "revision": 6})]
     watcher.close()
-    wait_until(lambda: rig.run(lambda: rig.api.figures.watches) == 0, "the watch's end")
+    wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 0, "the watch's end")
 
 
 def test_a_watch_goes_on_from_a_revision_exactly(rig: StateRig) -> None:
@@ -192,7 +192,7 @@ def test_a_reader_that_never_goes_on_is_cut_off() -> None:
         with rig.client() as client:
             for _ in range(30):
                 ask(client, "PUT", "/v1/kv/k", os.urandom(300_000))
-        wait_until(lambda: rig.run(lambda: rig.api.figures.slow) == 1, "its end")
+        wait_until(lambda: rig.run(lambda: rig.api.stats.slow) == 1, "its end")
         wait_until(lambda: rig.run(lambda: len(rig.server.connections)) == 0, "its connection's end")
         watcher.close()
 
@@ -265,15 +265,15 @@ def test_events_by_asking(rig: StateRig) -> None:
     assert rig.json("GET", "/v1/events?after=5&wait=100ms") == {"events": [], "revision": 5, "more": False}
     with rig.client() as client:
         client.send(request("GET", "/v1/events?after=5&key=b&wait=20s"))
-        wait_until(lambda: rig.run(lambda: rig.api.figures.watches) == 1, "the wait")
+        wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 1, "the wait")
         rig.ask("PUT", "/v1/kv/a", b"")
         rig.ask("PUT", "/v1/kv/b", b"!")
         found = json.loads(client.reply().body)
         assert found["events"][0]["value"] == "!" and found["revision"] == 7
     with rig.client() as client:
         client.send(request("GET", "/v1/events?after=7&wait=20s"))
-        wait_until(lambda: rig.run(lambda: rig.api.figures.watches) == 1, "the wait")
-    wait_until(lambda: rig.run(lambda: rig.api.figures.watches) == 0, "its end with the connection")
+        wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 1, "the wait")
+    wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 0, "its end with the connection")
     assert rig.json("GET", "/v1/events", status=400)["error"] == "bad_request"
 
 
@@ -338,7 +338,7 @@ def test_many_watches_on_one_websocket(rig: StateRig) -> None:
     assert wire.frame() == (10, b"ping!")
     wire.send((1000).to_bytes(2, "big"), opcode=8)
     assert wire.frame()[0] == 8 and wire.client.rest() == b""
-    wait_until(lambda: rig.run(lambda: rig.api.figures.watches) == 0, "the watches' end")
+    wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 0, "the watches' end")
 
 
 def test_a_websocket_claims_no_progress_for_a_watch_that_has_told_nothing_yet() -> None:
@@ -349,7 +349,7 @@ def test_a_websocket_claims_no_progress_for_a_watch_that_has_told_nothing_yet() 
         assert wire.next() == {"id": 1, "open": {"revision": 1}}
         rig.run(rig.service.hold)
         wire.say({"watch": {"id": 2, "prefix": "", "after": 0}})
-        wait_until(lambda: rig.run(lambda: rig.api.figures.watches) == 2, "the second watch")
+        wait_until(lambda: rig.run(lambda: rig.api.stats.watches) == 2, "the second watch")
         assert [wire.next() for _ in range(4)] == [{"id": 1, "progress": {"revision": 1}}] * 4
         rig.run(rig.service.release)
         told = wire.next()

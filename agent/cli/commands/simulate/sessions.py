@@ -38,7 +38,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _cells(base: Result, found: Result) -> list[str]:
-    done = found.figures
+    done = found.stats
     asked = found.misses - found.late + done.fetched
     shares = [
         (base.misses - found.misses, base.misses),

@@ -87,7 +87,7 @@ class ProposalValidator:
         self._time = machine_time
         self._consents = consents
 
-    def acceptable(self, origin: int, kind: int, octets: bytes) -> bool:
+    def acceptable(self, origin: int, kind: int, data: bytes) -> bool:
         if kind == COMMAND:
-            return self._time.allows(octets)
-        return kind != EPOCH or self._consents.allows(octets)
+            return self._time.allows(data)
+        return kind != EPOCH or self._consents.allows(data)

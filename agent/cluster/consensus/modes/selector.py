@@ -36,26 +36,26 @@ class Counts:
         self.sent = transport.frames_out
         self.lost = transport.queue_drops + transport.unsent
         self.wrong = service.post.wrong + (suspicions.wrong() if suspicions is not None else 0)
-        self.proposed = member.host.figures.proposed
+        self.proposed = member.host.stats.proposed
         self.looked, self.found = conflicts.commands, conflicts.found
         self.records = counters.fast_records if counters is not None else 0
         self.refused = counters.fast_refused if counters is not None else 0
 
 
 class ModeSelector:
-    """Of one agent. `wish`: what the rules wanted at the end of the last window; None: nothing other than what is."""
+    """Of one agent. `recommendation`: what the rules wanted at the end of the last window; None: nothing other than what is."""
 
     def __init__(self, service: GroupState) -> None:
         self._service = service
         self._rules = Controller()
-        self.wish: ModeRecommendation | None = None
+        self.recommendation: ModeRecommendation | None = None
         self.adviser: Adviser | None = None
         """Of a learnt model, where one is configured."""
         self.advice: Advice | None = None
         """What it wants to be brought about now."""
         self.windows = 0
         """Since the epoch began, or this member began to lead."""
-        self.figures = GroupStats(0)
+        self.stats = GroupStats(0)
         self._heard: dict[str, Window] = {}
         self._conflicts: Conflicts | None = None
         self._before: Counts | None = None
@@ -66,7 +66,7 @@ class ModeSelector:
     def entered(self, *, pinned: bool) -> None:
         """An epoch begins."""
         self._rules.entered(pinned=pinned)
-        self.wish, self.windows, self._before, self.advice = None, 0, None, None
+        self.recommendation, self.windows, self._before, self.advice = None, 0, None, None
         if self.adviser is not None:
             self.adviser.entered()
         self._heard.clear()
@@ -119,27 +119,27 @@ class ModeSelector:
             return
         records, refused = after.records - before.records, after.refused - before.refused
         windows = [own] if byzantine else [own, *self._heard.values()]
-        self.figures = figures_of(windows, member, (records, refused), (after.proposed - before.proposed) / controller.WINDOW_S)
+        self.stats = figures_of(windows, member, (records, refused), (after.proposed - before.proposed) / controller.WINDOW_S)
         self._heard.clear()
         self.windows += 1
         state = member.core.state
         rules = self._service.config.mode == "auto"
-        self.wish = self._rules.look(state.mode, False, self.figures) if rules else None
+        self.recommendation = self._rules.look(state.mode, False, self.stats) if rules else None
         if self.adviser is not None:
-            self.advice = self.adviser.look(state.mode, state.tuning, self.figures, may_switch=rules)
+            self.advice = self.adviser.look(state.mode, state.tuning, self.stats, may_switch=rules)
 
     def status(self) -> dict[str, Any]:
         """For people."""
-        figures = asdict(self.figures)
+        stats = asdict(self.stats)
         last = self.adviser.advice if self.adviser is not None else None
         return {
             "advice": None
             if last is None
             else {"mode": NAMES[last.mode], "election_ms": last.tuning.election_ms, "gain": last.gain, "due": self.advice is not None},
-            "wish": NAMES[self.wish.mode] if self.wish is not None else "",
-            "why": self.wish.why if self.wish is not None else "",
+            "wish": NAMES[self.recommendation.mode] if self.recommendation is not None else "",
+            "why": self.recommendation.why if self.recommendation is not None else "",
             "windows": self.windows,
-            "figures": {name: figures[name] for name in ("voters", "commands_s", "conflicts", "rtt_s", "loss", "wrong")},
+            "figures": {name: stats[name] for name in ("voters", "commands_s", "conflicts", "rtt_s", "loss", "wrong")},
         }
 
 

@@ -108,14 +108,18 @@ class ModeSwitcher:
         state, configured = member.core.state, self._service.config.mode
         if state.pinned or member.core.is_closed(ends_only=True):
             return None
-        chooser, wish = self.chooser, self.chooser.wish
+        chooser, recommendation = self.chooser, self.chooser.recommendation
         if configured != AUTO and NAMES.index(configured) != state.mode:
             return NAMES.index(configured), "consensus.mode", Tuning()
         # Where there is a model it chooses between ordered and fast; the rules still do about members that lie.
-        if wish is not None and wish.mode != state.mode and (chooser.adviser is None or BYZANTINE in (wish.mode, state.mode)):
-            return wish.mode, wish.why, Tuning()
+        if (
+            recommendation is not None
+            and recommendation.mode != state.mode
+            and (chooser.adviser is None or BYZANTINE in (recommendation.mode, state.mode))
+        ):
+            return recommendation.mode, recommendation.why, Tuning()
         if chooser.advice is not None:
-            why = f"the model: round trip {chooser.figures.rtt_s * 1000:.1f} ms, {chooser.advice.gain:.0%} less time per command"
+            why = f"the model: round trip {chooser.stats.rtt_s * 1000:.1f} ms, {chooser.advice.gain:.0%} less time per command"
             return chooser.advice.mode, why, chooser.advice.tuning
         return None
 
@@ -224,7 +228,7 @@ class ModeSwitcher:
             peer.name
             for peer in members.peers
             if peer.id in members.voters
-            and (service.config.memory if peer.id == member.host.me else peer.name in seen and not seen[peer.name].seat.durable)
+            and (service.config.memory if peer.id == member.host.me else peer.name in seen and not seen[peer.name].info.durable)
         ]
         if lost:
             return f"{', '.join(lost)} have no persistent state (consensus.memory): they could not rejoin a Byzantine epoch after a restart"

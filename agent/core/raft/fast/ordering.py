@@ -13,33 +13,33 @@ ORDERED_MAX = 8192
 
 
 class Ordering:
-    def __init__(self, desk: RaftContext) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext) -> None:
+        self._context = context
         self._pending = Pending(0)
         self._ordered: dict[bytes, int] = {}
         """Places of commands that came this way in this term; the oldest are forgotten."""
 
     def begin(self, sets: Mapping[int, tuple[Held, ...]]) -> list[Entry]:
         """We are elected by the voters whose `sets` these are: entries for what they hold, behind the term's first entry."""
-        desk = self._desk
+        context = self._context
         # What was inherited has unknown keys.
-        self._pending = Pending(desk.log.last)
+        self._pending = Pending(context.log.last)
         self._ordered = {}
         replayed = self._to_replay(sets)
         entries = []
-        index = desk.log.last + 1
+        index = context.log.last + 1
         for held in replayed:
             index += 1
-            entries.append(Entry(desk.term, index, COMMAND, held.command))
-            self._pending.add(held.keys, index, desk.commit)
+            entries.append(Entry(context.term, index, COMMAND, held.command))
+            self._pending.add(held.keys, index, context.commit)
             self._ordered[held.command] = index
-        desk.fast_index = index if replayed else 0
+        context.fast_index = index if replayed else 0
         return entries
 
     def _to_replay(self, sets: Mapping[int, tuple[Held, ...]]) -> list[Held]:
         """First those that may have been decided: enough of these voters hold them, in any of two majorities. They do not conflict with
         each other, so their order does not matter. Then the others, which nobody was told of: to have it over with."""
-        members = self._desk.members
+        members = self._context.members
         known: dict[bytes, Held] = {}
         certain: set[bytes] = set()
         for group in (members.voters, members.outgoing):
@@ -53,26 +53,26 @@ class Ordering:
             certain.update([command for command, times in count.items() if times >= enough])
         if not known:
             return []
-        for entry in self._desk.log.entries:
+        for entry in self._context.log.entries:
             # Committed or not, it stands before whatever comes now.
             known.pop(entry.data, None)
         return [known[command] for command in sorted(known, key=lambda one: (one not in certain, one))]
 
     def note_proposed(self, keys: tuple[Keys | None, ...], first: int) -> None:
         """Entries of the ordered path from `first` on: what touches the same must wait for them."""
-        desk = self._desk
+        context = self._context
         if not keys:
-            self._pending.barrier = desk.log.last
+            self._pending.barrier = context.log.last
             return
         for place, one in enumerate(keys):
-            self._pending.add(one, first + place, desk.commit)
+            self._pending.add(one, first + place, context.commit)
 
     def on_record(self, message: FastRecord, open_to_new: bool) -> tuple[FastReply, bool]:
         """What to answer when it is durable; True: the log has grown. `open_to_new`: the leader takes proposals."""
-        desk = self._desk
-        log = desk.log
-        settled = not desk.members.outgoing and log.members_index <= desk.commit and desk.me in desk.members.voters
-        room = desk.config.max_uncommitted_bytes - log.bytes_after(desk.commit)
+        context = self._context
+        log = context.log
+        settled = not context.members.outgoing and log.members_index <= context.commit and context.me in context.members.voters
+        room = context.config.max_uncommitted_bytes - log.bytes_after(context.commit)
         entries: list[Entry] = []
         answers = []
         for record in message.records:
@@ -82,22 +82,22 @@ class Ordering:
                 answers.append(FastAnswer(record.number, False, known))
                 continue
             room -= len(command)
-            if not open_to_new or room < 0 or len(command) > desk.config.max_command_bytes:
+            if not open_to_new or room < 0 or len(command) > context.config.max_command_bytes:
                 answers.append(FastAnswer(record.number, False, 0))
                 continue
             index = log.last + len(entries) + 1
-            accepted = settled and desk.fast_open and not self._pending.conflicts(record.keys, desk.commit)
-            accepted = accepted and record.number < RELAYED and desk.witness.accept(command, record.keys, desk.now)
-            entries.append(Entry(desk.term, index, COMMAND, command))
-            self._pending.add(record.keys, index, desk.commit)
+            accepted = settled and context.fast_open and not self._pending.conflicts(record.keys, context.commit)
+            accepted = accepted and record.number < RELAYED and context.witness.accept(command, record.keys, context.now)
+            entries.append(Entry(context.term, index, COMMAND, command))
+            self._pending.add(record.keys, index, context.commit)
             self._note(command, index)
             if accepted:
                 # Whoever reads from now on must see it.
-                desk.fast_index = index
+                context.fast_index = index
             answers.append(FastAnswer(record.number, accepted, index))
         if entries:
             log.extend(entries)
-        return FastReply(desk.term, log.members_index, tuple(answers)), bool(entries)
+        return FastReply(context.term, log.members_index, tuple(answers)), bool(entries)
 
     def _note(self, command: bytes, index: int) -> None:
         self._ordered[command] = index
@@ -108,7 +108,7 @@ class Ordering:
         """Where it stands already; 0: nowhere that we know. `everywhere`: look through the whole log."""
         known = self._ordered.get(command, 0)
         if not known and everywhere:
-            known = next((entry.index for entry in self._desk.log.entries if entry.data == command), 0)
+            known = next((entry.index for entry in self._context.log.entries if entry.data == command), 0)
         return known
 
 

@@ -32,10 +32,10 @@ class Submission:
 
 
 class Submissions:
-    def __init__(self, desk: RaftContext) -> None:
-        self._desk = desk
+    def __init__(self, context: RaftContext) -> None:
+        self._context = context
         # Not from 0: an answer to an earlier life must not fit.
-        self._number = int(desk.chance.random() * (1 << 50))
+        self._number = int(context.rng.random() * (1 << 50))
         self._open: dict[int, Submission] = {}
         self._by_command: dict[bytes, int] = {}
         self._due: deque[tuple[float, int]] = deque()
@@ -52,82 +52,82 @@ class Submissions:
 
     def on_propose(self, event: FastPropose) -> FastRecord | None:
         """To all voters; what is returned is for our own witness."""
-        desk = self._desk
+        context = self._context
         records = []
-        until = desk.now + desk.config.fast_timeout_s
+        until = context.now + context.config.fast_timeout_s
         for ticket, command, keys in event.items:
-            if not desk.leader:
-                desk.refuse(ticket, "not_leader")
-            elif len(command) > desk.config.max_command_bytes:
-                desk.refuse(ticket, "too_large")
-            elif len(keys) > KEYS_MAX or command in self._by_command or len(self._open) >= desk.config.max_submissions:
-                desk.refuse(ticket, "busy")
+            if not context.leader:
+                context.refuse(ticket, "not_leader")
+            elif len(command) > context.config.max_command_bytes:
+                context.refuse(ticket, "too_large")
+            elif len(keys) > KEYS_MAX or command in self._by_command or len(self._open) >= context.config.max_submissions:
+                context.refuse(ticket, "busy")
             else:
                 self._number += 1
-                self._open[self._number] = Submission(ticket, command, desk.term, until)
+                self._open[self._number] = Submission(ticket, command, context.term, until)
                 self._by_command[command] = self._number
                 self._due.append((until, self._number))
                 records.append(Record(self._number, keys, command))
         if not records:
             return None
-        message = FastRecord(desk.term, tuple(records))
-        members = desk.members
+        message = FastRecord(context.term, tuple(records))
+        members = context.members
         for voter in members.voters:
-            if voter != desk.me:
-                desk.send(voter, message)
-        if desk.leader not in members.voters:
-            desk.send(desk.leader, message)
-        return message if desk.me in members.voters else None
+            if voter != context.me:
+                context.send(voter, message)
+        if context.leader not in members.voters:
+            context.send(context.leader, message)
+        return message if context.me in members.voters else None
 
     # -- the witness
 
     def on_record(self, sender: int, message: FastRecord) -> None:
         """Of this term, and not from a leader's point of view: hold it if it conflicts with nothing."""
-        desk = self._desk
-        taken = message.term == desk.term and desk.role != CANDIDATE and desk.writable
+        context = self._context
+        taken = message.term == context.term and context.role != CANDIDATE and context.writable
         answers = []
         for record in message.records:
-            accepted = taken and desk.witness.accept(record.command, record.keys, desk.now)
+            accepted = taken and context.witness.accept(record.command, record.keys, context.now)
             answers.append(FastAnswer(record.number, accepted, 0))
-        reply = FastReply(desk.term, 0, tuple(answers))
+        reply = FastReply(context.term, 0, tuple(answers))
         if any(answer.accepted for answer in answers):
-            if desk.witness.changed:
-                desk.hard_dirty = True
-            desk.say_when_stored(sender, reply)
-        elif sender == desk.me:
+            if context.witness.changed:
+                context.hard_dirty = True
+            context.say_when_stored(sender, reply)
+        elif sender == context.me:
             self.on_reply(sender, reply)
         else:
-            desk.send(sender, reply)
+            context.send(sender, reply)
 
     def on_heartbeat(self) -> None:
         """Commands that are held for long: their submitter may be gone before the leader had them. It is asked to order them."""
-        desk = self._desk
-        if not desk.witness.commands or desk.now < self._relay_at:
+        context = self._context
+        if not context.witness.commands or context.now < self._relay_at:
             return
-        self._relayed = desk.witness.older_than(desk.now - desk.config.fast_hold_s, RELAY_MAX)
+        self._relayed = context.witness.older_than(context.now - context.config.fast_hold_s, RELAY_MAX)
         if self._relayed:
-            self._relay_at = desk.now + desk.config.fast_hold_s
-            records = [Record(RELAYED + place, desk.witness.commands[one][0], one) for place, one in enumerate(self._relayed)]
-            desk.send(desk.leader, FastRecord(desk.term, tuple(records)))
+            self._relay_at = context.now + context.config.fast_hold_s
+            records = [Record(RELAYED + place, context.witness.commands[one][0], one) for place, one in enumerate(self._relayed)]
+            context.send(context.leader, FastRecord(context.term, tuple(records)))
 
     # -- answers
 
     def on_reply(self, sender: int, message: FastReply) -> None:
-        desk = self._desk
+        context = self._context
         for answer in message.answers:
             if answer.number >= RELAYED:
                 place = answer.number - RELAYED
-                if 0 < answer.index <= desk.commit and place < len(self._relayed):
-                    desk.witness.forget(self._relayed[place])
+                if 0 < answer.index <= context.commit and place < len(self._relayed):
+                    context.witness.forget(self._relayed[place])
                 continue
             one = self._open.get(answer.number)
             if one is not None and message.term == one.term:
                 self._count(answer.number, one, sender, message.config, answer)
 
     def _count(self, number: int, one: Submission, sender: int, config: int, answer: FastAnswer) -> None:
-        desk = self._desk
+        context = self._context
         (one.accepted if answer.accepted else one.refused).add(sender)
-        if sender == desk.leader:
+        if sender == context.leader:
             one.index = answer.index
             if answer.accepted:
                 one.config = config
@@ -137,14 +137,14 @@ class Submissions:
             else:
                 self._give_up(number)
                 return
-        voters = desk.members.voters
+        voters = context.members.voters
         enough = needed(len(voters))
         # Who stood still hears of it late, and is not to say so: the host counts on the leader to have it by then.
-        if one.config and one.config == desk.log.members_index and desk.now < one.until:
+        if one.config and one.config == context.log.members_index and context.now < one.until:
             if len([voter for voter in voters if voter in one.accepted]) >= enough:
                 self._forget(number, one)
-                desk.counters.fast_decided += 1
-                desk.out.append(FastDecided(one.ticket, one.index, one.term))
+                context.counters.fast_decided += 1
+                context.out.append(FastDecided(one.ticket, one.index, one.term))
                 return
         if one.index and len([voter for voter in voters if voter not in one.refused]) < enough:
             self._end_ordered(number, one)
@@ -152,12 +152,12 @@ class Submissions:
     def _end_ordered(self, number: int, one: Submission) -> None:
         """Not decided by votes: it is when it is committed."""
         self._forget(number, one)
-        desk = self._desk
-        desk.counters.fast_ordered += 1
-        if one.index > desk.delivered:
-            desk.out.append(Proposed(one.ticket, one.index, one.term))
+        context = self._context
+        context.counters.fast_ordered += 1
+        if one.index > context.delivered:
+            context.out.append(Proposed(one.ticket, one.index, one.term))
         else:
-            desk.out.append(FastUndecided(one.ticket))
+            context.out.append(FastUndecided(one.ticket))
 
     def on_delivered(self, entries: tuple[Entry, ...]) -> None:
         """Committed before it was decided, or before we heard so: its outcome is near."""
@@ -166,8 +166,8 @@ class Submissions:
             if number is not None:
                 one = self._open[number]
                 self._forget(number, one)
-                self._desk.counters.fast_ordered += 1
-                self._desk.out.append(Proposed(one.ticket, entry.index, entry.term))
+                self._context.counters.fast_ordered += 1
+                self._context.out.append(Proposed(one.ticket, entry.index, entry.term))
 
     def _forget(self, number: int, one: Submission) -> None:
         del self._open[number]
@@ -181,15 +181,15 @@ class Submissions:
             self._end_ordered(number, one)
         else:
             self._forget(number, one)
-            self._desk.counters.fast_lost += 1
-            self._desk.out.append(FastUndecided(one.ticket))
+            self._context.counters.fast_lost += 1
+            self._context.out.append(FastUndecided(one.ticket))
 
     def on_leader_changed(self) -> None:
         for number in list(self._open):
             self._give_up(number)
 
     def on_wake(self) -> None:
-        while self._due and self._due[0][0] <= self._desk.now:
+        while self._due and self._due[0][0] <= self._context.now:
             number = self._due.popleft()[1]
             if number in self._open:
                 self._give_up(number)
