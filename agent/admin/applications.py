@@ -21,11 +21,11 @@ METRIC: Final = re.compile(r"[A-Za-z_][0-9A-Za-z_]{0,63}")
 
 
 class InvalidBodyError(Exception):
-    """The body cannot be used; the text says why."""
+    """The request body is invalid."""
 
 
 class PurgeRequest:
-    """A purge as it is asked for."""
+    """A validated `POST /cache/purge` body."""
 
     def __init__(self, body: dict[str, Any]) -> None:
         self.soft = _flag(body, "soft", False)
@@ -61,7 +61,7 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
     try:
         if peers is not None and (parsed.waits or parsed.after):
             result = await peers.purge_and_wait(parsed.kind, parsed.host, parsed.value, parsed.soft, parsed.wait_s, parsed.after)
-            answer.update(_shown(result))
+            answer.update(_format_result(result))
         elif peers is not None:
             answer["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
         elif parsed.waits:
@@ -71,8 +71,8 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
     return web.json_response(answer)
 
 
-def _shown(result: "PurgeResult") -> dict[str, Any]:
-    """How far a purge came; of regions where there are several."""
+def _format_result(result: "PurgeResult") -> dict[str, Any]:
+    """Format a purge's acknowledgements, including those by region in a multi-region cluster."""
     shown = {
         "acked": result.acked,
         "of": result.of,
@@ -142,7 +142,7 @@ def _count(body: dict[str, Any], name: str) -> int | None:
 
 
 def _metrics(body: dict[str, Any]) -> dict[str, float]:
-    """Numbers by name, for scaling."""
+    """Extract the custom metrics used for scaling."""
     found = body.pop("metrics", {})
     if not isinstance(found, dict) or len(found) > METRICS_MAX:
         raise InvalidBodyError(f"metrics: expected an object of at most {METRICS_MAX} numbers")
@@ -155,10 +155,10 @@ def _metrics(body: dict[str, Any]) -> dict[str, float]:
     return {name: float(value) for name, value in found.items()}
 
 
-def _seconds(body: dict[str, Any], name: str, default: float, most: float) -> float:
-    """A duration as configuration has them: text with a unit, or a number of seconds."""
+def _seconds(body: dict[str, Any], name: str, default: float, maximum: float) -> float:
+    """Extract a duration in configuration syntax: a string with a unit, or a number of seconds."""
     value = body.pop(name, default)
     seconds = quantity(value, "duration") if isinstance(value, str) else value
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0.0 <= seconds <= most:
-        raise InvalidBodyError(f"{name}: found {value!r}, expected a duration such as 2s, at most {most:g}s")
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0.0 <= seconds <= maximum:
+        raise InvalidBodyError(f"{name}: found {value!r}, expected a duration such as 2s, at most {maximum:g}s")
     return float(seconds)

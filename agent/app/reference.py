@@ -20,7 +20,7 @@ PROCESS: Final[dict[str, tuple[str, str]]] = {
     "process_open_fds": (GAUGE, "Open file descriptors"),
     "process_max_fds": (GAUGE, "Limit on open file descriptors"),
 }
-"""What prometheus_client tells of the process (Linux)."""
+"""The process metrics that prometheus_client exports on Linux."""
 
 _SUFFIXES: Final = {COUNTER: ("_total",), GAUGE: ("",), HISTOGRAM: ("_bucket", "_count", "_sum"), INFO: ("_info",)}
 

@@ -16,17 +16,17 @@ WATCH_S = 1.0
 
 
 class Reloader:
-    """Validates the whole file, refuses what needs a restart, then swaps at once; says how it went.
+    """Validates the file, rejects changes that need a restart, applies the rest atomically and reports the result.
 
-    The file is read and checked by a thread: a large one takes as long as hundreds of requests do.
+    The file is read and validated in a thread, because a large one takes as long as hundreds of requests.
     """
 
     def __init__(self, path: Path, agent: Agent, log: Logger) -> None:
         self.path = path
         self.agent = agent
         self.log = log
-        self._mark = self._look()
-        self._one_at_a_time = asyncio.Lock()
+        self._mark = self._fingerprint()
+        self._lock = asyncio.Lock()
         self._tasks: set[asyncio.Task[object]] = set()
 
     def start(self) -> None:
@@ -34,7 +34,7 @@ class Reloader:
         self._keep(self._watch())
 
     def request(self, cause: str) -> None:
-        """`reload`, for callers that do not wait for it."""
+        """Start a `reload` in the background."""
         self._keep(self.reload(cause))
 
     def _keep(self, work: Coroutine[Any, Any, object]) -> None:
@@ -46,8 +46,8 @@ class Reloader:
         for task in self._tasks:
             task.cancel()
 
-    def _look(self) -> tuple[object, ...]:
-        """What the file is now; a ConfigMap's swapped symlink and an editor's rename change it too."""
+    def _fingerprint(self) -> tuple[object, ...]:
+        """Return the file's fingerprint, which also changes on a ConfigMap symlink swap or an editor's rename."""
         try:
             status = self.path.stat()
             return (os.path.realpath(self.path), status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size)
@@ -58,8 +58,8 @@ class Reloader:
         before = self._mark
         while True:
             await asyncio.sleep(WATCH_S)
-            mark = self._look()
-            # Not while it is being written: half of a file can be valid, and lack services.
+            mark = self._fingerprint()
+            # Wait until the file is stable: a partly written file can be valid but lack services.
             if mark and mark != self._mark and mark == before:
                 self._mark = mark
                 await self.reload("file changed")
@@ -67,7 +67,7 @@ class Reloader:
 
     async def reload(self, cause: str) -> dict[str, object]:
         """Read the file again. The result is what `/reload`, `/status` and the metrics show."""
-        async with self._one_at_a_time:
+        async with self._lock:
             agent = self.agent
             changed: list[str] = []
             problems: list[str] = []
@@ -86,7 +86,7 @@ class Reloader:
             except ConfigError as error:
                 result = "invalid"
                 problems = [str(problem) for problem in error.problems]
-            except Exception as error:  # a fault of the agent's own must not end the watching
+            except Exception as error:  # an internal error must not stop the watcher
                 result = "failed"
                 problems = [f"{type(error).__name__}: {error}"]
             record = agent.reload
@@ -96,5 +96,5 @@ class Reloader:
             write = self.log.warning if problems else self.log.info
             write("configuration " + result, cause=cause, changed=changed, problems=problems)
             if cause == "SIGHUP" and agent.path.access_log is not None:
-                agent.path.access_log.reopen()  # what log rotation sends it for
+                agent.path.access_log.reopen()  # log rotation sends SIGHUP for this
             return dict(record)

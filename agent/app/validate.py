@@ -17,7 +17,7 @@ _LISTENERS: Final = ("egress", "ingress", "transparent", "admin", "health")
 
 
 def contradictions(settings: Settings) -> list[tuple[str, str]]:
-    """Every contradiction: (path in the file, what was found and expected)."""
+    """Return all cross-field errors as (config path, message)."""
     found: list[tuple[str, str]] = []
     found.extend(_listeners(settings))
     found.extend(_identity(settings))
@@ -118,7 +118,7 @@ def _api(settings: Settings) -> list[tuple[str, str]]:
 
 
 def _identity(settings: Settings) -> list[tuple[str, str]]:
-    """What is written into messages, labels and lines must not be able to break them."""
+    """Check that identity values are safe to embed in messages, metric labels and log lines."""
     found = []
     for field in ("id", "region", "zone"):
         value = getattr(settings.agent, field)

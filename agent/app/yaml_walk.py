@@ -23,17 +23,17 @@ NODES_MAX = 200_000
 CHARACTERS_MAX = 16 * 1024 * 1024
 PROBLEMS_MAX = 1000
 DEPTH_MAX = 64
-"""Levels of free-form values (a plugin's settings) and of merges: no configuration is deeper, and an alias may lead to itself."""
+"""Maximum nesting of free-form values (plugin settings) and merges. It also stops recursive aliases."""
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """One thing that is wrong with a configuration."""
+    """One configuration error or warning."""
 
     path: str
     message: str
     """What was found and what was expected."""
     line: int = 0
-    """From 1; 0 where unknown."""
+    """1-based, or 0 if unknown."""
 
     def __str__(self) -> str:
         where = f" (line {self.line})" if self.line else ""
@@ -41,8 +41,10 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 class Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc] # chosen at run time
-    """YAML 1.2's core schema: ``on`` and ``yes`` are text, ``1:30`` is no number. With libyaml, where PyYAML has it: fifteen times
-    as fast, and a reload parses beside the data path."""
+    """A YAML 1.2 core schema loader: ``on``, ``yes`` and ``1:30`` are strings.
+
+    It uses libyaml if available, which is 15 times as fast. That matters because reloads parse while the agent serves traffic.
+    """
 
 
 _BOOL = re.compile(r"true|True|TRUE|false|False|FALSE")
@@ -70,7 +72,7 @@ class _Expanded(yaml.ScalarNode):
 
 
 class Walker:
-    """Turns nodes into plain values beside the types, collecting problems as it goes."""
+    """Converts nodes to plain values according to their target types, collecting problems."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         self.problems: list[Problem] = []
@@ -89,18 +91,18 @@ class Walker:
         except _LimitError:
             return None
 
-    def _bad(self, path: str, node: yaml.Node, message: str) -> None:
+    def _add_problem(self, path: str, node: yaml.Node, message: str) -> None:
         self.problems.append(Problem(path, message, node.start_mark.line + 1))
 
     def _charge(self, path: str, node: yaml.Node, values: int, characters: int) -> None:
         self._count += values
         self._characters += characters
         if self._count >= NODES_MAX:
-            self._bad(path, node, f"more than {NODES_MAX} values (aliases count each time)")
+            self._add_problem(path, node, f"more than {NODES_MAX} values (aliases count each time)")
         elif self._characters > CHARACTERS_MAX:
-            self._bad(path[:200], node, f"more than {CHARACTERS_MAX} characters (aliases and variables count each time)")
+            self._add_problem(path[:200], node, f"more than {CHARACTERS_MAX} characters (aliases and variables count each time)")
         elif len(self.problems) >= PROBLEMS_MAX:
-            self._bad(path, node, f"stopped after {PROBLEMS_MAX} problems")
+            self._add_problem(path, node, f"stopped after {PROBLEMS_MAX} problems")
         else:
             return
         raise _LimitError
@@ -128,7 +130,7 @@ class Walker:
     def _pairs(self, node: yaml.Node, path: str, depth: int = 0) -> list[tuple[yaml.Node, yaml.Node]]:
         """A mapping's entries with ``<<`` resolved: its own keys win, then those of the earliest merged mapping."""
         if depth > DEPTH_MAX:
-            self._bad(path, node, f"merges are more than {DEPTH_MAX} levels deep (or a mapping merges itself)")
+            self._add_problem(path, node, f"merges are more than {DEPTH_MAX} levels deep (or a mapping merges itself)")
             raise _LimitError
         pairs = []
         sources: list[yaml.Node] = []
@@ -145,7 +147,7 @@ class Walker:
             if isinstance(source, yaml.MappingNode):
                 merged = self._pairs(source, path, depth + 1)
             else:
-                self._bad(path, source, f"found {_shown(source)} after <<, expected a mapping or a list of mappings")
+                self._add_problem(path, source, f"found {_describe(source)} after <<, expected a mapping or a list of mappings")
             self._charge(path, source, len(merged), 0)
             pairs += [(key, value) for key, value in merged if _identity(key) not in taken]
             taken.update(_identity(key) for key, _ in merged)
@@ -163,7 +165,7 @@ class Walker:
         return self._plain(node, kind, path, unit)
 
     def read_text(self, text: str, kind: Any, path: str) -> Any:
-        """The same of a text that is in no file, such as an environment variable's."""
+        """Like `read`, for text from outside the file, such as an environment variable."""
         mark = yaml.Mark(path, 0, -1, 0, None, 0)
         try:
             return self.read(_Expanded("tag:yaml.org,2002:str", text, mark, mark, style='"'), kind, path)
@@ -178,13 +180,13 @@ class Walker:
             return self._struct(node, kind, path)
         if origin is tuple:
             if not isinstance(node, yaml.SequenceNode):
-                self._bad(path, node, f"found {_shown(node)}, expected a list")
+                self._add_problem(path, node, f"found {_describe(node)}, expected a list")
                 return None
             return [self.read(item, typing.get_args(kind)[0], f"{path}[{index}]") for index, item in enumerate(node.value)]
         if origin is dict or kind is dict:
             return self._mapping(node, typing.get_args(kind)[1], path)
         if kind is Any:
-            return self._free(node, path, 1)
+            return self._untyped(node, path, 1)
         return self._scalar(node, kind, path, unit)
 
     def _union(self, node: yaml.Node, kinds: tuple[Any, ...], path: str) -> Any:
@@ -207,7 +209,7 @@ class Walker:
         if not isinstance(node, yaml.MappingNode):
             if node.tag == "tag:yaml.org,2002:null":
                 return {}
-            self._bad(path, node, f"found {_shown(node)}, expected a mapping with {', '.join(kind.__struct_fields__[:6])}, ...")
+            self._add_problem(path, node, f"found {_describe(node)}, expected a mapping with {', '.join(kind.__struct_fields__[:6])}, ...")
             return None
         hints = hints_of(kind)
         found: dict[str, Any] = {}
@@ -218,51 +220,51 @@ class Walker:
             if not path and key.startswith("x-"):
                 continue  # a place for anchors, as in Compose files
             if key in seen:
-                self._bad(at, key_node, "the key appears twice")
+                self._add_problem(at, key_node, "the key appears twice")
             elif key and key not in hints:
                 near = difflib.get_close_matches(key, list(hints), 1)
                 hint = f"; did you mean {near[0]}?" if near else f", expected one of {', '.join(sorted(hints))}"
-                self._bad(at, key_node, f"unknown key{hint}")
+                self._add_problem(at, key_node, f"unknown key{hint}")
             elif key:
                 seen.add(key)
                 good = len(self.problems)
                 value = self.read(value_node, hints[key], at)
                 if value is not None or len(self.problems) == good:
-                    found[key] = value  # else as if it were not there, so that the rest can be looked at
+                    found[key] = value  # invalid values are omitted, so that the rest can still be validated
         for field in msgspec.structs.fields(kind):
             if field.required and field.name not in seen:
-                self._bad(f"{path}.{field.name}" if path else field.name, node, "is missing")
+                self._add_problem(f"{path}.{field.name}" if path else field.name, node, "is missing")
         return found
 
     def _key(self, node: yaml.Node, path: str) -> str:
-        """A mapping's key; empty, and a problem, where it is none."""
+        """Return a mapping key. For an invalid one, record a problem and return an empty string."""
         self._charge(path, node, 0, len(path) + len(node.value))
         if isinstance(node, yaml.ScalarNode) and node.value:
             return str(node.value)
-        self._bad(path, node, f"found {_shown(node)} as a key, expected text")
+        self._add_problem(path, node, f"found {_describe(node)} as a key, expected text")
         return ""
 
     def _mapping(self, node: yaml.Node, kind: Any, path: str) -> Any:
         if not isinstance(node, yaml.MappingNode):
             if node.tag == "tag:yaml.org,2002:null":
                 return {}
-            self._bad(path, node, f"found {_shown(node)}, expected a mapping")
+            self._add_problem(path, node, f"found {_describe(node)}, expected a mapping")
             return None
         found: dict[str, Any] = {}
         for key_node, value_node in self._pairs(node, path):
             key = self._key(key_node, path)
             at = f"{path}.{key}"
             if key in found:
-                self._bad(at, key_node, "the key appears twice")
+                self._add_problem(at, key_node, "the key appears twice")
             if key:
                 found[key] = self.read(value_node, kind, at)
         return found
 
-    def _free(self, node: yaml.Node, path: str, depth: int) -> Any:
-        """A value of no type that is known here, as JSON would have it."""
+    def _untyped(self, node: yaml.Node, path: str, depth: int) -> Any:
+        """Convert an untyped value to its JSON equivalent."""
         node = self._visit(node, path)
         if depth > DEPTH_MAX:
-            self._bad(path, node, f"more than {DEPTH_MAX} levels deep (or an alias that leads to itself)")
+            self._add_problem(path, node, f"more than {DEPTH_MAX} levels deep (or an alias that leads to itself)")
             return None
         if isinstance(node, _Expanded) and (node.style or not (_BOOL.fullmatch(node.value) or _FLOAT.fullmatch(node.value))):
             return node.value
@@ -273,24 +275,26 @@ class Walker:
             for key_node, value_node in self._pairs(node, path):
                 key = self._key(key_node, path)
                 if key in found:
-                    self._bad(f"{path}.{key}", key_node, "the key appears twice")
+                    self._add_problem(f"{path}.{key}", key_node, "the key appears twice")
                 if key:
-                    found[key] = self._free(value_node, f"{path}.{key}", depth + 1)
+                    found[key] = self._untyped(value_node, f"{path}.{key}", depth + 1)
             return found
         if isinstance(node, yaml.SequenceNode):
-            return [self._free(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(node.value)]
+            return [self._untyped(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(node.value)]
         tag = node.tag.rpartition(":")[2]
         for kind in (bool, int, float, str):
             value = _scalar_value(node, kind)
             if value is not None:
                 return value
         if tag != "null":
-            self._bad(path, node, f"found {_shown(node)} tagged {node.tag}, expected text, a number, true, false, a list or a mapping")
+            self._add_problem(
+                path, node, f"found {_describe(node)} tagged {node.tag}, expected text, a number, true, false, a list or a mapping"
+            )
         return None
 
     def _scalar(self, node: yaml.Node, kind: Any, path: str, unit: str) -> Any:
         if not isinstance(node, yaml.ScalarNode):
-            self._bad(path, node, f"found {_shown(node)}, expected {_called(kind, unit)}")
+            self._add_problem(path, node, f"found {_describe(node)}, expected {_type_name(kind, unit)}")
             return None
         text = node.value
         if typing.get_origin(kind) is typing.Literal:
@@ -298,38 +302,38 @@ class Walker:
             for option in options:
                 if str(option) == text:
                     return option
-            self._bad(path, node, f"found {text!r}, expected one of {', '.join(str(option) for option in options)}")
+            self._add_problem(path, node, f"found {text!r}, expected one of {', '.join(str(option) for option in options)}")
             return None
         if unit in _UNITS:
             value = quantity(text, unit)
             if value is None:
-                self._bad(path, node, f"found {text!r}, expected {_UNITS[unit]}")
+                self._add_problem(path, node, f"found {text!r}, expected {_UNITS[unit]}")
             return value
         value = _scalar_value(node, kind)
         if value is None and kind is str and node.tag.rpartition(":")[2] in ("int", "float"):
-            self._bad(path, node, f"found the number {text[:60]}, expected text: put it in quotes")
+            self._add_problem(path, node, f"found the number {text[:60]}, expected text: put it in quotes")
         elif value is None:
-            self._bad(path, node, f"found {_shown(node)}, expected {_called(kind, unit)}")
+            self._add_problem(path, node, f"found {_describe(node)}, expected {_type_name(kind, unit)}")
         elif kind is float and not math.isfinite(value):
-            self._bad(path, node, f"found {text[:60]}, expected a finite number")
+            self._add_problem(path, node, f"found {text[:60]}, expected a finite number")
             return None
         return value
 
     def _bounded(self, node: yaml.Node, value: Any, meta: msgspec.Meta, path: str) -> Any:
         if isinstance(value, int | float) and not isinstance(value, bool):
             unit = (meta.extra or {}).get("unit", "")
-            most = meta.le if meta.le is not None else _MOST[unit]
+            most = meta.le if meta.le is not None else _UPPER_BOUNDS[unit]
             if meta.ge is not None and value < meta.ge:
-                self._bad(path, node, f"found {node.value[:60]}, expected at least {meta.ge}")
+                self._add_problem(path, node, f"found {node.value[:60]}, expected at least {meta.ge}")
                 return None
             if value > most:
-                self._bad(path, node, f"found {node.value[:60]}, expected at most {most}")
+                self._add_problem(path, node, f"found {node.value[:60]}, expected at most {most}")
                 return None
         return value
 
 
-_MOST: Final = {"duration": 315_360_000, "size": 2**53, "share": 1, "": 2**31 - 1, "address": 0}
-"""Where a type has no bound of its own: ten years, what a float counts exactly, what every system call takes."""
+_UPPER_BOUNDS: Final = {"duration": 315_360_000, "size": 2**53, "share": 1, "": 2**31 - 1, "address": 0}
+"""Default upper bounds: ten years, the largest exact float integer, and the largest value that every system call accepts."""
 
 
 @functools.cache
@@ -343,7 +347,7 @@ def _identity(key: yaml.Node) -> object:
 
 
 def _scalar_value(node: yaml.Node, kind: Any) -> Any:
-    """What a scalar says as a bool, int, float or text; None where it says no such thing."""
+    """Convert a scalar to a bool, int, float or str, or return None if it does not fit the type."""
     if not isinstance(node, yaml.ScalarNode):
         return None
     text = node.value
@@ -370,7 +374,7 @@ _UNITS = {
 }
 
 
-def _called(kind: Any, unit: str) -> str:
+def _type_name(kind: Any, unit: str) -> str:
     if unit in _UNITS:
         return _UNITS[unit]
     if typing.get_origin(kind) is typing.Literal:
@@ -378,7 +382,7 @@ def _called(kind: Any, unit: str) -> str:
     return {str: "text", int: "a whole number", float: "a number", bool: "true or false"}.get(kind, str(kind))
 
 
-def _shown(node: yaml.Node) -> str:
+def _describe(node: yaml.Node) -> str:
     if isinstance(node, yaml.MappingNode):
         return "a mapping"
     if isinstance(node, yaml.SequenceNode):

@@ -9,7 +9,7 @@ from agent.core.routing.endpoint import EndpointSpec
 
 _NAME: Final = re.compile(r"[0-9A-Za-z_](?:[0-9A-Za-z_.-]{0,252}[0-9A-Za-z_.])?")
 UNIX_PATH_BYTES_MAX: Final = 107
-"""What fits into a sockaddr_un."""
+"""The maximum path length in a sockaddr_un."""
 
 
 def parse_address(text: str, port_min: int = 1) -> tuple[str, int] | None:

@@ -42,7 +42,7 @@ class Families:
         self._family(name).add_metric(labels, buckets, total)
 
     def add_info(self, name: str, value: dict[str, str]) -> None:
-        """One sample whose labels are what it says."""
+        """Add an info metric with these labels."""
         self._made[name] = InfoMetricFamily(name, self._definitions[name][2], value=value)
 
     def metrics(self) -> list[Metric]:

@@ -1,4 +1,4 @@
-"""What the local application offers to other members, and whether it is well enough to be announced."""
+"""Health-checks the local application's services and decides which to announce to the cluster."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,11 +8,11 @@ from agent.proxy.config import Announcement
 from agent.proxy.upstream.health import JITTER, Streak, probe
 
 EAGER_S = 0.5
-"""How soon an application that has not answered yet is asked again: it is starting beside this agent."""
+"""Check interval until the first success, while the application is still starting."""
 
 
 class _Watch:
-    """One announcement under check."""
+    """The health check state of one announcement."""
 
     def __init__(self, announcement: Announcement, spec: EndpointSpec) -> None:
         self.announcement = announcement
@@ -22,18 +22,18 @@ class _Watch:
 
 
 class Announcer:
-    """Checks each announcement. changed: called when what is to be announced changed; share: a random number from 0 to 1."""
+    """Health-checks each announcement. `changed` is called when the announced set changes. `share` returns a random number in [0, 1]."""
 
-    def __init__(self, changed: Callable[[], None], share: Callable[[], float]) -> None:
+    def __init__(self, changed: Callable[[], None], random: Callable[[], float]) -> None:
         self._changed = changed
-        self._share = share
+        self._random = random
         self._watches: list[_Watch] = []
         self._withdrawn = False
 
-    def install(self, wanted: list[tuple[Announcement, EndpointSpec]]) -> None:
-        """Take these; those that stay as they are keep what is known of their health."""
+    def install(self, announcements: list[tuple[Announcement, EndpointSpec]]) -> None:
+        """Replace the announcements. Unchanged ones keep their health state."""
         kept: list[_Watch] = []
-        for announcement, spec in wanted:
+        for announcement, spec in announcements:
             watch = next((one for one in self._watches if one.announcement == announcement), None)
             if watch is None:
                 watch = _Watch(announcement, spec)
@@ -46,23 +46,23 @@ class Announcer:
         self._changed()
 
     def healthy(self) -> list[tuple[Announcement, EndpointSpec]]:
-        """What is to be announced now."""
+        """Return the services to announce now."""
         return [] if self._withdrawn else [(one.announcement, one.spec) for one in self._watches if one.streak.good]
 
     def rows(self) -> list[tuple[Announcement, bool]]:
-        """Every announcement, and whether it is out."""
+        """Return each announcement and whether it is currently published."""
         return [(one.announcement, one.streak.good and not self._withdrawn) for one in self._watches]
 
     def failing(self) -> list[Announcement]:
-        """Those that fail their check, or have not passed it yet."""
+        """Return the announcements that are failing their check or have not passed it yet."""
         return [one.announcement for one in self._watches if not one.streak.good]
 
     def withdraw(self) -> bool:
-        """Announce nothing any more. True where something had been."""
-        had = bool(self.healthy())
+        """Withdraw all announcements and return whether any were published."""
+        was_announced = bool(self.healthy())
         self._withdrawn = True
         self._changed()
-        return had
+        return was_announced
 
     def stop(self) -> None:
         for watch in self._watches:
@@ -82,4 +82,4 @@ class Announcer:
             elif good is not None and streak.add(good, check):
                 self._changed()
             wait_s = min(check.interval, EAGER_S) if eager else check.interval
-            await asyncio.sleep(wait_s * (1.0 + JITTER * (2.0 * self._share() - 1.0)))
+            await asyncio.sleep(wait_s * (1.0 + JITTER * (2.0 * self._random() - 1.0)))

@@ -1,4 +1,4 @@
-"""Settings of the data path as a whole: where it listens and what it does with requests that no service claims."""
+"""Data path settings: listeners, and the handling of requests that match no service."""
 
 from typing import Literal
 

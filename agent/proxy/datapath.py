@@ -1,6 +1,6 @@
-"""What every connection of the data path shares: the running configuration as cells, the store, the pools, the counters.
+"""State shared by all data path connections: the active configuration, cache store, pools and counters.
 
-A reload swaps the cells at once (`DataPath.install`); requests under way keep the objects that they began with.
+A reload swaps the configuration atomically (`DataPath.install`). In-flight requests keep the objects they started with.
 """
 
 import asyncio
@@ -38,22 +38,22 @@ from agent.proxy.upstream.pool import Pool, PoolLimits
 from agent.runtime.wheel import TimerWheel
 
 SET_BACK_S: Final = 1.0
-"""A wall clock that is slewed moves by less than this between two looks."""
+"""A larger backward change between two wall clock readings is a step, not slewing."""
 HEADS_MAX: Final = 1024
-"""Whole heads remembered; a head gets in when it is seen twice, so that heads that never repeat do not crowd it out."""
+"""Maximum memoized request heads. A head is admitted the second time it is seen, so unique heads cannot evict the others."""
 HEAD_BYTES_MAX: Final = 2048
 SEEN_MAX: Final = 4096
 LARGE_BYTES: Final = 4096
 LARGE_FIELDS: Final = 48
 LARGE_MAX: Final = 64
-"""Requests with heads of more octets or fields than that are explained less far back: a thousand of them are a hundred megabytes."""
+"""Maximum retained records whose heads exceed LARGE_BYTES or LARGE_FIELDS. A thousand of them could use 100 MB."""
 TABLES_MAX: Final = 8
-"""So many configurations back requests are explained."""
+"""Request records are retained for this many configuration versions."""
 
 _CLOCK: Final = perf_counter
-"""A constant is at hand in compiled code; an imported name is looked up."""
+"""Compiled code accesses a constant directly, but must look up an imported name."""
 _LOW_DIGITS: Final[list[bytes]] = [b"%03x" % number for number in range(4096)]
-"""The last digits of request numbers: formatting a number costs more than the rest of making an id."""
+"""Precomputed low digits of request IDs, because number formatting dominates the cost of generating one."""
 
 _RETRY_OUTCOME: Final = {
     "connect-failure": outcome.CONNECT_FAILURE,
@@ -63,7 +63,7 @@ _RETRY_OUTCOME: Final = {
 
 
 class RoutePolicy:
-    """What holds for requests of one route to one service."""
+    """The effective settings for requests on one route to one service."""
 
     def __init__(self, target: RouteTarget, cluster: Cluster, counters: ServiceCounters, destination: RouteTarget | None = None) -> None:
         self.target = target
@@ -90,13 +90,13 @@ class RoutePolicy:
         self.retries_grpc: bool = "grpc-unavailable" in settings.retries.on
         self.hedge_enabled = bool(settings.hedge.enabled)
         self.shards: ShardUse | None = None
-        """The service's part in a shard set, where it has one."""
+        """The service's role in a shard set, if any."""
         self.hash_on = cluster.service.balance.hash_on if cluster.service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""
         self.predictive = cluster if isinstance(cluster, PredictiveCluster) else None
         concurrency = cluster.service.concurrency
         self.priority_header = concurrency.priority_header.lower().encode("latin-1")
         self.priority_from = concurrency.limit_min // 2 if concurrency.enabled else 1 << 60
-        """Requests in flight from which on it is worth a look at the request's priority."""
+        """Request priority is only parsed at or above this number of in-flight requests."""
         on = set(settings.retries.on)
         self._outcomes = frozenset({code for name, code in _RETRY_OUTCOME.items() if name in on})
         statuses: set[int] = set()
@@ -140,28 +140,28 @@ class DataPath:
         self.headers = HeaderPolicy()
         self.why = WhyConfig()
         self.tells = self.why.recent > 0
-        """Whether requests are remembered, for `GET /why` or for their spans."""
+        """Whether requests are recorded, for `GET /why` or for tracing."""
         self.table = RouteTable({})
         self.clusters: dict[str, Cluster] = {}
         self.policies: dict[tuple[RouteTarget, str, RouteTarget | None], RoutePolicy] = {}
         self.shard_uses: dict[str, ShardUse] = {}
-        """By service, those that take part in a shard set."""
+        """Shard set roles by service name."""
         self.counters: dict[str, ServiceCounters] = {}
         self.none = ServiceCounters("")
-        """Counts what belongs to no service: bad requests, no route."""
+        """Counters for requests without a service, such as malformed or unrouted ones."""
         self.listeners: list[ListenerCounters] = []
         self.generation: object = object()
         self.unmatched_pass = False
         self.local_ports: frozenset[int] = frozenset()
-        """Ports that are open to this host alone, as the admin port is: whoever comes from elsewhere is not taken there either."""
+        """Local-only ports, such as the admin port. Remote clients are never proxied to them."""
         self.passthrough: PassthroughPolicies[RoutePolicy]
-        """Makes policies for destinations that no service claims (agent.app.agent)."""
+        """Creates policies for destinations that match no service. Set by `agent.app.agent`."""
         self.tell: Callable[[str, bytes, bytes], None] | None = None
-        """Called with service, host and target of what an unsafe request made stale, where other agents are to know of it."""
+        """Notifies other agents of the service, host and target that an unsafe request invalidated."""
         self.visits: LookupObserver | None = None
-        """Told of look-ups in the store, where any service fetches ahead (agent.proxy.cache.prefetch)."""
+        """Observes cache lookups if any service prefetches (`agent.proxy.cache.prefetch`)."""
         self.remote_cache: SharedCache | None = None
-        """Where a response may be that is not stored here: other agents and tiers (agent.proxy.remote_cache), where any are configured."""
+        """The peer cache and tiers, if configured (`agent.proxy.remote_cache`)."""
         self.draining = False
         self.connections: set[OpenConnection] = set()
         """Open client connections, for draining."""
@@ -172,14 +172,14 @@ class DataPath:
         self.in_flight = 0
         self.access_log: RequestLog | None = None
         self.tracer: Tracer | None = None
-        """Where requests have spans."""
+        """None unless tracing is enabled."""
         self.recent: deque[RequestRecord] = deque(maxlen=1024)
         self.recent_large: deque[RequestRecord] = deque()
-        """The latest requests (`agent.proxy.telemetry.explain`), and those of them with large heads, of which fewer are kept."""
+        """The records in `recent` that have large heads, which are limited separately."""
         self.explain: Callable[[str, RequestRecord], bytes]
-        """Makes the answer to a request that asks why (agent.proxy.telemetry.explain, introduced by agent.app.agent)."""
+        """Renders a request's explanation (`agent.proxy.telemetry.explain`). Set by `agent.app.agent`."""
         self.now = 0.0
-        """The latest reading of `clock`, which whatever the loop calls first takes anew, and what follows in the same turn from here."""
+        """The latest `clock` reading. Each event-loop callback refreshes it on entry, and the code it calls reuses it."""
         self._wall_offset_s = 0.0
         self.set_wall()
         self._unique_heads = False
@@ -193,13 +193,13 @@ class DataPath:
         self._date_second = 0
 
     def seed(self, seed: int) -> None:
-        """Set the generator behind splits, sampling and jitter, and what request ids begin with."""
+        """Seed the request ID prefix and the generator used for splits, sampling and jitter."""
         self._rng = (seed & 0xFFFFFFFFFFFFFFFF) or 1
         self._request_prefix = b"%016x-" % self._rng
         self._request_page = b""
 
     def random_u32(self) -> int:
-        """The next of a xorshift sequence; good enough for splits and sampling, and cheap."""
+        """Return the next xorshift value, which is cheap and random enough for splits and sampling."""
         x = self._rng
         x ^= (x << 13) & 0xFFFFFFFFFFFFFFFF
         x ^= x >> 7
@@ -208,7 +208,7 @@ class DataPath:
         return x >> 32
 
     def request_id(self) -> bytes:
-        """A new X-Request-Id: a prefix of this process and a number."""
+        """Return a new X-Request-Id: a per-process prefix and a sequence number."""
         number = self._request_number
         self._request_number = number + 1
         low = number & 0xFFF
@@ -223,7 +223,7 @@ class DataPath:
         return b"00-%032x-%016x-01" % (high | 1, low)
 
     def parse_head(self, raw: bytes) -> RequestHead:
-        """`parse_request_head` behind the memo of whole heads."""
+        """A memoizing wrapper of `parse_request_head`."""
         head = self.known_head(raw)
         if head is not None:
             return head
@@ -247,25 +247,27 @@ class DataPath:
         return None if self._unique_heads or len(raw) > HEAD_BYTES_MAX else self._heads.get(raw)
 
     def clock(self) -> float:
-        """Monotonic seconds, finer than the loop's own clock, on the same scale; `now` remembers the reading."""
+        """Return monotonic seconds and cache them in `now`. Same time base as the loop's clock, with finer resolution."""
         now = _CLOCK()
         self.now = now
         return now
 
     def wall(self) -> float:
-        """Seconds of the wall clock at the latest reading of `clock`: a request is judged at the time that it came."""
+        """Return the wall-clock time of the latest `clock` reading, so that freshness is evaluated at the request's arrival."""
         return self.now + self._wall_offset_s
 
     def set_wall(self) -> None:
-        """Follow the system's wall clock; to be called now and then. Where it was set back, what is stored would count as fresh for so
-        much longer than it is: it is validated before its next use instead."""
+        """Resynchronize with the system's wall clock. Call this periodically.
+
+        A backward step would extend the freshness of cached entries, so it marks them all for revalidation.
+        """
         offset_s = time() - self.clock()
         if offset_s < self._wall_offset_s - SET_BACK_S:
             self.store.mark_stale(self.now)
         self._wall_offset_s = offset_s
 
     def date(self, now: float) -> bytes:
-        """The value of a Date field, made once a second."""
+        """Return the Date header value, cached per second."""
         second = int(now)
         if second != self._date_second:
             self._date_second = second
@@ -273,17 +275,17 @@ class DataPath:
         return self._date
 
     def remember(self, record: RequestRecord) -> None:
-        """So that it can be explained later."""
+        """Retain a request record for `GET /why`."""
         self.recent.append(record)
         head = record.head
         if len(head.prefix) > LARGE_BYTES or len(head.fields) > LARGE_FIELDS:
             self.recent_large.append(record)
             if len(self.recent_large) > LARGE_MAX:
-                with suppress(ValueError):  # others have taken its place
+                with suppress(ValueError):  # already evicted
                     self.recent.remove(self.recent_large.popleft())
 
     def _forget_old_tables(self) -> None:
-        """A remembered request holds on to the configuration that it was routed by, which may be far larger than itself."""
+        """Drop records from old configurations, because each pins a route table that may be far larger than the record."""
         tables: set[RouteTable] = set()
         for at in range(len(self.recent) - 1, -1, -1):
             tables.add(self.recent[at].table)
@@ -293,7 +295,7 @@ class DataPath:
                 return
 
     def retry_after_s(self, head: ResponseHead) -> float:
-        """Seconds that Retry-After asks for (RFC 9110 section 10.2.3), at most 300; 0 where it says nothing usable."""
+        """Return the Retry-After delay in seconds (RFC 9110 section 10.2.3), capped at 300, or 0 if absent or invalid."""
         value = head.get(b"retry-after")
         if value is None:
             return 0.0
@@ -325,14 +327,14 @@ class DataPath:
         return policy
 
     def make_pool(self, cluster: Cluster, endpoint: Endpoint) -> Pool:
-        """The pool of an endpoint, made at its first use."""
+        """Create an endpoint's pool on first use."""
         pool = Pool(self.loop, self.wheel, endpoint.host, endpoint.port, self.pool_limits(cluster))
         pool.dialer = self.connector.dialer(cluster.service, endpoint)
         endpoint.pool = pool
         return pool
 
     def pool_limits(self, cluster: Cluster) -> PoolLimits:
-        """The bounds of a service's pools as configured now."""
+        """Return the service's current pool limits."""
         limits = cluster.service.limits
         bounds = PoolLimits(limits.connections_max, limits.idle_max, limits.idle_timeout, limits.pending_max)
         bounds.connect_timeout_s = cluster.service.timeouts.connect
@@ -343,7 +345,7 @@ class DataPath:
         return bounds
 
     def install(self, table: RouteTable, clusters: dict[str, Cluster], shard_uses: dict[str, ShardUse]) -> None:
-        """Swap routes and clusters at once. Heads remember what they were routed to by `generation`."""
+        """Swap routes and clusters atomically. The new `generation` invalidates routing results cached on request heads."""
         self.table = table
         self.clusters = clusters
         self.shard_uses = shard_uses

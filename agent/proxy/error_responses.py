@@ -1,4 +1,4 @@
-"""The one room where errors become responses: small problem+json documents (RFC 9457) that name the agent and the reason."""
+"""Converts errors to responses: problem+json documents (RFC 9457) that name the agent and the reason."""
 
 import json
 from http import HTTPStatus
@@ -15,7 +15,7 @@ def phrase(status: int) -> bytes:
 
 
 def problem(failure: Failure, agent_id: str, date: bytes, keep_alive: bool, with_body: bool = True) -> bytes:
-    """The whole response to a failed request, ready to be written."""
+    """Serialize the complete error response for a failed request."""
     document = {
         "title": phrase(failure.status).decode("ascii"),
         "status": failure.status,
@@ -40,7 +40,7 @@ def problem(failure: Failure, agent_id: str, date: bytes, keep_alive: bool, with
 
 
 def plain(status: int, fields: list[tuple[bytes, bytes]], body: bytes, date: bytes, keep_alive: bool, with_body: bool) -> bytes:
-    """A whole response of the agent's own that is no error: a redirect, a configured answer, a plugin's answer."""
+    """Serialize a non-error local response: a redirect, a configured response or a plugin's response."""
     lines = [b"HTTP/1.1 %d %s" % (status, phrase(status)), b"Date: " + date]
     for name, value in fields:
         lines.append(name + b": " + value)

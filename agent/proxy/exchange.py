@@ -24,14 +24,14 @@ _CRLF: Final = b"\r\n"
 
 
 class Source(ResponseSink):
-    """A sink that several exchanges read from: a fill of the cache."""
+    """A sink that several exchanges read from, that is, a cache fill."""
 
     def reader_ready(self, exchange: "Exchange") -> None:
-        """The client takes more."""
+        """Called when the reader's client is writable again."""
         raise NotImplementedError
 
     def reader_left(self, exchange: "Exchange") -> None:
-        """The client has gone."""
+        """Called when the reader's client disconnects."""
         raise NotImplementedError
 
     def on_request_writable(self) -> None:
@@ -45,7 +45,7 @@ class Source(ResponseSink):
 
 
 class Exchange(Reply):
-    """From a parsed request head to the last octet of its response."""
+    """The state of one request, from its parsed head to the last byte of its response."""
 
     def __init__(self, connection: Downstream, head: RequestHead, plan: Plan, started: float) -> None:
         super().__init__(connection, head, plan)
@@ -54,39 +54,39 @@ class Exchange(Reply):
         self.forward: Forward | None = None
         self.source: Source | None = None
         self.reader_index = 0
-        """The next piece of the source's body to be written."""
+        """Index of the next chunk to send from the source's body."""
         self.entry: Entry | None = None
         self.tunnel = False
         self.record: RequestRecord | None = None
-        """Takes note of what is decided; None where nobody could ask."""
+        """Records decisions for diagnostics. None if recording is disabled."""
         self.why = False
         self.body_copy: Any = None
-        """Keeps the request's body for plugins (agent.proxy.plugins.changes)."""
+        """Buffers the request body for plugins (`agent.proxy.plugins.changes`)."""
         self.next_waiter: ExchangeWaiter | None = None
-        """To be told when this exchange is over, or, where `at_head`, as soon as it is answered."""
+        """Notified when this exchange ends or, with `at_head`, when its response starts."""
         self.counted = False
         self.upstream = ""
         self.extra_request_fields: list[Field] = []
         self.rewritten: tuple[bytes, bytes] | None = None
-        """Target and authority for the upstream, where a rule changed them."""
+        """The upstream target and authority, if a rule rewrote them."""
         self.chosen_service = ""
         """The service that a plugin chose."""
         self.held_body: list[bytes] = []
-        """The request's body as far as it came before there was anywhere to send it."""
+        """Request body chunks received before forwarding started."""
         self.body_bytes = 0
         self.body_bytes_max = 0
         self.removed_request_fields: frozenset[bytes] = frozenset()
         self.passing = b""
-        """The flight's key, where the request did not make one because the key's responses were not to be shared lately."""
+        """The fill key, if hit-for-pass made this request skip the fill."""
         self.fwd = b""
-        """Why such a request went to the upstream, in the words of RFC 9211."""
+        """The Cache-Status `fwd` reason of a hit-for-pass request (RFC 9211)."""
         self.cache_suffix = b""
-        """What a plugin adds to the cache key."""
+        """The plugins' cache key suffix."""
         self.deadline = 0.0
-        """Loop time by which the client wants its answer."""
+        """The client's deadline, in loop time."""
         self.timer: Any = None
         self.epoch = 0
-        """Of the store when the request was sent."""
+        """The cache store's purge epoch when the request was sent."""
         self.cache_writer: CacheWriter | None = None
         self.priority = 5
         self.hash_key = -1
@@ -133,7 +133,7 @@ class Exchange(Reply):
         return _CRLF.join([b"0", *lines, _CRLF])
 
     def hand_over_body(self, forward: Forward) -> None:
-        """Give a new `Forward` what has come of the body while there was none."""
+        """Pass the buffered request body to a new `Forward`."""
         for piece in self.held_body:
             forward.write_body(piece)
         self.held_body = []
@@ -172,11 +172,11 @@ class Exchange(Reply):
             cache_writer = keeper_of(self, policy, head, self.epoch, self.started, self.cache_suffix)
             after_response(self.path, policy, self.head, head, self.plan.key)
             if cache_writer is not None:
-                cache_writer.epoch = self.path.store.epoch  # what the response itself made stale is not itself
+                cache_writer.epoch = self.path.store.epoch  # the response must survive the invalidation that it caused
                 self.cache_writer = cache_writer
         self.send_response(head)
         if self.next_waiter is not None and self.next_waiter.at_head:
-            self._tell_waiter()
+            self._notify_waiter()
 
     def on_body(self, piece: bytes) -> None:
         if self.over:
@@ -207,7 +207,7 @@ class Exchange(Reply):
                 self.send_end(trailers)
 
     def on_abort(self, failure: Failure) -> None:
-        """The client must see that the response is not whole: no last chunk, and the connection is cut."""
+        """Signal a truncated response by closing the connection without the last chunk."""
         if self.over:
             return
         self.flag = failure.flag
@@ -216,7 +216,7 @@ class Exchange(Reply):
             self.policy.counters.aborted += 1
         self.on_flush()
         if self.head.minor == 0 and not self.why:
-            # HTTP/1.0 may take an orderly end for the end of the body: reset instead.
+            # An HTTP/1.0 client may mistake a clean close for the end of the body, so send a reset.
             reset(self.connection.transport)
         self.finish(False)
 
@@ -247,7 +247,7 @@ class Exchange(Reply):
         self.connection.start_tunnel()
 
     def on_connected(self) -> None:
-        """The tunnel that CONNECT asked for is there (RFC 9110 section 9.3.6)."""
+        """Confirm to the client that its CONNECT tunnel is open (RFC 9110 section 9.3.6)."""
         if not self.over:
             self.status = 200
             if self.forward is not None:
@@ -255,14 +255,14 @@ class Exchange(Reply):
             self.open_tunnel(b"HTTP/1.1 200 Connection Established\r\n\r\n")
 
     def on_upstream_eof(self) -> None:
-        """The upstream end of the tunnel sends no more; the client's direction may go on."""
+        """Propagate the upstream's half-close to the client."""
         transport = self.connection.transport
         if self.tunnel and not self.over and transport.can_write_eof() and not transport.is_closing():
             transport.write_eof()
         self._tunnel_ended(1)
 
     def on_tunnel_data(self, data: bytes) -> None:
-        """Octets from the client."""
+        """Relay tunnel data from the client to the upstream."""
         forward = self.forward
         if forward is None or forward.winner is None or forward.winner.connection is None:
             return
@@ -273,7 +273,7 @@ class Exchange(Reply):
             self.connection.request_body_paused(True)
 
     def on_tunnel_eof(self) -> None:
-        """The client will send no more; the other direction may go on."""
+        """Propagate the client's half-close to the upstream."""
         forward = self.forward
         if forward is not None and forward.winner is not None and forward.winner.connection is not None:
             transport = forward.winner.connection.transport
@@ -282,13 +282,13 @@ class Exchange(Reply):
         self._tunnel_ended(2)
 
     def _tunnel_ended(self, side: int) -> None:
-        """One side (1 the upstream, 2 the client) sends no more. When both have ended nothing can move, so it is over."""
+        """Record EOF from one side (1: upstream, 2: client), and close the tunnel once both have ended."""
         self.tunnel_ends |= side
         forward = self.forward
         if self.tunnel_ends == 3 and forward is not None and forward.winner is not None and forward.winner.connection is not None:
             forward.winner.connection.transport.close()
 
-    # -- flow control and the end
+    # -- flow control and completion
 
     def on_client_writable(self) -> None:
         if self.forward is not None:
@@ -297,7 +297,7 @@ class Exchange(Reply):
             self.source.reader_ready(self)
 
     def on_client_gone(self) -> None:
-        """The client closed or was cut. A fill goes on without it; a request of its own does not."""
+        """Handle a client disconnect. A direct upstream request is cancelled, but a fill continues."""
         if self.over:
             return
         if not self.flag:
@@ -306,7 +306,7 @@ class Exchange(Reply):
         self.finish(False)
 
     def keep_deadline(self) -> None:
-        """Fail at the client's deadline if nothing has been answered by then."""
+        """Arm a timer that fails the request if no response has started by the client's deadline."""
         self.timer = self.path.loop.call_at(self.deadline, self._deadline_passed)
 
     def _deadline_passed(self) -> None:
@@ -330,7 +330,7 @@ class Exchange(Reply):
             forward.cancel()
 
     def finish(self, keep: bool) -> None:
-        """The exchange is over: count it, log it, and hand the connection back."""
+        """Complete the exchange: record metrics, write the access log and release the connection."""
         if self.over:
             return
         self.over = True
@@ -361,26 +361,26 @@ class Exchange(Reply):
             self.source = None
             source.reader_left(self)
         if self.next_waiter is not None:
-            self._tell_waiter()
+            self._notify_waiter()
         self.connection.exchange_done(keep)
 
-    def _tell_waiter(self) -> None:
+    def _notify_waiter(self) -> None:
         waiter = self.next_waiter
         self.next_waiter = None
         if waiter is not None:
             waiter.released()
 
-    # -- why
+    # -- diagnostics
 
     def answer_why(self) -> None:
-        """The client asked why: it gets the explanation in place of the response, which is read and dropped."""
+        """Handle X-Pilotfish-Why: the response is read and discarded, and the client gets the explanation instead."""
         self.why = True
         self.record = RequestRecord(self.head, self.listener_context.table, self.started)
         self.record.in_full = True
         self.transport = Mute()
 
     def describe_record(self, record: RequestRecord, elapsed: float, keep: bool) -> None:
-        """Remember what an explanation needs, and answer who asked for it."""
+        """Complete and retain the request record, and send the explanation if the client requested it."""
         path = self.path
         record.head = self.head
         record.request_id = self.request_id

@@ -1,4 +1,4 @@
-"""Reason flags: why the agent, and not an upstream, made a response. Envoy's letters where Envoy has them."""
+"""Response flags that explain why the agent generated a response. They match Envoy's where an equivalent exists."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""What the connections of one listener share, and what the data path derives from a request head once."""
+"""Per-listener state, and the routing plan that is computed once per request head."""
 
 from collections.abc import Callable
 from typing import Final
@@ -16,7 +16,7 @@ KIND_NAMES: Final = ("egress", "ingress", "transparent", "tcp")
 
 
 class ListenerContext:
-    """One listener. `table` is a cell that a reload swaps; heads remember their plan by it."""
+    """State shared by one listener's connections. A reload replaces `table`, which invalidates memoized plans."""
 
     def __init__(self, path: DataPath, kind: int, table: RouteTable, counters: ListenerCounters) -> None:
         self.path = path
@@ -29,25 +29,25 @@ class ListenerContext:
         """Creates the protocol of a new connection, unless the listener serves only plain HTTP."""
         self.authorizer: Authorizer | None = None
         self.own_addresses: frozenset[tuple[str, int]] = frozenset()
-        """Where this agent listens: a transparent connection to one of these would loop."""
+        """This agent's listen addresses. A transparent connection to one of them would loop."""
         self.plans: dict[bytes, Plan] = {}
-        """Plans of simple heads by request line and authority (pipeline.plan_for), made for `plans_of`."""
+        """Plans of simple heads by request line and authority (`pipeline.plan_for`). Valid only for the table in `plans_of`."""
         self.plans_of: object = None
         self.plans_authority = b""
-        """The authority of plans whose key names none."""
+        """The authority implied by plan keys that omit one."""
 
 
 class Plan:
-    """What is the same for every request with this head under this table."""
+    """Routing and caching decisions that depend only on the request head and the route table."""
 
     __slots__ = ("cacheable", "key", "plain", "policy", "target")
 
     def __init__(self, target: RouteTarget | None, policy: RoutePolicy | None) -> None:
         self.target = target
         self.policy = policy
-        """None where no route matched, or where a split chooses for each request."""
+        """None if no route matched or a split chooses the service per request."""
         self.cacheable = False
-        """The cache may be asked."""
+        """Whether the request may use the cache."""
         self.plain = False
-        """A fresh stored response may be written at once, with nothing else to look at."""
+        """Whether a fresh cache entry can be served on the fast path without further checks."""
         self.key = b""

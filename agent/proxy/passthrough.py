@@ -20,7 +20,7 @@ PASSTHROUGH_MAX: Final = 1024
 
 
 class Passthrough:
-    """Policies for destinations that no service claims, one cluster each, the least recently used dropped."""
+    """An LRU cache of policies for destinations that match no service, with one cluster each."""
 
     def __init__(self, path: DataPath, zone: str) -> None:
         self._path = path

@@ -1,7 +1,7 @@
-"""The way of a request, top to bottom. Each layer may answer; what none answers goes to the cache or to an upstream.
+"""The request pipeline, in order. Any layer may respond; otherwise the request goes to the cache or an upstream.
 
-The commonest case, a plain request for a fresh stored response, is answered by `agent.proxy.downstream.connection` before it gets here,
-from the plan that `plan_for` left on the head.
+Simple requests for fresh cache entries skip the pipeline: `agent.proxy.downstream.connection` serves them from the plan that `plan_for`
+memoizes on the head.
 """
 
 from functools import partial
@@ -31,18 +31,18 @@ from agent.proxy.telemetry.request_record import RequestRecord, note_look
 from agent.proxy.tunnel_ports import is_other_port
 
 LOOP_MAX: Final = 8
-"""A request that has passed this agent's pseudonym so often goes in circles."""
+"""A request whose Via header has this agent's pseudonym this many times is looping."""
 
 _NOT_PLAIN: Final = f.CACHE_CONTROL | f.PRAGMA | f.RANGE | f.CONDITIONAL | f.WHY | f.EXPECT | f.HOP | f.CONTENT_LENGTH | f.TRANSFER_ENCODING
-_OF_ITS_OWN: Final = _NOT_PLAIN | f.UPGRADE
-"""Fields by which the plan of a head may differ from that of another with the same request line and authority."""
+_PLAN_VARIES: Final = _NOT_PLAIN | f.UPGRADE
+"""Headers that can give requests with the same request line and authority different plans."""
 PLANS_MAX: Final = 2048
 PLAN_LINE_BYTES_MAX: Final = 512
 _LOOKUP: Final = Lookup()
 
 
 def plan_for(listener_context: ListenerContext, head: RequestHead) -> Plan:
-    """The plan of a head under the gate's table, worked out once for a remembered head."""
+    """Return the request's plan under the listener's route table, memoized on the head."""
     plan = head.memo
     if head.memo_of is listener_context.table and isinstance(plan, Plan):
         return plan
@@ -50,7 +50,7 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> Plan:
     known: Plan | None = None
     # No field but the host affects the plan of a POST, which never reads the cache.
     simple = head.method == b"POST" or (
-        not head.flags & _OF_ITS_OWN and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
+        not head.flags & _PLAN_VARIES and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
     )
     if simple and not table.by_fields and len(head.line) <= PLAN_LINE_BYTES_MAX:
         if listener_context.plans_of is not table or len(listener_context.plans) >= PLANS_MAX:
@@ -124,7 +124,7 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
 
 
 def start(connection: Downstream, head: RequestHead, plan: Plan, started: float) -> Exchange:
-    """Begin an exchange and take it through the layers. It may be over when this returns."""
+    """Create an exchange and prepare it for `run`."""
     exchange = Exchange(connection, head, plan, started)
     return prepare(exchange)
 
@@ -153,7 +153,7 @@ def prepare(exchange: Exchange) -> Exchange:
 
 
 def run(exchange: Exchange) -> None:
-    """The layers, in order."""
+    """Run the request through the pipeline's layers."""
     authorizer = exchange.listener_context.authorizer
     if authorizer is not None:
         peer = exchange.connection.peer
@@ -183,7 +183,7 @@ def run(exchange: Exchange) -> None:
 
 
 def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:
-    """To the cache where the request may be answered from it, else to the upstream."""
+    """Send a cacheable request to the cache lookup, and any other to the upstream."""
     if exchange.over:
         return
     head = exchange.head
@@ -212,11 +212,11 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
         return
     if policy.cache.enabled:
         if not head.has_body and may_lookup(head, policy.cache):
-            # A split or a plugin chose the service or the key, so that the plan of the head does not hold: one of its own.
-            lone = Plan(target, policy)
-            lone.cacheable = True
-            lone.key = primary_key(policy.key_prefix, head, policy.cache) + exchange.cache_suffix
-            exchange.plan = lone
+            # A split or plugin changed the service or key, so the head's shared plan does not apply.
+            request_plan = Plan(target, policy)
+            request_plan.cacheable = True
+            request_plan.key = primary_key(policy.key_prefix, head, policy.cache) + exchange.cache_suffix
+            exchange.plan = request_plan
             _LOOKUP.run(exchange, policy)
             return
         exchange.outcome = counters.BYPASS
@@ -321,8 +321,10 @@ def _no_route(exchange: Exchange) -> bool:
 
 
 def _pass_target(exchange: Exchange) -> Plan | None:
-    """Where an unmatched request goes when configuration lets it: its authority, or the original destination. One that came from
-    elsewhere (ingress) is for the application or for nobody: it must not reach what only this host may, such as our admin port."""
+    """Return the passthrough plan for an unmatched request's authority or original destination, if permitted.
+
+    Ingress requests may only reach the application, never local-only addresses such as the admin port.
+    """
     listener_context = exchange.listener_context
     path = exchange.path
     original = exchange.connection.original_destination
@@ -369,7 +371,7 @@ def _choose_service(exchange: Exchange, target: RouteTarget) -> RoutePolicy | No
     if policy is not None:
         return policy
     drawn = _hash_key(exchange, target.split_on) if target.split_on else -1
-    # The lower half: a ring goes by the upper one, and would else give all callers of a part to a few of its endpoints.
+    # Use the low 32 bits. Ring hashing uses the high bits, so sharing them would concentrate a split's callers on a few endpoints.
     chosen = target.pick_service(drawn & 0xFFFFFFFF if drawn >= 0 else path.random_u32())
     if exchange.record is not None:
         exchange.record.note("split", chosen)

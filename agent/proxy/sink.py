@@ -1,6 +1,6 @@
-"""Who talks to whom on the data path, as plain base classes: nothing here decides anything.
+"""The data path's callback interfaces, as base classes without logic.
 
-A response travels upstream connection -> `Try` -> `ResponseSink` (an exchange with one client, or a fill of the cache).
+A response travels from the upstream connection through an attempt to a `ResponseSink`: a client's exchange or a cache fill.
 """
 
 from typing import Final
@@ -10,18 +10,19 @@ from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead
 
 COPY_MAX: Final = 16_384
-"""A head and what comes with it are joined into one write up to this size: one buffer is written at once, several take the
-transport's long way. Larger pieces are written as they are."""
+"""A head and body up to this size are concatenated, because transports write one buffer faster than several. Larger chunks are written
+without copying.
+"""
 
 
 class Failure:
-    """Why no response could be had, in the words that a client, a log line and an explanation need."""
+    """Why a request failed, for the client's response, the log and diagnostics."""
 
     __slots__ = ("detail", "flag", "retry_after_s", "status")
 
     def __init__(self, status: int, flag: str, detail: str, retry_after_s: float = 0.0) -> None:
         self.status = status
-        """What the client is answered with, unless the cache has something better."""
+        """The response status, unless the cache can serve a stale response instead."""
         self.flag = flag
         """A short upper-case code for the access log and metrics; the list is in docs/operations/troubleshooting.md."""
         self.detail = detail
@@ -29,8 +30,7 @@ class Failure:
 
 
 class ResponseSink:
-    """Where a response goes. Called in the order: informational*, (response, body*, end) or (response, body*, abort), or
-    failed alone."""
+    """Receives a response. The call order is informational*, then either response, body* and end or abort, or failed alone."""
 
     def on_informational(self, head: ResponseHead) -> None:
         """A 1xx other than 101."""
@@ -41,11 +41,11 @@ class ResponseSink:
         raise NotImplementedError
 
     def on_body(self, piece: bytes) -> None:
-        """Some octets of the body, unframed."""
+        """A chunk of the decoded body."""
         raise NotImplementedError
 
     def on_flush(self) -> None:
-        """No more of the response is at hand just now: send what is held."""
+        """No more data is available for now: send any buffered output."""
         raise NotImplementedError
 
     def last_request_chunk(self) -> bytes:
@@ -57,18 +57,18 @@ class ResponseSink:
         raise NotImplementedError
 
     def on_abort(self, failure: Failure) -> None:
-        """The response broke off after its head."""
+        """The response failed after its head was delivered."""
         raise NotImplementedError
 
     def on_failed(self, failure: Failure) -> None:
-        """There will be no response."""
+        """The request failed without a response."""
         raise NotImplementedError
 
     def on_upstream_reset(self, error_code: int) -> None:
         """An HTTP/2 upstream reset an attempt's stream. A retry, `on_failed` or `on_abort` follows."""
 
     def on_request_writable(self) -> None:
-        """The upstream takes request body again after `Forward.write_body` returned False."""
+        """The upstream accepts body data again after `Forward.write_body` returned False."""
         raise NotImplementedError
 
     def on_connected(self) -> None:
@@ -76,5 +76,5 @@ class ResponseSink:
         raise NotImplementedError
 
     def on_upstream_eof(self) -> None:
-        """In a tunnel: the upstream will send no more."""
+        """The upstream half-closed the tunnel."""
         raise NotImplementedError

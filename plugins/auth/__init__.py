@@ -25,7 +25,7 @@ _PROVIDER_PER_TOKEN = frozenset({"nonce", "at_hash", "c_hash", "s_hash", "uti", 
 
 
 class Caller:
-    """Who it is, by what."""
+    """An authenticated caller. `claims` is None for an API key."""
 
     def __init__(self, identity: str, claims: dict[str, Any] | None) -> None:
         self.identity = identity
@@ -33,7 +33,7 @@ class Caller:
 
 
 class Auth(Plugin):
-    """The plugin."""
+    """Authenticates and authorizes requests."""
 
     Config = AuthConfig
     required = True
@@ -49,7 +49,7 @@ class Auth(Plugin):
         self._unkeyed_claims = _REGISTERED_PER_TOKEN | _PROVIDER_PER_TOKEN.difference(forwarded)
         self._plain_names = frozenset(name.replace("_", "-") for name in self.own_headers)
         self._files = [file for file in _files(config) if file]
-        self._mark = self._look()
+        self._mark = self._file_versions()
         self._context: Context | None = None
 
     def start(self, context: Context) -> None:
@@ -59,8 +59,7 @@ class Auth(Plugin):
         config = self.config
         if config.services and request.service not in config.services:
             return None
-        # Whoever comes, the identity that the upstream is told of is never of the client's own making: not under another
-        # spelling either, as CGI and WSGI make one variable of X_User and X-User.
+        # Always strip identity headers that the client supplied, in any spelling: CGI and WSGI map X_User and X-User to one variable.
         removed = [name for name, _ in request.headers() if name.replace("_", "-") in self._plain_names]
         if any(_exempt(scope, request) for scope in config.exempt):
             return RequestChanges(remove_headers=tuple(removed)) if removed else None
@@ -73,10 +72,10 @@ class Auth(Plugin):
         if caller is None:
             if not config.optional:
                 return self._refuse(401, "credentials are needed", "")
-            if not any(_concerns(rule, request) for rule in config.rules):
+            if not any(_rule_matches(rule, request) for rule in config.rules):
                 return RequestChanges(remove_headers=tuple(removed), cache_key="anonymous" if config.cache == "per-identity" else "")
             return self._refuse(401, "credentials are needed", "")
-        if not all(_allows(rule, caller) for rule in config.rules if _concerns(rule, request)):
+        if not all(_allows(rule, caller) for rule in config.rules if _rule_matches(rule, request)):
             return self._refuse(403, f"{caller.identity} may not do this", 'error="insufficient_scope"')
         return self._admit(request, caller, removed)
 
@@ -96,10 +95,10 @@ class Auth(Plugin):
         return RequestChanges(set_headers=headers, remove_headers=tuple(removed), cache_key=key)
 
     def _caller(self, request: RequestView) -> Caller | None:
-        """Who shows credentials; None where there are none. Raises TokenError on wrong ones."""
+        """Return the authenticated caller, or None without credentials. Raises TokenError if they are invalid."""
         config = self.config
         if self.checker is not None:
-            token = _shown(request, config.jwt)
+            token = _find_credential(request, config.jwt)
             if token is not None:
                 claims = self.checker.claims(token)
                 identity = _claim(claims, config.jwt.identity_claim)
@@ -107,7 +106,7 @@ class Auth(Plugin):
                     raise TokenError(f"the token has no {config.jwt.identity_claim}")
                 return Caller(_as_text(identity), claims)
         if self.ring is not None:
-            key = _shown(request, config.api_keys)
+            key = _find_credential(request, config.api_keys)
             if key is not None:
                 name = self.ring.holder(key)
                 if name is None:
@@ -131,7 +130,7 @@ class Auth(Plugin):
 
     def on_tick(self, now: float) -> None:
         """Reload the key files when one has changed. A bad file keeps its previous keys and does not delay the others."""
-        mark = self._look()
+        mark = self._file_versions()
         if mark == self._mark:
             return
         self._mark = mark
@@ -143,16 +142,16 @@ class Auth(Plugin):
             except ValueError as error:
                 errors.append(str(error))
         if errors:
-            self._say("keys not read again", error="; ".join(errors))
+            self._log_event("keys not read again", error="; ".join(errors))
         else:
-            self._say("keys read again")
+            self._log_event("keys read again")
 
-    def _say(self, event: str, **details: str) -> None:
+    def _log_event(self, event: str, **details: str) -> None:
         if self._context is not None:
             self._context.count(event.replace(" ", "_"))
             self._context.log(event, **details)
 
-    def _look(self) -> list[tuple[int, int, int]]:
+    def _file_versions(self) -> list[tuple[int, int, int]]:
         marks = []
         for file in self._files:
             try:
@@ -171,7 +170,7 @@ def _files(config: AuthConfig) -> list[str]:
 
 
 def _own_headers(config: AuthConfig) -> frozenset[str]:
-    """The fields that only this plugin writes, lower-case. Raises ValueError on one that cannot be."""
+    """Return the lower-case names of the headers that only this plugin may set. Raises ValueError for an unusable name."""
     names = [(config.api_keys.identity_header, "api_keys.identity_header")] if config.api_keys is not None else []
     if config.jwt is not None:
         names += [(name, f"jwt.claims_to_headers.{claim}") for claim, name in config.jwt.claims_to_headers.items()]
@@ -181,27 +180,27 @@ def _own_headers(config: AuthConfig) -> frozenset[str]:
     return frozenset(name.lower() for name, _ in names if name)
 
 
-def _shown(request: RequestView, places: Any) -> str | None:
-    """The credential in the first of the configured places that has one."""
-    if places.header:
-        value = request.header(places.header)
-        if value is not None and places.header.lower() == "authorization":
+def _find_credential(request: RequestView, locations: Any) -> str | None:
+    """Return the credential from the first configured location that has one."""
+    if locations.header:
+        value = request.header(locations.header)
+        if value is not None and locations.header.lower() == "authorization":
             scheme, _, rest = value.partition(" ")
             value = rest.strip() if scheme.lower() == "bearer" else None
         if value is not None:
             return value
-    if places.cookie and (value := request.cookie(places.cookie)) is not None:
+    if locations.cookie and (value := request.cookie(locations.cookie)) is not None:
         return value
-    return request.query(places.query) if places.query else None
+    return request.query(locations.query) if locations.query else None
 
 
 def _stripped(config: AuthConfig, request: RequestView, headers: dict[str, str]) -> list[str]:
     removed = []
     cookies = set()
-    for places in (config.jwt, config.api_keys):
-        if places is not None:
-            removed += [places.header] if places.header else []
-            cookies.add(places.cookie)
+    for locations in (config.jwt, config.api_keys):
+        if locations is not None:
+            removed += [locations.header] if locations.header else []
+            cookies.add(locations.cookie)
     line = "; ".join(value for name, value in request.headers() if name == "cookie")
     if line and cookies - {""}:
         pairs = [pair.strip() for pair in line.split(";")]
@@ -214,8 +213,11 @@ def _stripped(config: AuthConfig, request: RequestView, headers: dict[str, str])
 
 
 def _paths(request: RequestView) -> tuple[str, str]:
-    """The path as it came, and as a lenient server may read it: decoded, without dot segments, doubled slashes and the parameters of
-    segments (``;…``), which Java's servers drop before they look for dots."""
+    """Return the raw path and the path as a lenient server may interpret it.
+
+    The latter is decoded and has no dot segments, repeated slashes or segment parameters (``;…``). Java servers strip those parameters
+    before they resolve dot segments.
+    """
     path = request.path
     if "%" not in path and "//" not in path and "/." not in path and "\\" not in path and ";" not in path:
         return path, path
@@ -231,7 +233,7 @@ def _exempt(scope: Scope, request: RequestView) -> bool:
     return _PARAMETERS.sub("", path) == resolved or not scope.paths
 
 
-def _concerns(rule: Access, request: RequestView) -> bool:
+def _rule_matches(rule: Access, request: RequestView) -> bool:
     match = rule.match
     if (match.services and request.service not in match.services) or (match.methods and request.method not in match.methods):
         return False
@@ -256,7 +258,7 @@ def _listed(encoded: str, allowed: tuple[str, ...]) -> bool:
 
 
 def _claim(claims: dict[str, Any], name: str) -> Any:
-    """A claim by its name, or by a path with dots (a name with dots in it comes first)."""
+    """Look up a claim by exact name, then by dotted path."""
     if name in claims:
         return claims[name]
     value: Any = claims
@@ -274,7 +276,7 @@ def _as_text(value: Any) -> str:
 
 
 def _cache_key(caller: Caller, unkeyed: frozenset[str]) -> str:
-    """Same for one caller's requests, also under a renewed token; different where any claim is that an upstream could act on."""
+    """Return a per-caller key that survives token renewal but changes with any claim that an upstream could act on."""
     if caller.claims is None:
         return "key:" + caller.identity
     lasting = {name: value for name, value in caller.claims.items() if name not in unkeyed}

@@ -11,7 +11,7 @@ _DIGEST = "sha256:"
 
 
 class KeyRing:
-    """Who holds which key. Raises ValueError where the configuration or its file is not usable."""
+    """Maps API keys to caller names. Raises ValueError if the configuration or key file is invalid."""
 
     def __init__(self, config: ApiKeys) -> None:
         self.config = config
@@ -23,7 +23,7 @@ class KeyRing:
             raise ValueError("api_keys: found no keys, expected some in keys or file")
 
     def load(self) -> None:
-        """Read the file again; on an error all stays as it was."""
+        """Reload the keys. On error, the previous keys stay in effect."""
         names: dict[bytes, str] = {}
         for name, key in self.config.keys.items():
             self._add(names, name, key, f"api_keys.keys.{name}")
@@ -52,18 +52,18 @@ class KeyRing:
             if len(key) < 16:
                 raise ValueError(f"{at}: found a key of {len(key)} characters, expected at least 16")
             digest = hashlib.sha256(key.encode("utf-8")).digest()
-        marked = self._marked(digest)
-        if names.get(marked, name) != name:
-            raise ValueError(f"{at}: the same key is {names[marked]}'s")
-        names[marked] = name
+        keyed = self._keyed_digest(digest)
+        if names.get(keyed, name) != name:
+            raise ValueError(f"{at}: the same key is {names[keyed]}'s")
+        names[keyed] = name
 
-    def _marked(self, digest: bytes) -> bytes:
-        """Under a key of this process's own, so that no caller can aim at a table slot, and timing tells nothing of the digest."""
+    def _keyed_digest(self, digest: bytes) -> bytes:
+        """HMAC the digest with a per-process secret, so that callers cannot target a hash bucket or learn the digest from timing."""
         return hmac.digest(self._pepper, digest, "sha256")
 
     def holder(self, key: str) -> str | None:
-        """Whose key it is; None where it is nobody's. The time taken does not depend on how near it is to one."""
-        marked = self._marked(hashlib.sha256(key.encode("utf-8", "surrogateescape")).digest())
-        name = self._names.get(marked)
-        known = marked if name is not None else self._absent
-        return name if hmac.compare_digest(known, marked) else None
+        """Return the key's owner, or None. Timing does not reveal how close the key is to a valid one."""
+        keyed = self._keyed_digest(hashlib.sha256(key.encode("utf-8", "surrogateescape")).digest())
+        name = self._names.get(keyed)
+        known = keyed if name is not None else self._absent
+        return name if hmac.compare_digest(known, keyed) else None

@@ -1,4 +1,4 @@
-"""JSON Web Tokens: which key, which algorithm, which claims."""
+"""JSON Web Token verification: key selection, algorithms and claims."""
 
 import hashlib
 import json
@@ -13,7 +13,7 @@ import jwt
 from plugins.auth.config import Jwt
 
 REMEMBERED_MAX: Final = 1024
-"""Tokens whose signature has been verified; their times are looked at at each request."""
+"""Maximum cached tokens with a verified signature. Their time claims are still checked on every request."""
 _FAMILIES: Final = {
     "oct": ("HS256", "HS384", "HS512"),
     "RSA": ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
@@ -25,11 +25,11 @@ SECRET_BYTES_MIN: Final = 32
 
 
 class TokenError(Exception):
-    """A token that is not accepted; the text is for the caller (RFC 6750 section 3.1)."""
+    """A rejected token. The message is sent to the caller (RFC 6750 section 3.1)."""
 
 
 class Key:
-    """A key and what it may verify."""
+    """A verification key and its permitted algorithms."""
 
     def __init__(self, key: Any, algorithms: tuple[str, ...], kid: str | None) -> None:
         self.key = key
@@ -76,7 +76,7 @@ class TokenChecker:
             raise errors[0]
 
     def claims(self, token: str) -> dict[str, Any]:
-        """The claims of a token that holds now. Raises TokenError."""
+        """Return the claims of a currently valid token. Raises TokenError."""
         if len(token) > self.config.token_bytes_max:
             raise TokenError("the token is too long")
         mark = hashlib.sha256(token.encode("utf-8", "surrogateescape")).digest()
@@ -114,7 +114,7 @@ class TokenChecker:
         options: Any = {
             "require": list(config.require),
             "verify_aud": bool(config.audience),
-            "verify_exp": False,  # times are looked at below, and at each later request
+            "verify_exp": False,  # `_check_times` checks these on every request
             "verify_nbf": False,
         }
         for index, key in enumerate(usable):

@@ -24,7 +24,7 @@ class BodyLimitConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 
 class BodyLimit(Plugin):
-    """The plugin."""
+    """Applies the first matching body size limit."""
 
     Config = BodyLimitConfig
 

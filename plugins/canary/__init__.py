@@ -43,7 +43,7 @@ class CanaryConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class CanaryRelease(Plugin):
-    """The plugin."""
+    """Routes selected requests to a canary service."""
 
     Config = CanaryConfig
 
@@ -79,8 +79,10 @@ def _chosen(canary: Canary, request: RequestView, agent: str) -> bool:
 
 
 def bucket(canary: Canary, request: RequestView, agent: str = "") -> int:
-    """The caller's place, 0 up to a million: the same for the same caller, evenly spread. agent: whose plugin this is. The application
-    beside every agent has the same address, and all of a fleet would be one caller."""
+    """Hash the caller to a stable, uniformly distributed bucket below one million.
+
+    Local callers are identified by the `agent` ID, because the loopback address would make the whole fleet a single caller.
+    """
     kind, _, name = canary.sticky.partition(":")
     known = request.header(name) if kind == "header" else request.cookie(name) if kind == "cookie" else None
     if known is None:

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Plugin, RequestChanges, RequestView, ResponseChanges, ResponseView, Scope
 
-_HOLE = re.compile(r"\{([^{}]*)\}")
+_PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 _PLAIN = ("client", "method", "authority", "path", "service", "route", "listener")
 
 
@@ -46,7 +46,7 @@ class HeaderRulesConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class HeaderRules(Plugin):
-    """The plugin."""
+    """Applies header rules to requests and responses."""
 
     Config = HeaderRulesConfig
 
@@ -89,18 +89,18 @@ def _merged(edits: list[Edit], request: RequestView) -> tuple[dict[str, str], tu
             headers.pop(name.lower(), None)
             removed.add(name.lower())
         for name, template in edit.set.items():
-            value = _filled(template, request)
+            value = _render(template, request)
             if value is not None:
                 headers[name.lower()] = value
     return headers, tuple(sorted(removed))
 
 
-def _filled(template: str, request: RequestView) -> str | None:
+def _render(template: str, request: RequestView) -> str | None:
     if "{" not in template:
         return template
     pieces = []
     end = 0
-    for hole in _HOLE.finditer(template):
+    for hole in _PLACEHOLDER.finditer(template):
         kind, _, name = hole.group(1).partition(":")
         value = request.header(name) if kind == "header" else request.cookie(name) if kind == "cookie" else getattr(request, kind)
         if value is None:
@@ -111,13 +111,13 @@ def _filled(template: str, request: RequestView) -> str | None:
 
 
 def _check(edit: Edit, reserved: frozenset[str], at: str) -> None:
-    """Raises ValueError where a name or template is not usable."""
+    """Raise ValueError if a header name or template is invalid."""
     for name, template in edit.set.items():
         if name.lower() in reserved:
             raise ValueError(f"{at}.set: found {name}, which only the agent may set")
         if not re.fullmatch(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+", name) or re.search(r"[\x00-\x08\x0a-\x1f\x7f]", template):
             raise ValueError(f"{at}.set: found {name!r} with a value that does not form a valid header")
-        for hole in _HOLE.findall(template):
+        for hole in _PLACEHOLDER.findall(template):
             kind, colon, rest = hole.partition(":")
             if not ((kind in _PLAIN and not colon) or (kind in ("header", "cookie") and rest)):
                 known = ", ".join(f"{{{word}}}" for word in _PLAIN)

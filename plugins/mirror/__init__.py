@@ -36,7 +36,7 @@ class MirrorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
 
 
 class Mirroring(Plugin):
-    """The plugin."""
+    """Sends copies of selected requests to a mirror service."""
 
     Config = MirrorConfig
 

@@ -17,7 +17,7 @@ class Codec(Generic[T]):
     decode: Callable[[bytes], T]
 
 
-def _octets(value: bytes) -> bytes:
+def _encode_bytes(value: bytes) -> bytes:
     return bytes(memoryview(value))  # bytes(5) would silently produce five zero bytes
 
 
@@ -25,13 +25,13 @@ def _json(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def _packed(value: Any) -> bytes:
-    made: bytes = _msgpack().packb(value)
-    return made
+def _encode_msgpack(value: Any) -> bytes:
+    packed: bytes = _msgpack().packb(value)
+    return packed
 
 
-def _unpacked(octets: bytes) -> Any:
-    return _msgpack().unpackb(octets)
+def _decode_msgpack(data: bytes) -> Any:
+    return _msgpack().unpackb(data)
 
 
 def _msgpack() -> Any:
@@ -42,8 +42,8 @@ def _msgpack() -> Any:
     return msgpack
 
 
-OCTETS: Final[Codec[bytes]] = Codec("application/octet-stream", _octets, bytes)
+OCTETS: Final[Codec[bytes]] = Codec("application/octet-stream", _encode_bytes, bytes)
 TEXT: Final[Codec[str]] = Codec("text/plain; charset=utf-8", str.encode, bytes.decode)
 JSON: Final[Codec[Any]] = Codec("application/json", _json, json.loads)
-MSGPACK: Final[Codec[Any]] = Codec("application/msgpack", _packed, _unpacked)
+MSGPACK: Final[Codec[Any]] = Codec("application/msgpack", _encode_msgpack, _decode_msgpack)
 """Smaller and faster than JSON, and supports bytes. Requires the msgpack package."""

@@ -33,8 +33,8 @@ BATCH_BYTES: Final = 1024 * 1024
 """Value bytes per batch. Encoded as JSON, this normally fits the agent's request limit."""
 BRIEF_S: Final = 0.1
 """Default time for which `get_or_load` retries an unreachable agent before it calls the loader."""
-_ANSWERS: Final = frozenset((304, 404))
-_REFUSALS: Final = frozenset((409, 412))
+_READ_STATUSES: Final = frozenset((304, 404))
+_CONFLICT_STATUSES: Final = frozenset((409, 412))
 _refreshing: Final[set[asyncio.Task[None]]] = set()
 """Strong references to background refreshes, so that they are not garbage-collected."""
 
@@ -116,9 +116,9 @@ class Namespace(Generic[T]):
 
     async def get(self, key: Octets, *, fresh: bool = False, seen: str = "", timeout_s: float | None = None) -> Object[T] | None:
         """Return the object, or None. `fresh` excludes stale objects; `seen` sets a minimum version, such as another client's."""
-        call = Call("GET", self._of(key), {"fresh": "true"} if fresh else {}, self._headers(key, seen), None, _ANSWERS)
-        answer = await self._api.ask(call, timeout_s)
-        return self._found(key, answer)
+        call = Call("GET", self._of(key), {"fresh": "true"} if fresh else {}, self._headers(key, seen), None, _READ_STATUSES)
+        response = await self._api.ask(call, timeout_s)
+        return self._found(key, response)
 
     async def put(
         self,
@@ -144,12 +144,14 @@ class Namespace(Generic[T]):
 
     async def _put(self, key: Octets, value: bytes, options: Options, headers: dict[str, str], timeout_s: float | None) -> Put:
         headers = {"Content-Type": self._codec.content_type, **headers}
-        call = Call("PUT", self._of(key), options.query(), headers, value, _REFUSALS)
-        return self._noted(key, _put(await self._api.ask(call, timeout_s)))
+        call = Call("PUT", self._of(key), options.query(), headers, value, _CONFLICT_STATUSES)
+        return self._record_version(key, _put(await self._api.ask(call, timeout_s)))
 
     async def delete(self, key: Octets, *, timeout_s: float | None = None) -> Put:
         """Delete the object from every layer. Succeeds even if it does not exist."""
-        return self._noted(key, _put(await self._api.ask(Call("DELETE", self._of(key), {}, {}, None, _REFUSALS), timeout_s)))
+        return self._record_version(
+            key, _put(await self._api.ask(Call("DELETE", self._of(key), {}, {}, None, _CONFLICT_STATUSES), timeout_s))
+        )
 
     # -- read-through loading
 
@@ -191,20 +193,20 @@ class Namespace(Generic[T]):
     async def find_or_lease(self, key: Octets, lease_s: float, wait_s: float, timeout_s: float | None) -> tuple[T | None, str]:
         """Return the value (None if known to be absent) and, if it needs a refresh, a fill token. Raises ToLoad on a miss."""
         query = {"lease": duration(lease_s), "wait": duration(wait_s)}
-        for asks in ({}, {"refresh": "true"}):
+        for extra_query in ({}, {"refresh": "true"}):
             try:
-                call = Call("GET", self._of(key), {**query, **asks}, self._headers(key, ""), None, _ANSWERS)
-                answer = await self._api.ask(call, BRIEF_S if timeout_s is None else timeout_s, waits_s=wait_s)
+                call = Call("GET", self._of(key), {**query, **extra_query}, self._headers(key, ""), None, _READ_STATUSES)
+                response = await self._api.ask(call, BRIEF_S if timeout_s is None else timeout_s, waits_s=wait_s)
             except (AgentUnreachable, Unavailable, OutcomeUnknown, Full):
                 raise ToLoad("") from None
-            token = answer.headers.get("Pilotfish-Fill", "")
-            if answer.status == 404:
-                if self._code(answer) == "known_absent":
+            token = response.headers.get("Pilotfish-Fill", "")
+            if response.status == 404:
+                if self._code(response) == "known_absent":
                     return None, ""
                 raise ToLoad(token)
-            self._seen.note(self.name, octets(key), answer.headers.get("Pilotfish-Version", ""))
+            self._seen.note(self.name, octets(key), response.headers.get("Pilotfish-Version", ""))
             try:
-                return self._codec.decode(answer.body), token
+                return self._codec.decode(response.body), token
             except ValueError:  # written with another codec, perhaps by another application version: reload it even if fresh
                 if token:
                     break
@@ -220,7 +222,7 @@ class Namespace(Generic[T]):
         headers = {"Content-Type": self._codec.content_type, "Pilotfish-Fill": token}
         try:
             body = b"" if value is None else self._codec.encode(value)
-            answer = await self._api.ask(Call("PUT", self._of(key), query, headers, body, _REFUSALS), BRIEF_S, again=False)
+            response = await self._api.ask(Call("PUT", self._of(key), query, headers, body, _CONFLICT_STATUSES), BRIEF_S, again=False)
         except (AgentUnreachable, Unavailable, OutcomeUnknown):
             return
         except BaseException as error:
@@ -228,8 +230,8 @@ class Namespace(Generic[T]):
             if isinstance(error, TooLarge | Full):
                 return
             raise
-        if answer.status == 200:
-            self._seen.note(self.name, octets(key), answer.headers.get("Pilotfish-Version", ""))
+        if response.status == 200:
+            self._seen.note(self.name, octets(key), response.headers.get("Pilotfish-Version", ""))
 
     async def give_up(self, key: Octets, token: str) -> None:
         """Release the fill lease so that another client can load the object."""
@@ -258,15 +260,15 @@ class Namespace(Generic[T]):
         found: dict[bytes, Object[T]] = {}
         batches = _batches(each_octets(keys))
         while batches:
-            some = batches.pop()
+            batch = batches.pop()
             try:
-                answer = await self._api.plain("POST", self._path, {"get": [to_json("key", key) for key in some]}, timeout_s)
+                response = await self._api.plain("POST", self._path, {"get": [to_json("key", key) for key in batch]}, timeout_s)
             except TooLarge:
-                if len(some) == 1:
+                if len(batch) == 1:
                     raise
-                batches += [some[: len(some) // 2], some[len(some) // 2 :]]
+                batches += [batch[: len(batch) // 2], batch[len(batch) // 2 :]]
                 continue
-            for row in answer.json()["objects"]:
+            for row in response.json()["objects"]:
                 if row["found"]:
                     key = from_json(row, "key")
                     if self._seen.allows(self.name, key, row["version"]):
@@ -290,34 +292,34 @@ class Namespace(Generic[T]):
         done: dict[bytes, Put] = {}
         batches = _batches([(octets(key), self._codec.encode(value)) for key, value in values.items()], lambda pair: len(pair[1]))
         while batches:
-            some = batches.pop(0)
-            rows = [{**to_json("key", key), **to_json("value", value), "kind": kind, **options.body()} for key, value in some]
+            batch = batches.pop(0)
+            rows = [{**to_json("key", key), **to_json("value", value), "kind": kind, **options.body()} for key, value in batch]
             try:
-                answer = await self._api.plain("POST", self._path, {"put": rows}, timeout_s)
+                response = await self._api.plain("POST", self._path, {"put": rows}, timeout_s)
             except TooLarge:
-                if len(some) > 1:
-                    batches[:0] = [some[: len(some) // 2], some[len(some) // 2 :]]
+                if len(batch) > 1:
+                    batches[:0] = [batch[: len(batch) // 2], batch[len(batch) // 2 :]]
                 else:  # JSON escaping can expand a byte to six, so the raw value may still fit
-                    key, value = some[0]
+                    key, value = batch[0]
                     done[key] = await self._put(key, value, options, {}, timeout_s)
                 continue
-            for (key, _), row in zip(some, answer.json()["results"], strict=True):
-                done[key] = self._noted(key, _row(row))
+            for (key, _), row in zip(batch, response.json()["results"], strict=True):
+                done[key] = self._record_version(key, _row(row))
         return done
 
     async def delete_many(self, keys: Iterable[Octets], *, timeout_s: float | None = None) -> None:
-        for some in _batches(each_octets(keys)):
-            answer = await self._api.plain("POST", self._path, {"delete": [to_json("key", key) for key in some]}, timeout_s)
-            for key, row in zip(some, answer.json()["results"], strict=True):
-                self._noted(key, _row(row))
+        for batch in _batches(each_octets(keys)):
+            response = await self._api.plain("POST", self._path, {"delete": [to_json("key", key) for key in batch]}, timeout_s)
+            for key, row in zip(batch, response.json()["results"], strict=True):
+                self._record_version(key, _row(row))
 
     async def purge(self, tag: str | None = None, *, everything: bool = False, timeout_s: float | None = None) -> int:
         """Purge a tag or the whole namespace from every agent and tier. Returns the number removed from this agent's memory."""
         if (tag is None) != everything:
             raise ValueError("expected either a tag or everything=True")
         query = {"all": "true"} if tag is None else {"tag": tag}
-        answer = await self._api.ask(Call("DELETE", self._path, query, {}, None), timeout_s)
-        return int(answer.json()["purged_here"])
+        response = await self._api.ask(Call("DELETE", self._path, query, {}, None), timeout_s)
+        return int(response.json()["purged_here"])
 
     # -- requests and responses
 
@@ -328,25 +330,25 @@ class Namespace(Generic[T]):
         seen = seen or self._seen.of(self.name, octets(key))
         return {"Pilotfish-Seen": seen} if seen else {}
 
-    def _noted(self, key: Octets, put: Put) -> Put:
+    def _record_version(self, key: Octets, put: Put) -> Put:
         self._seen.note(self.name, octets(key), put.version)
         return put
 
-    def _found(self, key: Octets, answer: Answer) -> Object[T] | None:
-        if answer.status == 404:
-            self._code(answer)
+    def _found(self, key: Octets, response: Answer) -> Object[T] | None:
+        if response.status == 404:
+            self._code(response)
             return None
-        layer: Any = answer.headers.get("Pilotfish-Cache", "l1")
-        version = answer.headers.get("Pilotfish-Version", "")
+        layer: Any = response.headers.get("Pilotfish-Cache", "l1")
+        version = response.headers.get("Pilotfish-Version", "")
         self._seen.note(self.name, octets(key), version)
-        return Object(octets(key), self._codec.decode(answer.body), version, layer, float(answer.headers.get("Age", "0")))
+        return Object(octets(key), self._codec.decode(response.body), version, layer, float(response.headers.get("Age", "0")))
 
-    def _code(self, answer: Answer) -> str:
+    def _code(self, response: Answer) -> str:
         """Return the error code of a 404. Raises NotConfigured if the cache is disabled or the namespace is unknown."""
-        code = str(answer.json().get("error", ""))
-        if "Pilotfish-Cache" not in answer.headers:
+        code = str(response.json().get("error", ""))
+        if "Pilotfish-Cache" not in response.headers:
             hint = "" if code == "unknown_namespace" else "; does its configuration have `objects:`?"
-            raise NotConfigured(f"{answer.json().get('detail', '')}{hint}", code, 404)
+            raise NotConfigured(f"{response.json().get('detail', '')}{hint}", code, 404)
         return code
 
 
@@ -367,16 +369,16 @@ class Objects:
 
     async def status(self) -> dict[str, Any]:
         """Return the agent's in-memory usage by namespace and the status of its tiers."""
-        answer: dict[str, Any] = (await self._api.read("/v1/objects")).json()
-        return answer
+        response: dict[str, Any] = (await self._api.read("/v1/objects")).json()
+        return response
 
 
-def _put(answer: Answer) -> Put:
-    fields = answer.json()
-    if answer.status == 412:
+def _put(response: Answer) -> Put:
+    fields = response.json()
+    if response.status == 412:
         raise CompareFailed(str(fields.get("detail", "")), None, fields.get("current") or "")
-    if answer.status >= 400:
-        raise error_of(answer.status, fields, Item.of)
+    if response.status >= 400:
+        raise error_of(response.status, fields, Item.of)
     return _row(fields)
 
 

@@ -13,8 +13,8 @@ WAIT_S_MAX: Final = 3600.0
 """The longest wait the agent allows. A client that waits longer sends a new request and rejoins the queue at the back."""
 T = TypeVar("T")
 
-_AGAIN: Final = (OutcomeUnknown, Unavailable, AgentUnreachable, LeaseLost, NotFound)
-_WAITED: Final = (Locked, WaitOver)
+_RETRYABLE: Final = (OutcomeUnknown, Unavailable, AgentUnreachable, LeaseLost, NotFound)
+_WAIT_EXPIRED: Final = (Locked, WaitOver)
 
 
 class Held:
@@ -79,11 +79,11 @@ async def claim(api: Api, ttl_s: float, wait_s: float | None, attempt: Callable[
             left_s = WAIT_S_MAX if wait_end is None else max(wait_end - time.monotonic(), 0.0)
             left_s = min(left_s, WAIT_S_MAX)
             return lease, await attempt(lease, left_s)
-        except _WAITED:
+        except _WAIT_EXPIRED:
             await let_go(lease)
             if left_s < WAIT_S_MAX:
                 raise
-        except _AGAIN:
+        except _RETRYABLE:
             await let_go(lease)
             if end is not None and time.monotonic() + pause >= end:
                 raise

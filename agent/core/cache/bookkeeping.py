@@ -1,5 +1,4 @@
-"""What the store of responses and the store of objects keep in the same way: counts of a part, tags, purges that fills under way must
-hear of, and where the sweep is."""
+"""Helpers shared by the response and object stores: statistics, the tag index, purge marks and the sweep cursor."""
 
 from collections.abc import Iterable
 from typing import Any, Final
@@ -7,11 +6,11 @@ from typing import Any, Final
 from agent.core.cache.eviction.base import Node
 
 MARKS_MAX: Final = 1024
-"""Purged names that are remembered for the fills under way; after so many, every fill under way counts as purged."""
+"""Maximum purged names tracked for in-flight fills. Beyond it, all in-flight fills count as purged."""
 
 
 class PartStats:
-    """Counts of one part of a store: a service's or a namespace's."""
+    """Store statistics for one service or namespace."""
 
     __slots__ = ("bytes", "entries", "evictions", "inserts", "purged", "rejected")
 
@@ -35,7 +34,7 @@ class PartStats:
 
 
 class TagIndex:
-    """Which nodes have a tag."""
+    """Indexes nodes by tag."""
 
     __slots__ = ("_nodes",)
 
@@ -59,7 +58,7 @@ class TagIndex:
                     del self._nodes[tag]
 
     def names(self) -> list[bytes]:
-        """Every tag that some node has."""
+        """Return all tags in use."""
         return list(self._nodes)
 
     def of(self, tag: bytes) -> list[Node]:
@@ -68,25 +67,25 @@ class TagIndex:
 
 
 class PurgeMarks:
-    """What has been purged lately: a fill that began before may bring what the purge was for."""
+    """Tracks recent purges, so that a fill that started earlier does not store purged data."""
 
     __slots__ = ("_all", "_names", "epoch")
 
     def __init__(self) -> None:
         self.epoch = 0
-        """Counts purges."""
+        """Incremented by each purge."""
         self._names: dict[bytes, int] = {}
         self._all = 0
 
     def mark(self, name: bytes) -> None:
-        """One that can be named."""
+        """Record a purge of one name."""
         if len(self._names) >= MARKS_MAX:
             self.mark_all()
         self.epoch += 1
         self._names[name] = self.epoch
 
     def mark_all(self) -> None:
-        """One that may mean any fill under way."""
+        """Record a purge that may affect any in-flight fill."""
         self.epoch += 1
         self._names.clear()
         self._all = self.epoch
@@ -100,7 +99,7 @@ class PurgeMarks:
 
 
 class Sweep:
-    """Goes through the keys of a store a few at a time, and then again."""
+    """Iterates over a store's keys in batches, restarting at the end."""
 
     __slots__ = ("_keys",)
 
@@ -108,7 +107,7 @@ class Sweep:
         self._keys: list[bytes] = []
 
     def some(self, keys: Iterable[bytes], budget: int) -> list[bytes]:
-        """The next keys, at most so many. They may be gone."""
+        """Return up to `budget` keys. Some may have been removed since the pass began."""
         if not self._keys:
             self._keys = list(keys)
         found = self._keys[-budget:]

@@ -8,22 +8,22 @@ NAME = b"pilotfish"
 
 
 def hit(entry: Entry, now: float) -> bytes:
-    """Answered from the store; a negative ttl says how stale."""
+    """A cache hit. A negative ttl gives the staleness."""
     return b"%b; hit; ttl=%d" % (NAME, int(entry.fresh_until - now))
 
 
 def stale(entry: Entry, now: float, status: int) -> bytes:
-    """A stale response in place of an upstream's failure."""
+    """A stale response served because the upstream failed."""
     return b"%b; hit; ttl=%d; fwd=stale; fwd-status=%d" % (NAME, int(entry.fresh_until - now), status)
 
 
-def forwarded(why: bytes, status: int, stored: bool, joined: bool) -> bytes:
-    """The request went to the upstream. status: what came back, 0 while unknown."""
+def forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> bytes:
+    """A forwarded request. `status` is the upstream's status, or 0 if not yet known."""
     key = status << 2 | stored << 1 | joined
-    values = _forwarded.setdefault(why, {})
+    values = _forwarded.setdefault(reason, {})
     value = values.get(key)
     if value is None:
-        value = _make_forwarded(why, status, stored, joined)
+        value = _make_forwarded(reason, status, stored, joined)
         if len(values) < VALUES_MAX:
             values[key] = value
     return value
@@ -31,11 +31,11 @@ def forwarded(why: bytes, status: int, stored: bool, joined: bool) -> bytes:
 
 VALUES_MAX: Final = 256
 _forwarded: Final[dict[bytes, dict[int, bytes]]] = {}
-"""By reason (a few constants), then by the rest."""
+"""Memoized values by reason, then by the packed remaining arguments."""
 
 
-def _make_forwarded(why: bytes, status: int, stored: bool, joined: bool) -> bytes:
-    value = NAME + b"; fwd=" + why
+def _make_forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> bytes:
+    value = NAME + b"; fwd=" + reason
     if status:
         value += b"; fwd-status=%d" % status
     if stored:
@@ -46,15 +46,15 @@ def _make_forwarded(why: bytes, status: int, stored: bool, joined: bool) -> byte
 
 
 def shared(entry: Entry, now: float, where: bytes, why: bytes) -> bytes:
-    """Another cache had it (RFC 9211 section 2: who is nearer to the origin stands first)."""
+    """A hit in a remote cache, which is listed first because it is closer to the origin (RFC 9211 section 2)."""
     return b"%b-%b; hit; ttl=%d, %b; fwd=%b; stored" % (NAME, where, int(entry.fresh_until - now), NAME, why)
 
 
 def collapsed(value: bytes) -> bytes:
-    """The same for a request that waited on another's."""
+    """Mark a value as belonging to a request that joined another's fill."""
     return value + b"; collapsed"
 
 
 def not_forwarded(detail: bytes) -> bytes:
-    """Neither answered from the store nor sent on."""
+    """A request that was neither served from the cache nor forwarded."""
     return NAME + b"; detail=" + detail

@@ -1,8 +1,7 @@
-"""What an entry costs the process.
+"""Estimates the memory used by a cache entry.
 
-That is what CPython takes for it (objects, headers, index places, the ghost it will leave), not only the body. The constants
-are sums of what `sys.getsizeof` says of the parts; tests/unit/cache/test_memory.py holds the whole count to what a process
-really grows by.
+The estimate includes CPython's overhead (objects, headers, index slots and the eventual ghost entry). The constants are sums of
+`sys.getsizeof` results, and tests/unit/cache/test_memory.py checks the total against real process growth.
 """
 
 import sys
@@ -11,31 +10,32 @@ from typing import Final
 from agent.core.cache.entry import Entry
 
 INDEX_BYTES: Final = 460
-"""Places in the dictionaries by key and by URL (on average half full), the slot and its dictionary, the places of ghosts, and
-the part of the policy's shadows (5/8 to 5/32 of an entry's place in them, some 200 bytes each) that falls to one entry."""
+"""Entries in the key and URL dictionaries (half full on average), the `Slot` and its dictionary, ghost entries, and a share of the shadow
+caches (5/32 to 5/8 of a node of about 200 bytes).
+"""
 STRINGS_BYTES: Final = 2 * 36
-"""Key and target beyond their octets; host and reason are shared with other entries."""
+"""Object overhead of the key and target. The host and reason are shared between entries."""
 BOXES_BYTES: Final = 308
-"""Floats and integers of an entry that are objects where it is not compiled."""
+"""An entry's boxed floats and integers in an interpreted build."""
 OWN_FIELD_BYTES: Final = 64 + 2 * 41 + 12
-"""A field that this entry alone holds, beyond the octets of its line and of its value."""
+"""Overhead of an unshared field, excluding the bytes of its line and value."""
 SHARED_FIELD_BYTES: Final = 24
-"""One that other entries hold as well, through the memo of lines: its place in the list, and a little of the line itself."""
+"""Cost of a field shared through the line memo: its list slot and a fraction of the line."""
 SHARED_REFERENCES: Final = 6
-"""The memo, the response's head, this entry and this function hold a field; more than these, and another entry does too."""
+"""References to an unshared field from the memo, the response head, the entry and this function. More means that it is shared."""
 PIECE_BYTES: Final = 48
 WIRE_BYTES: Final = 250
-"""What `Entry.wire` has beyond the stored fields and the body: Via, Age, Cache-Status, Content-Length."""
+"""The headers that `Entry.wire` adds: Via, Age, Cache-Status and Content-Length."""
 WIRE_BODY_MAX: Final = 4096
-"""Bodies up to this size are kept a second time, joined to their head (`Entry.wire`), so that a hit is one write of one object."""
+"""Bodies up to this size are also stored joined to their head (`Entry.wire`), so that a hit writes a single buffer."""
 TAG_BYTES: Final = 36 + 260
-"""A tag that no other entry has, its index place and dictionary; one that many share costs less."""
+"""An unshared tag with its index entry and dictionary. Shared tags cost less."""
 VARIANT_BYTES: Final = 36 + 60
 INTERPRETED: Final = not hasattr(Entry, "__mypyc_attrs__")
 
 
 def cost_bytes(entry: Entry) -> int:
-    """What an entry costs the process."""
+    """Estimate an entry's memory use in bytes."""
     size = sys.getsizeof(entry) + INDEX_BYTES + STRINGS_BYTES
     if INTERPRETED:
         size += BOXES_BYTES

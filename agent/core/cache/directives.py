@@ -4,21 +4,21 @@ import re
 from typing import Final
 
 DELTA_MAX: Final = 2_147_483_648
-"""RFC 9111 section 1.2.2: a larger number of seconds counts as this one."""
+"""Larger delta-seconds values are clamped to this (RFC 9111 section 1.2.2)."""
 
 _DIRECTIVE: Final = re.compile(rb'([!#$%&\'*+\-.^_`|~0-9A-Za-z]++)(?:[ \t]*+=[ \t]*+("(?:[^"\\]|\\.)*+"|[^", \t;]*+))?+[ \t]*+(?=,|$)')
-"""Nothing in it is tried a second time: a client's 32 KiB of white space or commas must not hold up everybody for seconds."""
+"""Possessive quantifiers prevent backtracking, so that 32 KiB of whitespace or commas cannot block the loop for seconds."""
 _TARGETED: Final = re.compile(
     rb'[ \t]*([a-z*][a-z0-9_\-.*]*)(?:=("(?:[^"\\]|\\.)*"|\?[01]|-?[0-9.]+|[^",;\s]+))?(?:[ \t]*;[^,]*)?[ \t]*(?:,|$)'
 )
 
 ABSENT: Final = -1
 INVALID: Final = -2
-"""A number that is none: whoever sent it meant something, and the safe reading is stale."""
+"""A malformed number. The safe interpretation is stale."""
 
 
 class Directives:
-    """What one Cache-Control says. Numbers are seconds, `ABSENT` where not given."""
+    """A parsed Cache-Control value. Numbers are seconds, or `ABSENT`."""
 
     __slots__ = (
         "immutable",
@@ -68,13 +68,13 @@ class Directives:
 _MEMO_MAX: Final = 1024
 _MEMO_BYTES_MAX: Final = 512
 VALUE_BYTES_MAX: Final = 4096
-"""Nobody means more than this. It is not read, and taken for a wish that nothing be stored."""
+"""Longer values are not parsed and are treated as no-store."""
 _memo: Final[dict[bytes, Directives]] = {}
 _targeted_memo: Final[dict[bytes, Directives | None]] = {}
 
 
 def parse_cache_control(value: bytes) -> Directives:
-    """The directives of a Cache-Control value (all lines joined). What is not understood is passed over."""
+    """Parse a Cache-Control value with all lines joined. Unknown directives are ignored."""
     known = _memo.get(value)
     if known is not None:
         return known
@@ -90,7 +90,7 @@ def parse_cache_control(value: bytes) -> Directives:
         if match is None:
             comma = value.find(b",", at)
             member = value[at:] if comma < 0 else value[at:comma]
-            # `max-age=60; private` and the like are no directives, and yet somebody meant something by them.
+            # Honour private and no-store even in malformed members such as `max-age=60; private`.
             directives.private = directives.private or b"private" in member.lower()
             directives.no_store = directives.no_store or b"no-store" in member.lower()
             if comma < 0:
@@ -99,7 +99,7 @@ def parse_cache_control(value: bytes) -> Directives:
             continue
         at = match.end() + 1
         argument: bytes | None = match.group(2)
-        _take(directives, match.group(1).lower(), argument)
+        _apply_directive(directives, match.group(1).lower(), argument)
     if len(value) <= _MEMO_BYTES_MAX:
         if len(_memo) >= _MEMO_MAX:
             _memo.clear()
@@ -108,8 +108,10 @@ def parse_cache_control(value: bytes) -> Directives:
 
 
 def parse_targeted(value: bytes) -> Directives | None:
-    """The directives of a CDN-Cache-Control value, a structured field dictionary (RFC 9213 section 2.1, RFC 8941). None
-    where it does not parse: then it is as if it were not there."""
+    """Parse CDN-Cache-Control, a structured field dictionary (RFC 9213 section 2.1, RFC 8941).
+
+    Returns None if it is malformed, in which case the header is ignored.
+    """
     if value in _targeted_memo:
         return _targeted_memo[value]
     if len(value) > VALUE_BYTES_MAX:
@@ -129,10 +131,10 @@ def parse_targeted(value: bytes) -> Directives | None:
         if argument == b"?1":
             argument = None
         if argument is not None and name in _NUMBERS and not argument.lstrip(b"-").isdigit():
-            # A number was due: RFC 9213 section 2.1 has the directive ignored where its type is another.
+            # Ignore a directive whose value has the wrong type (RFC 9213 section 2.1).
             at = match.end()
             continue
-        _take(directives, name, argument)
+        _apply_directive(directives, name, argument)
         at = match.end()
     if directives is not None and not directives.present:
         directives = None
@@ -146,12 +148,12 @@ def parse_targeted(value: bytes) -> Directives | None:
 _NUMBERS: Final = frozenset({b"max-age", b"s-maxage", b"stale-while-revalidate", b"stale-if-error"})
 
 
-def _take(directives: Directives, name: bytes, argument: bytes | None) -> None:
+def _apply_directive(directives: Directives, name: bytes, argument: bytes | None) -> None:
     directives.present = True
     if name == b"max-age":
-        directives.max_age = _first(directives.max_age, _seconds(argument))
+        directives.max_age = _stricter(directives.max_age, _seconds(argument))
     elif name == b"s-maxage":
-        directives.s_maxage = _first(directives.s_maxage, _seconds(argument))
+        directives.s_maxage = _stricter(directives.s_maxage, _seconds(argument))
     elif name == b"stale-while-revalidate":
         directives.stale_while_revalidate = _seconds(argument)
     elif name == b"stale-if-error":
@@ -171,10 +173,10 @@ def _take(directives: Directives, name: bytes, argument: bytes | None) -> None:
         else:
             directives.private = True
     else:
-        _take_flag(directives, name)
+        _apply_flag(directives, name)
 
 
-def _take_flag(directives: Directives, name: bytes) -> None:
+def _apply_flag(directives: Directives, name: bytes) -> None:
     if name == b"no-store":
         directives.no_store = True
     elif name == b"public":
@@ -193,8 +195,8 @@ def _take_flag(directives: Directives, name: bytes) -> None:
         directives.only_if_cached = True
 
 
-def _first(earlier: int, later: int) -> int:
-    """Of a directive given twice the more cautious holds (RFC 9111 section 4.2.1 lets a cache choose)."""
+def _stricter(earlier: int, later: int) -> int:
+    """Return the more conservative value of a repeated directive (RFC 9111 section 4.2.1 lets a cache choose)."""
     if earlier == ABSENT:
         return later
     return min(earlier, later)

@@ -5,11 +5,10 @@ from agent.core.http.fields import Field
 
 
 class Entry(Node):
-    """One stored response (RFC 9111 section 3), with everything about its use worked out once, when it was stored.
+    """A stored response (RFC 9111 section 3), with its caching decisions precomputed.
 
-    Times are seconds of the wall clock (`time.time`); `size` is what it costs the process in bytes, set by the store. An
-    entry is never changed while it is being sent, except for the
-    slots of the eviction policy, `hits` and the memoised wire form; validation makes a new one that takes its place.
+    Times are `time.time` seconds. `size` is its memory use in bytes, set by the store. While an entry is being sent, only the eviction
+    policy's slots, `hits` and the memoized wire form change; revalidation replaces it with a new entry.
     """
 
     __slots__ = (
@@ -47,29 +46,28 @@ class Entry(Node):
     def __init__(self, key: bytes, service: str, host: bytes, target: bytes, status: int, reason: bytes) -> None:
         super().__init__(hash(key) & IDENT_MASK, 0)
         self.key = key
-        """Primary key: service, method class, host, target as the policy shapes them."""
+        """Primary key: service, method class, host and target, normalized by the policy."""
         self.service = service
         self.host = host
         self.target = target
         self.status = status
         self.reason = reason
         self.fields: list[Field] = []
-        """End-to-end fields as stored: no hop-by-hop ones, no Age, no Content-Length (`length` is the truth)."""
+        """End-to-end fields, without Age and Content-Length (see `length`)."""
         self.body: list[bytes] = []
         self.length = 0
-        """Octets of the body."""
+        """Body size in bytes."""
         self.first = -1
-        """Of a part (agent.core.cache.partial_content): the position of its first octet; -1 for a whole response."""
+        """The first byte's offset in a partial entry (`agent.core.cache.partial_content`), or -1 for a complete response."""
         self.last = -1
         self.complete = -1
         self.vary: tuple[bytes, ...] = ()
-        """Lower-case names that Vary gave, sorted; with the configured key fields."""
+        """The sorted, lower-case Vary names and configured key headers."""
         self.variant = b""
         """The request's normalised values of `vary`."""
         self.stored_at = 0.0
         self.asked_at = 0.0
-        """When the upstream was asked for it, by the monotonic clock (`time.perf_counter`): purges that were missed are dated so
-        (`CacheStore.mark_stale`)."""
+        """`time.perf_counter` time of the upstream request, compared with the cutoff for missed purges (`CacheStore.mark_stale`)."""
         self.age_base = 0.0
         """Wall time at which the response's age was 0: age now is now - age_base (RFC 9111 section 4.2.3)."""
         self.fresh_until = 0.0
@@ -85,5 +83,5 @@ class Entry(Node):
         self.tags: tuple[bytes, ...] = ()
         self.hits = 0
         self.wire = b""
-        """The whole response as last written, and the second of wall time it was written in (its Age)."""
+        """The last serialized response. Its Age header is valid during `wire_second`."""
         self.wire_second = 0

@@ -18,7 +18,7 @@ NEGATIVE_STATUSES: Final = frozenset({404, 405, 410, 414, 501})
 
 
 class Lifetime:
-    """Seconds of freshness and the rule that gave them; explicit: the response (or the operator) said so itself."""
+    """A freshness lifetime and the rule that set it. `explicit` means that the response or the configuration specified it."""
 
     __slots__ = ("explicit", "rule", "seconds", "section")
 
@@ -30,7 +30,7 @@ class Lifetime:
 
 
 def lifetime_of(head: ResponseHead, directives: Directives, targeted: Directives | None, policy: CachePolicy, date: float) -> Lifetime:
-    """The freshness lifetime of a response that a shared cache received. date: the origin's Date, or when it came."""
+    """Return a response's freshness lifetime in a shared cache. `date` is the origin's Date, or else the time of receipt."""
     for override in policy.ttl:
         if not override.status or head.status in override.status:
             return Lifetime(override.ttl, True, "ttl-override", "configuration cache.ttl")
@@ -66,8 +66,10 @@ def _implied(head: ResponseHead, directives: Directives, policy: CachePolicy, da
 
 
 def initial_age(head: ResponseHead, requested_at: float, received_at: float) -> float:
-    """The corrected initial age in seconds (RFC 9111 section 4.2.3). Of a list in Age the first member counts, and what is no
-    number counts as 0 (section 5.1)."""
+    """Return the corrected initial age in seconds (RFC 9111 section 4.2.3).
+
+    Only the first member of an Age list is used, and an invalid one counts as 0 (section 5.1).
+    """
     date = parse_http_date(head.get(b"date") or b"")
     apparent = max(0.0, received_at - date) if date is not None else 0.0
     age_value = 0.0
@@ -86,7 +88,7 @@ def age_seconds(entry: Entry, now: float) -> int:
 
 
 def window(stated: int, configured: float) -> float:
-    """Seconds of a stale window: what the response states, else what is configured."""
+    """Return a stale window in seconds: the response's value, or else the configured one."""
     if stated == INVALID:
         return 0.0
     return float(stated) if stated != ABSENT else configured

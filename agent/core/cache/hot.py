@@ -1,4 +1,4 @@
-"""Which stored responses are asked for most, for the digest that other agents get. Beside the data path, within a bound."""
+"""Finds the most requested entries for the digest sent to peers. The work is bounded and runs off the request path."""
 
 from heapq import nlargest
 from typing import Final
@@ -8,13 +8,13 @@ from agent.core.cache.eviction.base import Node, Policy
 from agent.core.cache.store import CacheStore
 
 LOOKED_AT_MAX: Final = 4_096
-"""Entries that are looked at: half a millisecond. The policy's own order says where the hot ones are."""
+"""Maximum entries examined, which takes about 0.5 ms. The eviction order indicates where the hot ones are."""
 HITS_LEAST: Final = 2
-"""Who was used once since it was stored may never be again."""
+"""A single hit is not evidence that an entry is hot."""
 
 
 def hottest(store: CacheStore, now: float, limit: int) -> list[bytes]:
-    """Keys of up to `limit` responses that are fresh at `now` (wall seconds) and were used again, the most often used a second first."""
+    """Return up to `limit` keys of reused responses that are fresh at wall time `now`, by descending hit rate."""
     found: dict[bytes, float] = {}
     for node in likely(store.policy, LOOKED_AT_MAX):
         if isinstance(node, Entry) and node.hits >= HITS_LEAST and node.first < 0 and now < node.fresh_until:
@@ -23,10 +23,10 @@ def hottest(store: CacheStore, now: float, limit: int) -> list[bytes]:
 
 
 def likely(policy: Policy, limit: int) -> list[Node]:
-    """Up to `limit` of what a policy has, where the hot ones are; of few, some twice."""
+    """Return up to `limit` nodes that are likely to be hot. A small cache may yield duplicates."""
     found: list[Node] = []
     lists = policy.lists()
-    # A queue that moves only for want of room has what was there first, used or not, at its oldest end.
+    # FIFO queues reorder only on eviction, so hot entries may also be at the oldest end.
     for left, oldest_first in ((limit * 3 // 4, False), (limit // 4, True)):
         for nodes in lists:
             node = nodes.oldest if oldest_first else nodes.newest

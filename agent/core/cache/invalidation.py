@@ -1,4 +1,4 @@
-"""What an unsafe request makes stale (RFC 9111 section 4.4)."""
+"""Invalidation by unsafe requests (RFC 9111 section 4.4)."""
 
 from typing import Final
 from urllib.parse import urljoin, urlsplit
@@ -9,8 +9,10 @@ SAFE: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"CONNECT"})
 
 
 def invalidated_targets(request: RequestHead, response: ResponseHead) -> list[tuple[bytes, bytes]]:
-    """(host, target) of every URL whose stored responses no longer hold: the request's, and those in Location and
-    Content-Location on the same origin. Empty for safe methods and for errors."""
+    """Return (host, target) of each invalidated URL: the request's, and a same-origin Location or Content-Location.
+
+    The result is empty for safe methods and error responses.
+    """
     if request.method in SAFE or not 200 <= response.status < 400:
         return []
     found = [(request.authority, request.target)]
@@ -23,7 +25,7 @@ def invalidated_targets(request: RequestHead, response: ResponseHead) -> list[tu
 
 
 def same_origin_target(request: RequestHead, reference: bytes) -> bytes | None:
-    """The target of a reference in a response (Location and the like), where it is on the request's origin."""
+    """Resolve a URI reference such as Location to a target, or return None if it has another origin."""
     base = "http://" + request.authority.decode("latin-1") + request.target.decode("latin-1")
     try:
         parts = urlsplit(urljoin(base, reference.decode("latin-1")))

@@ -1,21 +1,21 @@
-"""What unsafe requests make stale on the other agents, on its way there.
+"""Rate-limits the invalidations that unsafe requests send to other agents.
 
-A burst of them must not flood the mesh: what is said twice is said once, what cannot go yet waits in a bounded queue, and when that is
-full one soft purge of the whole service takes the place of all that it would have said, at most one each second.
+Duplicates are coalesced, and the excess waits in a bounded queue. On overflow, a soft purge of the whole service replaces its queued
+invalidations, at most once per second.
 """
 
 from typing import Final
 
 RATE: Final = 500.0
-"""URLs a second…"""
+"""Sustained rate in URLs per second."""
 BURST: Final = 250.0
-"""…after so many at once."""
+"""Burst size in URLs."""
 QUEUE_MAX: Final = 512
 WIDE_EVERY_S: Final = 1.0
 
 
 class Order:
-    """One invalidation to be sent. service: whose; what is invalid is the URL, or the whole service where `host` is empty."""
+    """A pending invalidation of one URL or, if `host` is empty, of the whole service."""
 
     __slots__ = ("host", "service", "target")
 
@@ -30,18 +30,18 @@ class Order:
 
 
 class Outbox:
-    """`now` is monotonic seconds."""
+    """The queue of outgoing invalidations. `now` is monotonic seconds."""
 
     def __init__(self) -> None:
         self.coalesced = 0
-        """Those that another one which had not gone yet stood for."""
+        """Invalidations that were covered by one already queued."""
         self.widened = 0
         """Purges of a whole service in place of single URLs."""
         self._waiting: dict[bytes, Order] = {}
         self._wide: dict[str, float] = {}
-        """Services that are to be purged as a whole, and when."""
+        """Due times of pending service-wide purges."""
         self._wide_at: dict[str, float] = {}
-        """When they last were, for those for which that matters still."""
+        """Times of recent service-wide purges, for rate limiting."""
         self._tokens = BURST
         self._filled_at = 0.0
 
@@ -49,7 +49,7 @@ class Outbox:
         return len(self._waiting) + len(self._wide)
 
     def add(self, service: str, host: bytes, target: bytes, now: float) -> None:
-        """A URL is no longer what caches hold of it."""
+        """Queue the invalidation of a URL."""
         key = host + target
         if service in self._wide or key in self._waiting:
             self.coalesced += 1
@@ -63,7 +63,7 @@ class Outbox:
         self.widened += 1
 
     def due(self, now: float) -> list[Order]:
-        """What may go now."""
+        """Remove and return the invalidations that may be sent now."""
         self._tokens = min(self._tokens + max(now - self._filled_at, 0.0) * RATE, BURST)
         self._filled_at = now
         found: list[Order] = []
@@ -81,7 +81,7 @@ class Outbox:
         return found
 
     def wait_s(self, now: float) -> float:
-        """How long until something may go; -1.0 where nothing waits."""
+        """Return the seconds until the next invalidation is due, or -1.0 if none is queued."""
         wait = -1.0
         if self._waiting:
             wait = max((1.0 - self._tokens) / RATE, 0.0)

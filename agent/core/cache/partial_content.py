@@ -1,8 +1,7 @@
-"""Parts of a representation: 206 responses stored, joined, cut and completed (RFC 9111 sections 3.3 and 3.4, RFC 9110
-section 15.3.7.3).
+"""Stores, combines, slices and completes 206 responses (RFC 9111 sections 3.3 and 3.4, RFC 9110 section 15.3.7.3).
 
-A part is an `Entry` under a key of its own beside that of the whole (`part_key`), so that nothing that looks for a whole
-response ever finds one. There is at most one for each variant: what cannot be joined to it takes its place.
+A part is an `Entry` under a separate key (`part_key`), so lookups for a complete response never find it. Each variant has at most one part;
+a new part that cannot be combined with it replaces it.
 """
 
 import re
@@ -23,8 +22,10 @@ def part_key(key: bytes) -> bytes:
 
 
 def content_range(head: ResponseHead) -> tuple[int, int, int] | None:
-    """First and last position and complete length of a 206 with one part; None where it has several, does not know the
-    complete length, or is not valid (RFC 9110 section 14.4)."""
+    """Return the first position, last position and complete length of a single-part 206.
+
+    Returns None if it is multipart, has an unknown complete length or is invalid (RFC 9110 section 14.4).
+    """
     value = head.get(b"content-range")
     match = _CONTENT_RANGE.fullmatch(value.strip().lower()) if value is not None else None
     if match is None:
@@ -43,12 +44,12 @@ def as_whole(head: ResponseHead, length: int) -> ResponseHead:
 
 
 def is_exact(part: Entry) -> bool:
-    """Whether its octets are as many as its Content-Range said. What is not is served as it came and joined to nothing."""
+    """Return whether the body length matches Content-Range. A mismatched part is served as received and never combined."""
     return part.length == part.last + 1 - part.first
 
 
 def piece_of_part(part: Entry, head: RequestHead) -> tuple[int, int, list[bytes]] | None:
-    """First and last position and the octets to send, where the part holds all of what one range asks for; else None."""
+    """Return the first position, last position and chunks to send, or None unless the part covers the requested range."""
     wanted = parse_range(head)
     if wanted is None:
         return None
@@ -65,15 +66,17 @@ def piece_of_part(part: Entry, head: RequestHead) -> tuple[int, int, list[bytes]
         last = part.complete - 1
     if first > last or first < part.first or last > part.last:
         return None
-    # From its end or from its beginning: that is the same unless the part is not exact.
+    # Counting from the end or from the start differs only if the part is not exact.
     start = max(part.length - (last + 1 - first), 0) if from_end else first - part.first
     data = cut(part.body, start, start + last + 1 - first)
     return (first, last, data) if data else None
 
 
 def selected(entry: Entry, head: RequestHead) -> tuple[int, list[bytes], Field | None]:
-    """What a stored response, whole or a part that holds it (`piece_of_part`), answers to a request with Range: status,
-    octets, and Content-Range unless they are all there is."""
+    """Return the status, chunks and Content-Range (None for a full response) for a Range request.
+
+    The entry must be complete or a part that covers the range (`piece_of_part`).
+    """
     if entry.first >= 0:
         piece = piece_of_part(entry, head)
         if piece is None:
@@ -108,7 +111,7 @@ def is_strong(etag: bytes) -> bool:
 
 
 def join(stored: Entry, fresh: Entry) -> None:
-    """Give `fresh` the octets and the fields of a joinable `stored` that it lacks (RFC 9111 section 3.4)."""
+    """Add to `fresh` the bytes and fields that only the joinable `stored` has (RFC 9111 section 3.4)."""
     if stored.first < fresh.first:
         before = cut(stored.body, 0, fresh.first - stored.first)
         fresh.body = before + fresh.body
@@ -121,13 +124,13 @@ def join(stored: Entry, fresh: Entry) -> None:
 
 
 def joined_fields(stored: list[Field], fresh: list[Field]) -> list[Field]:
-    """The new fields take the place of the stored ones of the same name."""
+    """Merge fields, with new ones replacing stored ones of the same name."""
     names = {field.name for field in fresh}
     return [field for field in stored if field.name not in names] + fresh
 
 
 def become_whole(part: Entry, key: bytes) -> bool:
-    """Turn a part that covers everything into the whole response under `key`. False where it does not."""
+    """Convert a part that covers the whole representation to a complete entry under `key`. Returns False for any other part."""
     if part.first != 0 or part.length != part.complete:
         return False
     part.key = key
@@ -139,7 +142,7 @@ def become_whole(part: Entry, key: bytes) -> bool:
 
 
 def completing_fields(part: Entry) -> list[Field]:
-    """The fields of a request for what a part lacks; empty where that is not one range, or nothing could be joined to it."""
+    """Return the request fields that fetch the missing bytes; empty unless they form one range that can be combined."""
     if not is_strong(part.etag) or not is_exact(part):
         return []
     if part.first == 0:
@@ -152,7 +155,7 @@ def completing_fields(part: Entry) -> list[Field]:
 
 
 def completes(part: Entry, head: ResponseHead) -> bool:
-    """Whether a 206 brings all that a part lacks."""
+    """Return whether a 206 contains all the bytes that the part is missing."""
     span = content_range(head)
     if span is None or head.get(b"etag") != part.etag or span[2] != part.complete:
         return False
@@ -163,7 +166,7 @@ def completes(part: Entry, head: ResponseHead) -> bool:
 
 
 def completed(part: Entry, head: ResponseHead) -> ResponseHead:
-    """The head of the whole response that a part and the 206 that completes it are (RFC 9111 section 3.4)."""
+    """Return the head of the full response formed by a part and the 206 that completes it (RFC 9111 section 3.4)."""
     whole = as_whole(head, part.complete)
     whole.fields = joined_fields(part.fields, whole.fields)
     for field in part.fields:

@@ -11,8 +11,10 @@ UNSATISFIABLE: Final = (-1, -1)
 
 
 def parse_range(head: RequestHead) -> tuple[int, int] | None:
-    """First and last position that a GET asks for: a last of -1 for all that follows, a first of -1 where the last is the
-    number of octets wanted from the end. None: no range, several, or one that cannot be read, which are to be ignored."""
+    """Return the (first, last) positions of a GET's range, or None if Range is absent, multiple or malformed.
+
+    A last of -1 means to the end. A first of -1 marks a suffix range, whose length is in last.
+    """
     value = head.get(b"range") if head.method == b"GET" else None
     match = _RANGE.fullmatch(value.strip().lower()) if value is not None else None
     if match is None:
@@ -28,8 +30,10 @@ def parse_range(head: RequestHead) -> tuple[int, int] | None:
 
 
 def range_of(entry: Entry, head: RequestHead) -> tuple[int, int] | None:
-    """First and last octet of the range of a whole stored response to send; `UNSATISFIABLE`; or None for all of it: no range
-    to honour, one of a response other than 200, or an If-Range that does not hold."""
+    """Return the (first, last) positions to send from a complete entry, or `UNSATISFIABLE`.
+
+    None means the full response: there is no usable range, the status is not 200, or If-Range does not match.
+    """
     if entry.status != 200:
         return None
     wanted = parse_range(head)
@@ -48,7 +52,7 @@ def range_of(entry: Entry, head: RequestHead) -> tuple[int, int] | None:
 
 
 def guard_holds(entry: Entry, guard: bytes) -> bool:
-    """If-Range: a strong tag or a date, to the letter (RFC 9110 section 13.1.5)."""
+    """Evaluate If-Range, which requires an exact match of a strong ETag or a date (RFC 9110 section 13.1.5)."""
     guard = guard.strip()
     if guard.startswith(b'"'):
         return guard == entry.etag
@@ -58,7 +62,7 @@ def guard_holds(entry: Entry, guard: bytes) -> bool:
 
 
 def cut(body: list[bytes], start: int, end: int) -> list[bytes]:
-    """The octets from `start` up to `end` (not with it); whole pieces are not copied."""
+    """Return bytes [`start`, `end`) of a body without copying whole chunks."""
     found: list[bytes] = []
     at = 0
     for piece in body:

@@ -1,4 +1,4 @@
-"""Whether a stored response answers a request (RFC 9111 section 4), each answer with the rule and section that gave it."""
+"""Decides whether a stored response can satisfy a request (RFC 9111 section 4), citing the rule and section."""
 
 import re
 from typing import Final
@@ -12,12 +12,12 @@ from agent.core.http.parse_cache import brief
 
 HIT: Final = 0
 HIT_STALE: Final = 1
-"""Served now, validated behind the client's back (RFC 5861 section 3)."""
+"""Serve now and revalidate in the background (RFC 5861 section 3)."""
 REVALIDATE: Final = 2
 
 
 class Verdict:
-    """A decision and where it is written."""
+    """A lookup decision with its rule and RFC section."""
 
     __slots__ = ("kind", "rule", "section")
 
@@ -39,7 +39,7 @@ PRAGMA: Final = Verdict(REVALIDATE, "request-pragma", "RFC 9111 5.4")
 MUST_REVALIDATE: Final = Verdict(REVALIDATE, "must-revalidate", "RFC 9111 5.2.2.2")
 
 _SITE: Final = re.compile(rb'(?:host|proto)=(?:"[^"]*"|[^;, \t]*)')
-"""The pairs of Forwarded (RFC 7239) that are not about who asks."""
+"""The Forwarded parameters (RFC 7239) that describe the site, not the client."""
 
 VERDICTS: Final = (
     FRESH,
@@ -53,26 +53,28 @@ VERDICTS: Final = (
     PRAGMA,
     MUST_REVALIDATE,
 )
-"""Every verdict there is, for the documentation."""
+"""All verdicts, for the documentation."""
 
 
 def primary_key(service: str, head: RequestHead, policy: CachePolicy) -> bytes:
-    """Service, authority and target, the query as the policy says, and `site_told`. GET and HEAD share it (RFC 9111 section 2)."""
+    """Return the key of service, authority, normalized target and forwarded site. GET and HEAD share it (RFC 9111 section 2)."""
     key = key_of(service, head.authority, head.target, policy)
     return key + site_told(head) if head.flags & f.FORWARDED else key
 
 
 def site_told(head: RequestHead) -> bytes:
-    """What `site_fields` says, as a part of a key."""
-    told = b""
+    """Encode `site_fields` as a cache key suffix."""
+    suffix = b""
     for name, value in site_fields(head):
-        told += b"\x00" + name + b"=" + value
-    return b"\x00" + brief(told[1:]) if told else told
+        suffix += b"\x00" + name + b"=" + value
+    return b"\x00" + brief(suffix[1:]) if suffix else suffix
 
 
 def site_fields(head: RequestHead) -> list[tuple[bytes, bytes]]:
-    """What forwarding fields say of the site that the client used, where that is not what the request itself says. Upstreams make links
-    and redirects of it without a Vary, so that one client's word would be in what others get."""
+    """Return the forwarding fields that name a different site than the request itself.
+
+    Upstreams build links and redirects from them without Vary, so leaving them out of the key would allow cache poisoning.
+    """
     found: list[tuple[bytes, bytes]] = []
     for field in head.fields:
         if not field.flags & f.FORWARDED or field.name == b"x-forwarded-for":
@@ -99,13 +101,15 @@ def key_of(service: str, authority: bytes, target: bytes, policy: CachePolicy) -
 
 
 def may_lookup(head: RequestHead, policy: CachePolicy) -> bool:
-    """Whether the cache has anything to do with the request: GET and HEAD without content, all of whose fields the upstream gets. What
-    it says without one that Connection names would else be stored for those who send that field."""
+    """Return whether the request may use the cache: a GET or HEAD without a body, an upgrade or fields listed in Connection.
+
+    Such fields are not forwarded, so the response would otherwise be stored as the variant for a field that the upstream never saw.
+    """
     return (head.method == b"GET" or head.method == b"HEAD") and not head.has_body and not head.upgrade and not head.named_by_connection()
 
 
 def evaluate(entry: Entry, head: RequestHead, now: float, policy: CachePolicy) -> Verdict:
-    """May this stored response answer this request at `now` (wall seconds)?"""
+    """Decide whether the entry can satisfy the request at wall time `now`."""
     if head.flags & f.CACHE_CONTROL:
         return _by_request(entry, parse_cache_control(head.get(b"cache-control") or b""), now)
     if head.flags & f.PRAGMA and b"no-cache" in (head.get(b"pragma") or b"").lower():
@@ -142,18 +146,20 @@ def _by_request(entry: Entry, directives: Directives, now: float) -> Verdict:
 
 
 def only_if_cached(head: RequestHead) -> bool:
-    """The client wants a stored response or none (RFC 9111 section 5.2.1.7)."""
+    """Return whether the request has only-if-cached (RFC 9111 section 5.2.1.7)."""
     return parse_cache_control(head.get(b"cache-control") or b"").only_if_cached
 
 
 def no_store(head: RequestHead) -> bool:
-    """The client wants its response kept nowhere (RFC 9111 section 5.2.1.5), so nobody can wait for it."""
+    """Return whether the request has no-store (RFC 9111 section 5.2.1.5), which also prevents coalescing."""
     return parse_cache_control(head.get(b"cache-control") or b"").no_store
 
 
 def may_serve_stale_on_error(entry: Entry, head: RequestHead, now: float, answered: bool) -> bool:
-    """Whether a stale response stands in for an upstream that failed (RFC 5861 section 4, RFC 9111 section 4.2.4). answered:
-    it sent an error; otherwise there was no response at all."""
+    """Return whether a stale entry may replace an upstream failure (RFC 5861 section 4, RFC 9111 section 4.2.4).
+
+    `answered` is true for an error response, and false if there was no response.
+    """
     if head.flags & f.CACHE_CONTROL:
         directives = parse_cache_control(head.get(b"cache-control") or b"")
         if directives.no_cache:

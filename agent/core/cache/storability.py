@@ -1,4 +1,4 @@
-"""Whether a response is stored, and as what (RFC 9111 section 3)."""
+"""Decides whether a response is cacheable and builds its entry (RFC 9111 section 3)."""
 
 from typing import Final
 
@@ -15,9 +15,9 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 
 UNDERSTOOD: Final = frozenset({200, 203, 204, 300, 301, 302, 303, 307, 308, 404, 405, 410, 414, 451, 500, 501, 502, 503, 504})
-"""Status codes whose caching this cache knows all about (must-understand, RFC 9111 section 5.2.2.3)."""
+"""Status codes whose caching rules are implemented (must-understand, RFC 9111 section 5.2.2.3)."""
 _NEVER: Final = frozenset({206, 304})
-"""A 206 is judged as the 200 that it is a part of (agent.core.cache.partial_content)."""
+"""A 206 is evaluated as its equivalent 200 (`agent.core.cache.partial_content`)."""
 
 _DROPPED: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.AGE | f.VIA | f.CACHE_STATUS | f.TRAILER
 
@@ -38,7 +38,7 @@ class Storage:
 
 
 def directives_of(head: ResponseHead) -> Directives:
-    """A response's Cache-Control; Pragma says nothing in a response (RFC 9111 section 5.4)."""
+    """Parse a response's Cache-Control. Pragma has no meaning in a response (RFC 9111 section 5.4)."""
     return parse_cache_control(head.get(b"cache-control") or b"" if head.flags & f.CACHE_CONTROL else b"")
 
 
@@ -101,14 +101,14 @@ def make_entry(
     received_at: float,
     storage: Storage,
 ) -> Entry:
-    """The entry of a response that `decide_storage` lets in; its body comes later. Times are wall seconds."""
+    """Build the entry, still without a body, for a response that `decide_storage` accepted. Times are wall-clock seconds."""
     entry = Entry(key, service, request.authority, request.target, response.status, response.reason)
     rules = storage.targeted or storage.directives
     lifetime = storage.lifetime
     assert rules is not None and lifetime is not None
     entry.fields = stored_fields(response, rules, policy)
     if not response.flags & f.DATE:
-        # RFC 9110 section 6.6.1: who receives a response without Date adds the time at which it came.
+        # A recipient adds the time of receipt to a response without Date (RFC 9110 section 6.6.1).
         entry.fields.append(f.make_field(b"Date", format_http_date(int(received_at))))
     entry.vary = storage.vary
     entry.variant = variant_of(storage.vary, request) if storage.vary else b""
@@ -138,7 +138,7 @@ def _set_times(
     entry.age_base = received_at - initial_age(response, requested_at, received_at)
     fresh_until = entry.age_base + lifetime.seconds
     if lifetime.rule in ("ttl-override", "ttl-default", "negative-ttl"):
-        fresh_until = received_at + lifetime.seconds  # the operator's time runs from when it came to us
+        fresh_until = received_at + lifetime.seconds  # a configured TTL counts from the time of receipt
     entry.fresh_until = fresh_until
     entry.no_cache = rules.no_cache
     # s-maxage means proxy-revalidate to a shared cache (RFC 9111 section 5.2.2.10).
@@ -148,8 +148,8 @@ def _set_times(
         entry.stale_if_error_until = 0.0
         entry.stale_if_unreachable_until = 0.0
         return
-    # s-maxage forbids what is stale as well, but not where its own response says that it may be (s-maxage=10,
-    # stale-while-revalidate=60 is how origins ask for it); what is only configured gives way to it.
+    # s-maxage overrides configured stale windows, but not those in the response itself: origins commonly send "s-maxage=10,
+    # stale-while-revalidate=60".
     shared = rules.s_maxage >= 0
     entry.stale_while_revalidate_until = fresh_until + window(
         rules.stale_while_revalidate, 0.0 if shared else policy.stale_while_revalidate
@@ -162,10 +162,10 @@ def stored_fields(response: ResponseHead, rules: Directives, policy: CachePolicy
     """The fields that are kept: end-to-end ones, without those that no-cache="..." or private="..." name (RFC 9111 sections
     3.1, 5.2.2.4 and 5.2.2.7)."""
     named = response.connection_options() if response.flags & f.CONNECTION else frozenset()
-    unkept = frozenset(rules.private_fields + rules.no_cache_fields)
+    excluded = frozenset(rules.private_fields + rules.no_cache_fields)
     fields = []
     for field in response.fields:
-        if field.flags & _DROPPED or field.name in named or field.name in unkept:
+        if field.flags & _DROPPED or field.name in named or field.name in excluded:
             continue
         if field.flags & f.SET_COOKIE and policy.set_cookie == "strip":
             continue
@@ -174,16 +174,15 @@ def stored_fields(response: ResponseHead, rules: Directives, policy: CachePolicy
 
 
 def unshared_fields(response: ResponseHead, storage: Storage, policy: CachePolicy) -> list[Field]:
-    """The fields that only the client gets whose request brought the response: what `stored_fields` leaves out although it is
-    meant for the client."""
+    """Return the fields that `stored_fields` omits but that the client who triggered the fetch must still receive."""
     rules = storage.targeted or storage.directives
     assert rules is not None
-    unkept = rules.private_fields + rules.no_cache_fields
+    excluded = rules.private_fields + rules.no_cache_fields
     strip = policy.set_cookie == "strip" and bool(response.flags & f.SET_COOKIE)
-    if not unkept and not strip:
+    if not excluded and not strip:
         return []
     fields = []
     for field in response.fields:
-        if not field.flags & _DROPPED and (field.name in unkept or (strip and field.flags & f.SET_COOKIE)):
+        if not field.flags & _DROPPED and (field.name in excluded or (strip and field.flags & f.SET_COOKIE)):
             fields.append(field)
     return fields

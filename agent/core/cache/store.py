@@ -1,4 +1,4 @@
-"""The L1 store: entries by key and variant, within a number of bytes that the process really uses (`agent.core.cache.cost`)."""
+"""The L1 response store: entries by key and variant, bounded by actual memory use (`agent.core.cache.cost`)."""
 
 from collections.abc import Iterable
 from typing import Any, Final
@@ -13,7 +13,7 @@ from agent.core.cache.vary import variant_of
 from agent.core.http.head import RequestHead
 
 VARIANTS_MAX: Final = 64
-"""Variants of one key; an origin that varies on more (a cookie, a user agent) is not worth the room."""
+"""Maximum variants per key. Responses that vary more, as on Cookie or User-Agent, are not worth the space."""
 FILLING_SHARE: Final = 4
 
 
@@ -25,40 +25,40 @@ class Slot:
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.vary: tuple[bytes, ...] = ()
-        """What the latest response varies on."""
+        """The latest response's Vary names."""
         self.entry: Entry | None = None
-        """The response, where it does not vary."""
+        """The only entry, if the response has no Vary."""
         self.variants: dict[bytes, Entry] = {}
 
 
 class CacheStore:
-    """Bounded by bytes; which entry goes is the policy's choice."""
+    """A size-bounded response store with a pluggable eviction policy."""
 
     def __init__(self, size_bytes: int, policy: str = "adaptive", object_bytes_max: int = 8 * 1024 * 1024) -> None:
         self.size_bytes = size_bytes
         self.object_bytes_max = min(object_bytes_max, size_bytes)
         self.filling = 0
-        """Bytes of responses that are on their way into the store, beside `size_bytes`."""
+        """Bytes buffered by in-flight fills, in addition to `size_bytes`."""
         self.policy_name = policy
         self.policy: Policy = make_policy(policy, size_bytes)
         self.slots: dict[bytes, Slot] = {}
         self.count = 0
         self.parts = 0
-        """How many of the entries are parts: where there is none, nobody needs to look for one."""
+        """Number of partial entries. Lookups for parts are skipped while it is 0."""
         self.by_service: dict[str, PartStats] = {}
         self._hosts: dict[bytes, dict[bytes, Entry | list[Entry]]] = {}
-        """By host and target: the one entry, or all where there are several (variants, services, parts)."""
+        """Entries by host and target: a single entry, or a list if there are several variants, services or parts."""
         self._tags = TagIndex()
         self._sweep = Sweep()
         self._marks = PurgeMarks()
         self.stale_before = 0.0
-        """What was asked of an upstream before this moment (`Entry.asked_at`) is to be validated before its next use."""
+        """Entries requested from upstream before this time (`Entry.asked_at`) must be revalidated before use."""
         self.demoted = 0
-        """Entries that were found to be from before it, at their use."""
+        """Number of entries that `stale_before` made stale on access."""
 
     @property
     def epoch(self) -> int:
-        """Counts purges. A fill that began before one may bring what the purge was for: see `purged_since`."""
+        """The purge counter. A fill records it at the start and passes it to `purged_since`."""
         return self._marks.epoch
 
     @property
@@ -67,7 +67,7 @@ class CacheStore:
 
     @property
     def filling_max(self) -> int:
-        """What `filling` may come to: a quarter of the store, or one response of the largest size."""
+        """The limit on `filling`: a quarter of the store, but at least one maximum-size response."""
         return max(self.size_bytes // FILLING_SHARE, self.object_bytes_max)
 
     # -- look-ups
@@ -86,7 +86,7 @@ class CacheStore:
         self.policy.hit(entry)
 
     def judge(self, entry: Entry) -> None:
-        """To be called before an entry's freshness is looked at: what `mark_stale` meant becomes stale now, at its use."""
+        """Lazily apply `mark_stale` to an entry. Call this before checking its freshness."""
         if entry.asked_at < self.stale_before:
             entry.asked_at = self.stale_before
             self._make_stale(entry)
@@ -95,7 +95,7 @@ class CacheStore:
     # -- changes
 
     def put(self, entry: Entry) -> bool:
-        """Store an entry in place of the one with its key and variant. False where it is too large."""
+        """Store an entry, replacing any with the same key and variant. Returns False if it is too large."""
         stats = self._stats(entry.service)
         entry.size = cost_bytes(entry)
         slot = self.slots.get(entry.key)
@@ -126,8 +126,8 @@ class CacheStore:
         stats.entries += 1
         stats.bytes += entry.size
         stats.inserts += 1
-        for gone in self.policy.insert(entry):
-            self._evicted(gone)
+        for evicted in self.policy.insert(entry):
+            self._evicted(evicted)
         return entry.queue != 0
 
     def _evicted(self, node: object) -> None:
@@ -136,7 +136,7 @@ class CacheStore:
         self._stats(node.service).evictions += 1
 
     def remove(self, entry: Entry) -> bool:
-        """Take an entry out; False where it was not (or no longer) stored."""
+        """Remove an entry. Returns False if it is not stored."""
         if not entry.queue:
             return False
         self.policy.remove(entry)
@@ -203,14 +203,14 @@ class CacheStore:
         return stats
 
     def resize(self, size_bytes: int, object_bytes_max: int) -> None:
-        """Take other bounds; entries that no longer fit go at once."""
+        """Change the limits and evict entries that no longer fit."""
         self.size_bytes = size_bytes
         self.object_bytes_max = min(object_bytes_max, size_bytes)
-        for gone in self.policy.resize(size_bytes):
-            self._evicted(gone)
+        for evicted in self.policy.resize(size_bytes):
+            self._evicted(evicted)
 
     def sweep(self, now: float, budget: int = 200) -> int:
-        """Look at up to `budget` keys for entries that no request can use again, and drop them. Returns how many went."""
+        """Examine up to `budget` keys, remove entries that can never be used again, and return their number."""
         dropped = 0
         for key in self._sweep.some(self.slots, budget):
             slot = self.slots.get(key)
@@ -225,8 +225,7 @@ class CacheStore:
     # -- purging
 
     def purge(self, entries: Iterable[Entry], soft: bool) -> int:
-        """Remove entries, or (soft) make them stale, so that they are validated before their next use but can still stand in
-        for a failing upstream."""
+        """Remove entries or, if `soft`, mark them stale. Stale entries are revalidated before use but can still be served on errors."""
         count = 0
         for entry in list(entries):
             if soft:
@@ -242,12 +241,14 @@ class CacheStore:
         entry.stale_while_revalidate_until = 0.0
 
     def mark_stale(self, older_than: float) -> None:
-        """Purges may have been missed: whatever was asked of an upstream before `older_than` (seconds of `time.perf_counter`),
-        stored or on its way, counts as softly purged. A mark, whatever the store holds: entries are judged at their use."""
+        """Soft-purge all entries and fills requested before `older_than` (`time.perf_counter`), because purges may have been missed.
+
+        This takes constant time: entries are checked on access.
+        """
         self.stale_before = max(self.stale_before, older_than)
 
     def purge_url(self, host: bytes, target: bytes, soft: bool = False) -> int:
-        """Every stored response of one URL: host (and port) and target (path and query)."""
+        """Purge one URL. `host` includes any port, and `target` is the path and query."""
         self._marks.mark(host.lower() + target)
         targets = self._hosts.get(host.lower())
         known = targets.get(target) if targets is not None else None
@@ -256,7 +257,7 @@ class CacheStore:
         return self.purge(known if isinstance(known, list) else [known], soft)
 
     def purge_key(self, key: bytes, soft: bool = False, host: bytes = b"") -> int:
-        """Every stored response of one primary key; with the key's host also of those that begin with it and go on with a NUL."""
+        """Purge one primary key. If `host` is given, also purge keys that extend it with a NUL-separated suffix."""
         self._marks.mark(key)
         if host:
             return self.purge([entry for entry in self._of_host(host) if entry.key.partition(b"\x00")[0] == key], soft)
@@ -283,8 +284,7 @@ class CacheStore:
         return self.purge(list(self.entries()), soft)
 
     def purged_since(self, epoch: int, host: bytes, target: bytes, key: bytes) -> bool:
-        """Whether a purge after `epoch` means a response to a request that was sent at that time. (Prefixes, tags and the
-        like cannot be told of a response that is not there yet: they mean every one.)"""
+        """Return whether a purge after `epoch` may cover this response. Prefix, tag and other broad purges cover every in-flight fill."""
         marks = self._marks
         return marks.all_since(epoch) or marks.since(epoch, host + target) or marks.since(epoch, key.partition(b"\x00")[0])
 
@@ -298,7 +298,7 @@ class CacheStore:
         targets = self._hosts.get(host.lower())
         return _flat(targets) if targets is not None else []
 
-    # -- for people
+    # -- inspection
 
     def entries(self) -> list[Entry]:
         """Every entry, in no particular order."""
@@ -343,7 +343,7 @@ def _flat(targets: dict[bytes, Entry | list[Entry]]) -> list[Entry]:
 
 
 def _useless(entry: Entry, now: float) -> bool:
-    """Stale past every window and not to be validated."""
+    """Return whether the entry is past every stale window and has no validator."""
     return (
         not entry.etag
         and not entry.last_modified

@@ -1,4 +1,4 @@
-"""Tags that an origin gives its responses, to purge them by."""
+"""Parses the purge tags that origins attach to responses."""
 
 import re
 from typing import Final

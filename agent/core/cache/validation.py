@@ -1,5 +1,4 @@
-"""Validation: asking the origin whether a stored response still holds, and answering clients that ask us (RFC 9111
-section 4.3, RFC 9110 section 13)."""
+"""Revalidation with the origin, and evaluation of clients' conditional requests (RFC 9111 section 4.3, RFC 9110 section 13)."""
 
 from typing import Final
 
@@ -14,7 +13,7 @@ from agent.core.http.head import RequestHead, ResponseHead
 _KEPT_ON_UPDATE: Final = frozenset(
     {b"content-encoding", b"content-md5", b"content-range", b"content-length", b"etag", b"transfer-encoding"}
 )
-"""Fields that describe the stored octets, which a 304 does not bring: the stored ones stay (RFC 9111 section 3.2)."""
+"""Fields that describe the stored body, which a 304 must not update (RFC 9111 section 3.2)."""
 
 _IN_304: Final = frozenset(
     {b"cache-control", b"content-location", b"date", b"etag", b"expires", b"vary", b"last-modified", b"cdn-cache-control"}
@@ -35,11 +34,10 @@ def revalidation_fields(entry: Entry) -> list[Field]:
 def merge_304(
     entry: Entry, response: ResponseHead, request: RequestHead, policy: CachePolicy, requested_at: float, received_at: float
 ) -> Entry | None:
-    """The stored response with what a 304 says anew (RFC 9111 section 4.3.4). None where it says that it is not to be stored.
+    """Return the entry updated from a 304 (RFC 9111 section 4.3.4), or None if it is no longer cacheable.
 
-    Which response the 304 is about is not in doubt even where it brings another ETag: one tag was sent, and the origin says
-    that this one matches. (Apache behind mod_deflate is such an origin.) The stored tag stays, as the public cache tests
-    require; section 4.3.4 would have the 304 thrown away, and every validation become two requests.
+    A 304 with a different ETag, as from Apache with mod_deflate, is accepted because only one tag was sent. The stored tag is kept, as the
+    public cache tests require. Discarding the 304, as section 4.3.4 says, would double the requests per revalidation.
     """
     return _updated(entry, response, request, policy, requested_at, received_at)
 
@@ -47,8 +45,7 @@ def merge_304(
 def update_from_head(
     entry: Entry, response: ResponseHead, request: RequestHead, policy: CachePolicy, requested_at: float, received_at: float
 ) -> Entry | None:
-    """The stored response with what a response to HEAD says anew (RFC 9111 section 4.3.5). None where the two differ: then
-    the stored one no longer holds."""
+    """Return the entry updated from a HEAD response (RFC 9111 section 4.3.5), or None if they differ and the entry is outdated."""
     etag = response.get(b"etag")
     if (etag is not None or entry.etag) and etag != (entry.etag or None):
         return None
@@ -69,7 +66,7 @@ def _updated(
         field for field in response.fields if field.name not in _KEPT_ON_UPDATE and not field.flags & dropped and field.name not in named
     ]
     names = {field.name for field in fresh}
-    names.add(b"date")  # the stored one is of the time before, also where the validation brings none
+    names.add(b"date")  # the stored Date is outdated even if the new response has none
     kept = [field for field in entry.fields if field.name not in names]
     flags = 0
     fields = kept + fresh
@@ -86,15 +83,15 @@ def _updated(
     updated.body = entry.body
     updated.length = entry.length
     updated.hits = entry.hits
-    updated.cost = entry.cost  # what the whole took to fetch; a validation is cheaper
-    updated.asked_at = entry.asked_at  # the caller may know that the origin was asked later
+    updated.cost = entry.cost  # keep the full fetch's cost; revalidation is cheaper
+    updated.asked_at = entry.asked_at  # the caller may set a later time
     if storage.vary == entry.vary:
         updated.variant = entry.variant
     return updated
 
 
 def conditional(entry: Entry, head: RequestHead) -> int:
-    """304 or 412 where the client's conditions say so of the stored response, else 0 (RFC 9110 section 13.2.2)."""
+    """Evaluate the request's preconditions against the entry, and return 304, 412 or 0 to proceed (RFC 9110 section 13.2.2)."""
     value = head.get(b"if-match")
     if value is not None:
         if value.strip() != b"*" and not _in_list(value, entry.etag, False):
@@ -115,7 +112,7 @@ def conditional(entry: Entry, head: RequestHead) -> int:
 
 
 def _modified_since(entry: Entry, value: bytes) -> bool | None:
-    """None where there is nothing to compare."""
+    """Return whether the entry was modified after the date, or None if they cannot be compared."""
     since = parse_http_date(value)
     if since is None:
         return None
@@ -146,7 +143,7 @@ def _in_list(value: bytes, etag: bytes, weak: bool) -> bool:
         if value[start : end + 1] == wanted and (weak or not is_weak):
             return True
         at = end + 1
-    # Tags without quotes are not legal and are met all the same: compared as they are.
+    # Unquoted tags are invalid but occur in practice, so compare them literally.
     return b'"' not in value and wanted in [member.strip() for member in value.split(b",")]
 
 
@@ -155,5 +152,5 @@ def _opaque(etag: bytes) -> bytes:
 
 
 def not_modified_fields(entry: Entry) -> list[Field]:
-    """What a 304 to a client carries."""
+    """Return the stored fields to include in a 304."""
     return [field for field in entry.fields if field.name in _IN_304]

@@ -7,7 +7,7 @@ from agent.core.cache.entry import Entry
 from agent.core.http.head import RequestHead, ResponseHead
 
 _SORTED: Final = frozenset({b"accept-encoding", b"accept-language", b"accept", b"accept-charset"})
-"""Lists whose members mean the same in any order when they carry weights; letter case does not count in them."""
+"""Weighted lists, which are compared ignoring order and case."""
 
 
 def vary_names(head: ResponseHead, policy: CachePolicy) -> tuple[bytes, ...] | None:
@@ -24,10 +24,10 @@ def vary_names(head: ResponseHead, policy: CachePolicy) -> tuple[bytes, ...] | N
 
 
 def variant_of(vary: tuple[bytes, ...], head: RequestHead) -> bytes:
-    """The request's values of those fields in a form in which equal requests are equal.
+    """Return the normalized values of the request's `vary` fields.
 
-    White space around commas goes; several lines are one list; in Accept, Accept-Encoding, Accept-Language and
-    Accept-Charset order and letter case go too. Absent and empty differ.
+    Whitespace around commas is removed and repeated lines are joined. Accept, Accept-Encoding, Accept-Language and Accept-Charset also
+    ignore order and case. An absent field differs from an empty one.
     """
     parts = []
     for name in vary:
@@ -43,9 +43,9 @@ def variant_of(vary: tuple[bytes, ...], head: RequestHead) -> bytes:
 
 
 def variant_in_language(vary: tuple[bytes, ...], variants: dict[bytes, Entry], variant: bytes, head: RequestHead) -> Entry | None:
-    """The stored response in the one language that the request prefers to all others, alike in all else that it varies on.
+    """Return the entry in the request's most preferred language whose other Vary fields match.
 
-    This goes beyond what RFC 9111 section 4.1 calls a match, and is done only where configuration asks for it.
+    This is looser than RFC 9111 section 4.1, so it must be enabled in the configuration.
     """
     if b"accept-language" not in vary:
         return None
@@ -66,8 +66,7 @@ def variant_in_language(vary: tuple[bytes, ...], variants: dict[bytes, Entry], v
 
 
 def preferred_language(value: bytes) -> bytes:
-    """The lower-case tag with the highest weight in an Accept-Language (RFC 9110 section 12.5.4); empty where two share it, or
-    any language will do."""
+    """Return the lower-case Accept-Language tag with the highest weight (RFC 9110 section 12.5.4); empty for a tie or a wildcard."""
     best, best_weight, shared = b"", 0.0, False
     for member in value.split(b","):
         tag, _, parameter = member.partition(b";")

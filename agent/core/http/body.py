@@ -1,4 +1,4 @@
-"""Bodies and their framing (RFC 9112 sections 6 and 7), strictly: CRLF alone ends a line, a chunk size is hexadecimal digits."""
+"""Strict body framing (RFC 9112 sections 6 and 7): lines must end in CRLF, and chunk sizes must be hexadecimal digits."""
 
 import re
 from typing import Final
@@ -8,9 +8,9 @@ from agent.core.http.fields import Field, parse_line
 
 LAST_CHUNK: Final = b"0\r\n\r\n"
 SIZE_LINE_MAX: Final = 4096
-"""Octets of a chunk's size line with its extensions (which mean nothing to anybody and are dropped)."""
+"""Maximum bytes in a chunk size line, including extensions, which are dropped."""
 EXTENSION_BYTES_MAX: Final = 65_536
-"""Octets of extensions in a whole body: chunks of one octet with long extensions are an attack, not a body."""
+"""Maximum extension bytes per body. This stops attacks that send tiny chunks with long extensions."""
 
 _SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\x00-\x08\x0a-\x1f\x7f]*)?")
 
@@ -41,7 +41,7 @@ FORBIDDEN_TRAILERS: Final = frozenset(
         b"vary",
     }
 )
-"""Fields that frame, route or authenticate a message are not believed in a trailer (RFC 9110 section 6.5.1): dropped."""
+"""Framing, routing and authentication fields, which are dropped from trailers (RFC 9110 section 6.5.1)."""
 
 _SIZE_LINE: Final = 0
 _DATA: Final = 1
@@ -51,10 +51,9 @@ _DONE: Final = 4
 
 
 class ChunkedDecoder:
-    """Unframes one chunked body, however it is cut into reads.
+    """Incrementally decodes one chunked body.
 
-    `feed` returns the octets of the body in pieces. After the last chunk and the trailers `done` is true, and `rest` is
-    what was fed beyond the end of the message.
+    After the last chunk and the trailers, `done` is true and `rest` holds any input beyond the end of the message.
     """
 
     def __init__(self, trailer_bytes_max: int = 32_768, trailer_count_max: int = 128) -> None:
@@ -70,7 +69,7 @@ class ChunkedDecoder:
         self._trailer_count_max = trailer_count_max
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The next octets from the wire. Raises `BadMessage` (400) on framing that is not exactly right."""
+        """Decode more input and return the body chunks. Raises `BadMessage` (400) for invalid framing."""
         pieces: list[bytes] = []
         if self._held:
             data = self._held + data
@@ -116,7 +115,7 @@ class ChunkedDecoder:
     def _check_unfinished(self, data: bytes, at: int) -> None:
         if data.find(b"\n", at) >= 0:
             raise BadMessage(400, "bare LF in chunked framing; lines end in CRLF")
-        # One more than a whole line may have: its CR may have come before its LF.
+        # Allow one extra byte, because a line's CR may arrive before its LF.
         if self._state == _SIZE_LINE and len(data) - at > SIZE_LINE_MAX + 1:
             raise BadMessage(400, f"a chunk size line of more than {SIZE_LINE_MAX} bytes")
         if self._state == _TRAILERS and len(data) - at > self._trailer_bytes_max + 1:
@@ -146,9 +145,9 @@ class ChunkedDecoder:
 
 
 class RequestBody:
-    """Unframes the body of one request, by its length or by its chunks, and holds it to its limit.
+    """Decodes one request body and enforces its size limit.
 
-    `bytes_max` is in octets of the unframed body, 0 for no limit. Chunked bodies are told by a `length` below zero.
+    `bytes_max` limits the decoded size; 0 means unlimited. A negative `length` selects chunked encoding.
     """
 
     def __init__(self, length: int, bytes_max: int, trailer_bytes_max: int, trailer_count_max: int) -> None:
@@ -164,7 +163,7 @@ class RequestBody:
             raise BadMessage(413, f"body of {length} bytes; at most {bytes_max} are accepted")
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The next octets from the wire, unframed. Raises `BadMessage`: 400 for bad framing, 413 past the limit."""
+        """Decode more input and return the body chunks. Raises `BadMessage`: 400 for invalid framing, 413 over the limit."""
         decoder = self._decoder
         if decoder is None:
             left = self._left

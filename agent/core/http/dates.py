@@ -1,4 +1,4 @@
-"""HTTP dates (RFC 9110 section 5.6.7): the three forms in, IMF-fixdate out."""
+"""HTTP dates (RFC 9110 section 5.6.7). Parses all three formats and writes IMF-fixdate."""
 
 import re
 from calendar import timegm
@@ -17,7 +17,7 @@ _memo: Final[dict[bytes, int]] = {}
 
 
 def parse_http_date(value: bytes) -> int | None:
-    """Seconds since 1970 UTC, or None where `value` is no HTTP date. Case-insensitive (RFC 9111 section 4.2)."""
+    """Return the Unix time, or None if `value` is not an HTTP date. Case-insensitive (RFC 9111 section 4.2)."""
     known = _memo.get(value)
     if known is not None:
         return known
@@ -37,7 +37,7 @@ def _parse(value: bytes) -> int | None:
     match = _RFC850.fullmatch(value)
     if match is not None:
         day, month, short, hour, minute, second = match.groups()
-        # A two-digit year that seems more than 50 years ahead is in the past; 1970 to 2069 does that for this half century.
+        # A two-digit year more than 50 years ahead must be read as past. The fixed range 1970-2069 approximates that rule.
         century = 1900 if int(short) >= 70 else 2000
         return _seconds(century + int(short), month, int(day), int(hour), int(minute), int(second))
     match = _ASCTIME.fullmatch(value)

@@ -1,4 +1,4 @@
-"""Header rules made ready: fields to set, add and remove."""
+"""Compiled header rules: fields to set, add and remove."""
 
 from collections.abc import Mapping, Sequence
 
@@ -6,7 +6,7 @@ from agent.core.http.fields import Field, make_field
 
 
 class HeaderEdits:
-    """Changes to a list of fields. `set` takes the place of every line of its name, `add` comes behind, `remove` drops."""
+    """Edits to a list of fields. `set` replaces all fields of a name, `add` appends and `remove` deletes."""
 
     def __init__(self, set_fields: Mapping[str, str], add_fields: Mapping[str, str], remove: Sequence[str]) -> None:
         self.set_fields: list[Field] = [_field(name, value) for name, value in set_fields.items()]
@@ -16,7 +16,7 @@ class HeaderEdits:
         self.dropped: frozenset[bytes] = frozenset(names)
 
     def apply(self, fields: list[Field]) -> list[Field]:
-        """A new list; the one given is not touched."""
+        """Return an edited copy of the list."""
         dropped = self.dropped
         kept = [field for field in fields if field.name not in dropped] if dropped else list(fields)
         kept.extend(self.set_fields)
@@ -24,7 +24,7 @@ class HeaderEdits:
         return kept
 
     def then(self, later: "HeaderEdits | None") -> "HeaderEdits":
-        """These edits and then `later` ones, as one."""
+        """Return edits equivalent to applying these and then `later`."""
         if later is None:
             return self
         both = HeaderEdits({}, {}, ())

@@ -1,11 +1,11 @@
-"""Errors of the message layer, split by whose fault they are."""
+"""Errors of the HTTP message layer."""
 
 
 class BadMessage(Exception):
-    """A peer's bytes are not the HTTP/1 message they claim to be.
+    """A peer sent a malformed HTTP/1 message.
 
-    `status` is what a client would be answered with (an upstream's bad message becomes 502), `reason` one line for
-    people: what was found and what was expected.
+    `status` is the response status for a bad request; a bad upstream response becomes 502. `reason` is one line that states what was found
+    and what was expected.
     """
 
     def __init__(self, status: int, reason: str) -> None:

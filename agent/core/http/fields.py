@@ -1,8 +1,8 @@
-"""Field lines: from raw bytes to a name, a value, and a bit that says why the agent cares about it.
+"""Parses field lines into a name, a value and flags that mark the fields the agent acts on.
 
-Strict by RFC 9112 section 5: a token, a colon with nothing before it, a value without control characters, no folding, and
-CRLF alone ends a line. Lines repeat from request to request, so what a line parsed to is kept in a bounded memo; a head
-then costs a dictionary look-up a line, and the OR of the bits tells at once which special rules can be skipped.
+Parsing is strict (RFC 9112 section 5): a token, a colon with no preceding whitespace, a value without control characters, no folding, and
+CRLF line endings. Lines repeat across requests, so results are memoized in a bounded table. A head then costs one dictionary lookup per
+line, and the OR of its flags shows which special cases can be skipped.
 """
 
 import re
@@ -46,7 +46,7 @@ CACHE_STATUS: Final = 1 << 28
 SERVER: Final = 1 << 29
 TRACESTATE: Final = 1 << 30
 SHARD: Final = 1 << 31
-"""X-Pilotfish-Shard: what agents say to each other of the shard that a request is for (agent.proxy.shards.shard_set)."""
+"""X-Pilotfish-Shard, which agents use for shard routing (`agent.proxy.shards.shard_set`)."""
 
 FLAGS: Final[dict[bytes, int]] = {
     b"host": HOST,
@@ -111,17 +111,17 @@ NEVER_KEPT: Final = frozenset(
         b"set-cookie",
     }
 )
-"""Names whose values do not repeat, or that should not outlive their message: not in the memo."""
+"""Headers that are never memoized, because their values are unique or must not outlive the message."""
 SHORT_LIVED: Final = frozenset({b"age", b"content-length", b"date", b"etag", b"if-none-match", b"last-modified"})
-"""Names whose values repeat for a while. They have a memo of their own, so that they cannot crowd the others out."""
+"""Headers whose values repeat only briefly. They use a separate memo so that they cannot evict the others."""
 
 MEMO_LINES_MAX: Final = 4096
 SHORT_LIVED_LINES_MAX: Final = 512
 MEMO_LINE_BYTES_MAX: Final = 256
 
 _TOKEN: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
-_VALUE_OCTETS: Final = bytes([9, *range(32, 127), *range(128, 256)])
-"""What a value may hold (RFC 9110 section 5.5): visible octets, obs-text, space and tab."""
+_VALUE_BYTES: Final = bytes([9, *range(32, 127), *range(128, 256)])
+"""Bytes allowed in a value (RFC 9110 section 5.5): visible ASCII, obs-text, space and tab."""
 
 
 _SPACE: Final = 32
@@ -131,7 +131,7 @@ _TAB: Final = 9
 class Field:
     """One field line.
 
-    name: lower-case; value: without surrounding white space; line: as it came, without CRLF; flags: of this module.
+    `name` is lower-case, `value` is trimmed, `line` is the raw line without CRLF, and `flags` holds this module's bits.
     """
 
     __slots__ = ("flags", "line", "name", "value")
@@ -147,14 +147,14 @@ class Field:
 
 
 class Name:
-    """A field name as it came, and what is known about it."""
+    """The memoized properties of a raw field name."""
 
     __slots__ = ("flags", "kept", "lower", "short_lived")
 
     def __init__(self, raw: bytes) -> None:
         self.lower: bytes = raw.lower()
         self.flags = FLAGS.get(self.lower, 0)
-        if b"_" in raw:  # CGI, WSGI and PHP make one variable of X_Forwarded_For and X-Forwarded-For
+        if b"_" in raw:  # CGI, WSGI and PHP map X_Forwarded_For and X-Forwarded-For to one variable
             self.flags = FLAGS.get(self.lower.replace(b"_", b"-"), 0) & FORWARDED
         self.kept = self.lower not in NEVER_KEPT
         self.short_lived = self.lower in SHORT_LIVED
@@ -166,7 +166,7 @@ _names: Final[dict[bytes, Name]] = {}
 
 
 def parse_line(line: bytes) -> Field:
-    """A field line without its CRLF. Raises `BadMessage` (400) naming what is wrong with it."""
+    """Parse a field line without its CRLF. Raises `BadMessage` (400) with the reason if it is invalid."""
     field = _memo.get(line)
     if field is not None:
         return field
@@ -181,9 +181,9 @@ def parse_line(line: bytes) -> Field:
         value = value[1:]  # the usual one space
     if value and (value[0] == _SPACE or value[0] == _TAB or value[-1] == _SPACE or value[-1] == _TAB):
         value = value.strip(b" \t")
-    # Numbers and ids are quickly seen to be good; the rest is looked at octet by octet.
-    if not value.replace(b"-", b"0").isalnum() and value.translate(None, _VALUE_OCTETS):
-        raise BadMessage(400, _blame(line))
+    # Fast path for numbers and IDs. Other values are checked byte by byte.
+    if not value.replace(b"-", b"0").isalnum() and value.translate(None, _VALUE_BYTES):
+        raise BadMessage(400, _describe_error(line))
     field = Field(name.lower, value, line, name.flags)
     if name.kept and len(line) <= MEMO_LINE_BYTES_MAX:
         memo = _short_lived if name.short_lived else _memo
@@ -193,7 +193,7 @@ def parse_line(line: bytes) -> Field:
     return field
 
 
-_ILLEGAL_TO_SPACE: Final = bytes([byte if byte in _VALUE_OCTETS else _SPACE for byte in range(256)])
+_ILLEGAL_TO_SPACE: Final = bytes([byte if byte in _VALUE_BYTES else _SPACE for byte in range(256)])
 """A translation that leaves exactly the legal values unchanged."""
 
 
@@ -233,7 +233,7 @@ class LinePredictor:
 
 def _name(raw: bytes, line: bytes) -> Name:
     if _TOKEN.fullmatch(raw) is None:
-        raise BadMessage(400, _blame(line))
+        raise BadMessage(400, _describe_error(line))
     name = Name(raw)
     if len(raw) <= MEMO_LINE_BYTES_MAX:
         if len(_names) >= MEMO_LINES_MAX:
@@ -243,12 +243,14 @@ def _name(raw: bytes, line: bytes) -> Name:
 
 
 def make_field(name: bytes, value: bytes) -> Field:
-    """A field of the agent's own making; `name` in the case it is to be sent in. Raises `BadMessage` where the two do not
-    make a legal line (a configured or a plugin's value with CR, LF or NUL in it)."""
+    """Create a field, preserving the case of `name`.
+
+    Raises `BadMessage` if it is invalid, for example if a configured or plugin-supplied value contains CR, LF or NUL.
+    """
     return parse_line(name + b": " + value)
 
 
-def _blame(line: bytes) -> str:
+def _describe_error(line: bytes) -> str:
     shown = line[:60]
     if line[:1] in (b" ", b"\t"):
         return f"folded field line {shown!r} (RFC 9112 section 5.2 forbids it)"

@@ -1,7 +1,7 @@
-"""Message heads: request line or status line, fields, and what they say about framing (RFC 9112).
+"""Parses message heads: the start line, fields and body framing (RFC 9112).
 
-Nothing ambiguous gets past this file: two lengths, a length beside a transfer coding, a coding other than chunked, two
-hosts, a target with a space or a control character are all errors, for requests and for responses alike.
+Anything ambiguous is rejected in both requests and responses: two lengths, a length with a transfer coding, a coding other than chunked,
+two hosts, or a target with a space or control character.
 """
 
 import re
@@ -19,11 +19,11 @@ UNTIL_CLOSE: Final = 3
 
 _AUTHORITY: Final = re.compile(rb"(?:[0-9A-Za-z._~!$&'()*+,;=%-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?")
 AUTHORITY_BYTES_MAX: Final = 512
-"""DNS has no name of more than 253. Authorities are in the keys of much that is remembered."""
+"""DNS names have at most 253 bytes. The limit bounds the many memo keys that contain an authority."""
 LENGTH_DIGITS_MAX: Final = 18
 
 _OWN_OPTIONS: Final = frozenset({b"close", b"keep-alive", b"upgrade", b"te", b"proxy-connection", b"http2-settings"})
-"""Options that name no field, or one that never passes."""
+"""Connection options that name no field, or one that is never forwarded anyway."""
 KEEP_ALIVE_ONLY: Final = frozenset({b"keep-alive"})
 """The options that most clients send; compared by identity."""
 _CONNECTION_OR_HOP: Final = f.CONNECTION | f.HOP
@@ -32,7 +32,7 @@ NON_REPEATABLE_METHODS: Final = frozenset({b"POST", b"PATCH", b"CONNECT"})
 
 
 class Head:
-    """What requests and responses share. `fields` keep their order, case and raw bytes; `flags` is the OR of theirs."""
+    """The base of request and response heads. `fields` keep their order, case and raw bytes; `flags` is the OR of their flags."""
 
     __slots__ = ("content_length", "fields", "flags", "keep_alive", "length_line", "minor", "options")
 
@@ -42,11 +42,11 @@ class Head:
         self.flags = flags
         self.keep_alive = minor == 1
         self.content_length = -1
-        """Octets of the body where Content-Length says so, else -1."""
+        """The Content-Length value, or -1 if absent."""
         self.length_line = b""
-        """The line that said so, where it may go on as it is."""
+        """The raw Content-Length line, if it can be forwarded unchanged."""
         self.options: frozenset[bytes] | None = None
-        """Those of Connection, once they have been asked for."""
+        """Connection options, parsed on first use."""
 
     def get(self, name: bytes) -> bytes | None:
         """The value of a field by its lower-case name, several lines joined by ``", "`` (RFC 9110 section 5.3)."""
@@ -61,7 +61,7 @@ class Head:
         return [field.value for field in self.fields if field.name == name]
 
     def connection_options(self) -> frozenset[bytes]:
-        """The lower-case options of Connection (and of Proxy-Connection, which clients of proxies send for it)."""
+        """Return the lower-case options of Connection and of Proxy-Connection, which some proxy clients send instead."""
         known = self.options
         if known is not None:
             return known
@@ -74,7 +74,7 @@ class Head:
         return found
 
     def named_by_connection(self) -> frozenset[bytes]:
-        """The fields that Connection makes hop-by-hop and that are not so by themselves (RFC 9110 section 7.6.1)."""
+        """Return the fields that are hop-by-hop only because Connection lists them (RFC 9110 section 7.6.1)."""
         if not self.flags & _CONNECTION_OR_HOP:
             return NO_OPTIONS
         options = self.connection_options()
@@ -90,7 +90,7 @@ class Head:
             self.keep_alive = True
 
     def _read_framing(self, kind: str) -> bool:
-        """Sets `content_length`; true where the body is chunked."""
+        """Set `content_length` and return whether the body is chunked."""
         lengths = 0
         codings = 0
         length = b""
@@ -123,7 +123,7 @@ class Head:
 
 
 class RequestHead(Head):
-    """A request's head. May be shared by many requests with the same bytes: immutable but for the slots that memoise."""
+    """A request head. Identical requests may share one instance, so only its memo slots may be modified."""
 
     __slots__ = (
         "absolute",
@@ -154,14 +154,14 @@ class RequestHead(Head):
         """The client sent it over HTTP/2. `minor` is then 1, and `chunked` means a body of unknown length."""
         self.grpc = False
         self.upgrade = b""
-        """The protocol asked for, where Connection names upgrade."""
+        """The requested protocol, if Connection lists upgrade."""
         self.memo: object = None
-        """Whatever the data path derived from this head, valid while `memo_of` is the configuration it derived it from."""
+        """The data path's memoized plan for this head, valid while `memo_of` is the current route table."""
         self.memo_of: object = None
         self.line = b""
-        """The request line as it came."""
+        """The raw request line."""
         self.prefix = b""
-        """The head for the upstream up to what differs for each request, made for `prefix_client`; valid as `memo` is."""
+        """The constant part of the upstream head, serialized for `prefix_client`. Invalidated together with `memo`."""
         self.prefix_client = b""
 
     def with_fields(self, fields: list[Field]) -> "RequestHead":
@@ -200,9 +200,9 @@ class ResponseHead(Head):
         self.reason = reason
         self.body = NO_BODY
         self.status_line = b""
-        """As the agent sends it on; empty in a head that was not parsed."""
+        """The status line to forward; empty if the head was constructed instead of parsed."""
         self.wire = b""
-        """The head as it was last sent on, under `wire_policy` and in the circumstances `wire_for` (forwarding)."""
+        """The last serialized head, valid for the same `wire_policy` and `wire_for` (see `forwarding`)."""
         self.wire_policy: object = None
         self.wire_for = -1
 
@@ -212,7 +212,7 @@ _predictors: Final = [LinePredictor() for _ in range(PREDICTED_LINES)]
 
 
 def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max: int = 16_384) -> RequestHead:
-    """A request's head from its first octet through the empty line. Raises `BadMessage` with the status to answer."""
+    """Parse a request head, including its final empty line. Raises `BadMessage` with the response status."""
     lines = raw[:-4].split(b"\r\n")
     first = read_request_line(lines[0], target_bytes_max)
     if len(lines) - 1 > header_count_max:
@@ -249,7 +249,7 @@ def _forwarded_upgrades(head: RequestHead) -> bytes:
 
 
 def complaint_of_beginning(data: bytes) -> str:
-    """Why the first octets of an unfinished request head can never become one; empty where they can."""
+    """Return why an incomplete request head is already invalid, or an empty string if it may still become valid."""
     if data.count(b"\n") != data.count(b"\r\n"):
         return "bare LF in the request head; lines end in CRLF"
     if data.count(b"\r", 0, len(data) - 1) != data.count(b"\r\n"):
@@ -263,7 +263,7 @@ def complaint_of_beginning(data: bytes) -> str:
 
 
 def _bad_codings(value: bytes) -> BadMessage:
-    """400 where chunked is not the last coding or not the only chunked one; 501 where another comes before it."""
+    """Return 400 if chunked is repeated or is not the last coding, and 501 if another coding precedes it."""
     names = [name.strip() for name in value.lower().split(b",")]
     status = 501 if names[-1] == b"chunked" and names.count(b"chunked") == 1 and b"" not in names else 400
     return BadMessage(status, f"Transfer-Encoding {value[:60]!r}; only chunked is supported")
@@ -278,11 +278,11 @@ def _is_authority(value: bytes) -> bool:
 
 AUTHORITIES_MAX: Final = 1024
 _authorities: Final[dict[bytes, bytes]] = {}
-"""Values of Host that were found good, and how they are compared."""
+"""Maps validated Host values to their normalized form."""
 
 
 def _read_authority(head: RequestHead) -> None:
-    """Sets `authority` and brings `target` to origin-form (RFC 9112 sections 3.2 and 3.3)."""
+    """Set `authority` and convert `target` to origin-form (RFC 9112 sections 3.2 and 3.3)."""
     host = b""
     hosts = 0
     if head.flags & f.HOST:
@@ -337,7 +337,7 @@ def _read_authority(head: RequestHead) -> None:
 
 
 RESPONSES_MAX: Final = 1024
-"""Response heads that are remembered, each seen twice within some thousands."""
+"""Maximum memoized response heads. A head is admitted when it is seen twice within a few thousand."""
 RESPONSE_BYTES_MAX: Final = 2048
 SEEN_MAX: Final = 4096
 _responses: Final[dict[bytes, ResponseHead]] = {}
@@ -345,8 +345,10 @@ _responses_seen: Final[set[int]] = set()
 
 
 def response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> ResponseHead:
-    """`parse_response_head` behind a memo of whole heads: within a second (Date) a busy upstream repeats itself. The result may be
-    shared and is not to be changed. Raises `BadMessage`."""
+    """A memoizing wrapper of `parse_response_head`: a busy upstream repeats its heads until Date changes.
+
+    The result may be shared and must not be modified. Raises `BadMessage`.
+    """
     if method == b"HEAD" or method == b"CONNECT" or len(raw) > RESPONSE_BYTES_MAX:
         return parse_response_head(raw, method, header_count_max)
     known = _responses.get(raw)
@@ -354,7 +356,7 @@ def response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> Res
         return known
     head = parse_response_head(raw, method, header_count_max)
     if head.flags & f.SET_COOKIE:
-        return head  # what one client is told should not outlive its message
+        return head  # client-specific data must not outlive its message
     mark = hash(raw)
     if mark not in _responses_seen:
         if len(_responses_seen) >= SEEN_MAX:
@@ -368,9 +370,9 @@ def response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> Res
 
 
 def parse_response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> ResponseHead:
-    """A response's head from its first octet through the empty line, to a request of `method`.
+    """Parse the head of a response to `method`, including its final empty line.
 
-    Raises `BadMessage`; its status is meaningless here, the client gets 502.
+    Raises `BadMessage`, whose status is ignored: the client gets 502.
     """
     lines = raw[:-4].split(b"\r\n")
     first = read_status_line(lines[0])
@@ -395,11 +397,11 @@ def parse_response_head(raw: bytes, method: bytes, header_count_max: int = 128) 
         if chunked and status == 204:
             head.keep_alive = False  # it ends at its head (RFC 9112 section 6.3), but the upstream may still send a last chunk
         if status < 200 and (minor == 0 or head.content_length > 0):
-            # HTTP/1.0 has no such responses (RFC 9110 section 15.2), and there are readers that wait for the body.
+            # HTTP/1.0 has no 1xx responses (RFC 9110 section 15.2), and with a length some clients would wait for a body.
             raise BadMessage(502, f"{status} response of HTTP/1.0, or with a length")
         if head.content_length >= 0 and (status < 200 or status == 204):
-            # They have no length (RFC 9110 section 8.6): a client that believed one would take the next response for the body.
-            # Where the upstream of a 204 believes it, that body is still to come on this connection.
+            # These statuses must not have Content-Length (RFC 9110 section 8.6): a client that honoured it would read the next response as
+            # the body. The upstream may still send that body, so its connection cannot be reused.
             head.keep_alive = head.keep_alive and head.content_length == 0
             head.content_length = -1
             head.length_line = b""

@@ -1,5 +1,4 @@
-"""What messages repeat from one to the next, read once and remembered within bounds: request lines, status lines, and the options
-of Connection."""
+"""Bounded memos for the parts that repeat across messages: request lines, status lines and Connection options."""
 
 import re
 from hashlib import sha256
@@ -19,12 +18,12 @@ KEY_BYTES_MAX: Final = 256
 
 
 def brief(data: bytes) -> bytes:
-    """Itself, or its digest where it is long: for what clients choose, and of which thousands are remembered."""
+    """Return the value, or its digest if it is long. This bounds the size of client-controlled keys in large tables."""
     return data if len(data) <= KEY_BYTES_MAX else sha256(data).hexdigest().encode()
 
 
 class RequestLine:
-    """A request line that was found good."""
+    """A validated request line."""
 
     __slots__ = ("method", "minor", "target")
 
@@ -40,7 +39,7 @@ _request_lines: Final[dict[bytes, RequestLine]] = {}
 
 
 def read_request_line(line: bytes, target_bytes_max: int) -> RequestLine:
-    """Parsed, or remembered. Raises `BadMessage`."""
+    """Parse a request line, with memoization. Raises `BadMessage`."""
     known = _request_lines.get(line)
     if known is not None and len(known.target) <= target_bytes_max:
         return known
@@ -88,7 +87,7 @@ def _escape_path(target: bytes) -> bytes:
 
 
 class StatusLine:
-    """A status line: HTTP minor version, status, reason, and the line as the agent sends it on."""
+    """A parsed status line, with the form in which the agent forwards it."""
 
     __slots__ = ("line", "minor", "reason", "status")
 
@@ -104,7 +103,7 @@ _status_lines: Final[dict[bytes, StatusLine]] = {}
 
 
 def read_status_line(line: bytes) -> StatusLine:
-    """Parsed, or remembered: there are few of them. Raises `BadMessage`."""
+    """Parse a status line, with memoization. Raises `BadMessage`."""
     known = _status_lines.get(line)
     if known is not None:
         return known
@@ -120,7 +119,7 @@ def read_status_line(line: bytes) -> StatusLine:
 
 
 OPTIONS_MAX: Final = 256
-"""Values of Connection that are remembered."""
+"""Maximum memoized Connection values."""
 NO_OPTIONS: Final[frozenset[bytes]] = frozenset()
 _options: Final[dict[bytes, frozenset[bytes]]] = {}
 

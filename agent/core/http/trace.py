@@ -1,4 +1,4 @@
-"""Trace context (W3C Trace Context, level 1, sections 3.2 and 3.3): whether what a request carries may be passed on."""
+"""Validates and propagates W3C Trace Context (level 1, sections 3.2 and 3.3)."""
 
 import re
 from typing import Final
@@ -15,7 +15,7 @@ _VERSION_00_SHAPE: Final = _NO_TRACE + b"-" + _NO_PARENT + b"-00"
 
 
 def is_trace_parent(value: bytes) -> bool:
-    """A traceparent of version 00, or of a later one as far as it can be understood. Neither id may be all zeros."""
+    """Return whether this is a valid traceparent of version 00 or a compatible later one. Neither ID may be all zeros."""
     if value.startswith(b"00") and value.translate(_HEX_TO_ZERO) == _VERSION_00_SHAPE:  # the common case, without a regex
         return not value.startswith(_NO_TRACE) and value[36:52] != _NO_PARENT
     match = _TRACE_PARENT.fullmatch(value)
@@ -26,9 +26,9 @@ def is_trace_parent(value: bytes) -> bool:
 
 
 def has_trace(head: RequestHead) -> bool:
-    """Whether the request belongs to a trace: exactly one traceparent, and a good one.
+    """Return whether the request has exactly one valid traceparent.
 
-    Where it does not, neither its traceparent nor its tracestate goes on (section 4.3: tracestate means nothing without it).
+    Otherwise neither traceparent nor tracestate is forwarded (section 4.3).
     """
     if not head.flags & f.TRACEPARENT:
         return False
@@ -37,47 +37,48 @@ def has_trace(head: RequestHead) -> bool:
 
 
 class Trace:
-    """Where a request stands in its trace, and what its spans have to tell that nothing else keeps."""
+    """A request's trace context, and span attributes that are not recorded elsewhere."""
 
     def __init__(self, trace_id: bytes, parent_id: bytes, first_id: bytes, sampled: bool) -> None:
         self.trace_id = trace_id
         """32 hexadecimal digits."""
         self.parent_id = parent_id
-        """16; empty where the trace begins here."""
+        """16 hexadecimal digits, or empty if the trace starts here."""
         self.first_id = first_id
-        """The span of the first try, which the upstream gets as its parent. Those of later tries count on from it, so that nobody has to
-        keep them; where there was one try alone, the request's span is that."""
+        """The first attempt's span ID, sent upstream as the parent. Later attempts increment it, so their IDs need no storage. With a
+        single attempt, it is also the request's span ID.
+        """
         self.sampled = sampled
         self.came = b""
-        """The field line that it came with."""
+        """The incoming traceparent line."""
         self.state = b""
         self.client = b""
         self.route = ""
         self.kind = 0
-        """Of the listener."""
+        """The listener kind."""
         self.bytes_out = 0
 
     def span_id(self, number: int) -> bytes:
-        """The span of a try, from 1 on; 0 is the request's own where it was tried more than once."""
+        """Return the span ID of attempt `number`, counted from 1. Number 0 is the parent span of a request with several attempts."""
         return self.first_id if number == 1 else b"%016x" % ((int(self.first_id, 16) + number - 1) & 0xFFFFFFFFFFFFFFFF)
 
     def line(self) -> bytes:
-        """The field for the upstream, without its end."""
+        """Return the upstream traceparent line without CRLF."""
         return b"traceparent: 00-" + self.trace_id + b"-" + self.first_id + (b"-01" if self.sampled else b"-00")
 
     def into(self, wire: bytes) -> bytes:
-        """A head's lines with this trace in place of the one that it came with. What a rule has changed or taken away stays so."""
+        """Put this traceparent into a serialized head, unless a rule changed or removed the incoming one."""
         if self.came:
             return wire.replace(b"\r\n%b\r\n" % self.came, b"\r\n%b\r\n" % self.line(), 1)
         return wire + self.line() + b"\r\n"
 
     def again(self, wire: bytes, number: int) -> bytes:
-        """A head that `into` has made, for a later try."""
+        """Replace the span ID in a head from `into` for a later attempt."""
         return wire.replace(b"-%b-" % self.first_id, b"-%b-" % self.span_id(number))
 
 
 def trace_of(head: RequestHead, span_id: bytes) -> Trace | None:
-    """The trace that a request belongs to, continued with that span; None where it belongs to none."""
+    """Continue the request's trace with this span ID, or return None if it has no trace."""
     if not has_trace(head):
         return None
     value = head.get(b"traceparent") or b""
@@ -91,8 +92,10 @@ def trace_of(head: RequestHead, span_id: bytes) -> Trace | None:
 
 
 def new_ids(random_192: int) -> bytes:
-    """32 digits for a trace and 16 for a span. The highest bit of each is set: neither may be all zeros (sections 3.2.2.3 and 3.2.2.4), and
-    the lower ones are what others sample by."""
+    """Return a 32-digit trace ID followed by a 16-digit span ID.
+
+    The top bit of each is set, because neither may be all zeros (sections 3.2.2.3 and 3.2.2.4) and other samplers use the low bits.
+    """
     return b"%048x" % (random_192 | _NOT_ZERO)
 
 

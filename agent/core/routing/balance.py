@@ -1,6 +1,6 @@
-"""Choosing one of the usable endpoints: one small class a policy, all with the same face.
+"""Load-balancing policies, one `Chooser` class each.
 
-A chooser is made anew when the set of usable endpoints changes, so that a choice itself never walks over all of them.
+A chooser is rebuilt when the set of usable endpoints changes, so that a pick never iterates over all of them.
 """
 
 from bisect import bisect_left
@@ -11,9 +11,9 @@ from typing import Final
 from agent.core.routing.endpoint import Endpoint, hash_of
 
 VNODES: Final = 160
-"""Points on the ring for the smallest weight…"""
+"""Ring points for the endpoint with the smallest weight."""
 VNODES_FACTOR_MAX: Final = 64
-"""…and at most so many times as many for a larger one."""
+"""Heavier endpoints get at most this many times as many points."""
 MAGLEV_SIZE: Final = 2039
 MAGLEV_SIZE_LARGE: Final = 65_537
 """Prime table sizes (Eisenbud et al., NSDI 2016); the large one from 20 endpoints on."""
@@ -23,8 +23,10 @@ _EIGHT: Final = Struct("<8Q")
 
 
 class Random:
-    """xorshift32 plus a Weyl sequence, as in Marsaglia's xorwow: period nearly 2⁶⁴, the same for the same seed. Nothing in it
-    passes 45 bits, so that compiled code never makes an integer object of it."""
+    """A seeded generator: xorshift32 plus a Weyl sequence, as in Marsaglia's xorwow, with a period of nearly 2⁶⁴.
+
+    No intermediate value exceeds 45 bits, so compiled code never boxes an integer.
+    """
 
     def __init__(self, seed: int) -> None:
         self._x = (seed & 0xFFFFFFFF) or 0x9E3779B9
@@ -42,13 +44,13 @@ class Random:
 
 
 class Chooser:
-    """Random by weight; the base of the others."""
+    """Weighted random choice, and the base class of the other policies."""
 
     def __init__(self, endpoints: list[Endpoint], random: Random) -> None:
         self.endpoints = endpoints
         self.random = random
         self.weighted: list[Endpoint] = []
-        """Each endpoint as often as its share of the weights says; itself where all weights are the same."""
+        """Each endpoint repeated in proportion to its weight. With equal weights, this is `endpoints` itself."""
         least = min((endpoint.weight for endpoint in endpoints), default=1)
         if all(endpoint.weight == least for endpoint in endpoints):
             self.weighted = endpoints
@@ -58,7 +60,7 @@ class Chooser:
             for endpoint in endpoints:
                 self.weighted.extend([endpoint] * max(1, round(endpoint.weight * scale)))
         self.first: Endpoint | None = None
-        """The two that the last choice compared, where it compared two, and what they cost."""
+        """The first of the two candidates in the last comparison, if any."""
         self.second: Endpoint | None = None
         self.first_cost = 0.0
         self.second_cost = 0.0
@@ -67,7 +69,7 @@ class Chooser:
         return self.weighted[(self.random.u32() * len(self.weighted)) >> 32]
 
     def cheaper(self, a: Endpoint, a_cost: float, b: Endpoint, b_cost: float) -> Endpoint:
-        """The one that costs less, and the comparison remembered for whoever asks why."""
+        """Return the cheaper endpoint, and record the comparison for diagnostics."""
         self.first = a
         self.second = b
         self.first_cost = a_cost
@@ -76,10 +78,10 @@ class Chooser:
 
 
 class TwoChoices(Chooser):
-    """Power of two choices (Mitzenmacher): two at random, the cheaper by peak-EWMA × outstanding.
+    """Power of two choices (Mitzenmacher): the cheaper of two random endpoints, by peak EWMA × outstanding requests.
 
-    With equal weights the two are different ones. With unequal weights each is drawn by weight, perhaps the same twice: where
-    costs are equal, the shares are then exactly the weights', and cost moves them from there.
+    With equal weights the candidates are distinct. Otherwise they are drawn by weight with replacement, so that equal costs give traffic
+    shares that match the weights exactly.
     """
 
     def choose(self, now: float, hash_key: int) -> Endpoint:
@@ -109,14 +111,14 @@ class TwoChoices(Chooser):
 
 
 class LeastRequest(TwoChoices):
-    """Two at random, the one with fewer requests outstanding for its weight."""
+    """Picks, of two random endpoints, the one with fewer outstanding requests relative to its weight."""
 
     def cost(self, endpoint: Endpoint, now: float) -> float:
         return endpoint.load(now)
 
 
 class RoundRobin(Chooser):
-    """In turn; weights are spread smoothly over the turn (nginx's smooth weighted round robin, laid out once)."""
+    """Smooth weighted round robin, as in nginx, with a precomputed schedule."""
 
     def __init__(self, endpoints: list[Endpoint], random: Random) -> None:
         super().__init__(endpoints, random)
@@ -148,7 +150,7 @@ def _smooth(endpoints: list[Endpoint]) -> list[Endpoint]:
 
 
 class RingHash(Chooser):
-    """Consistent hashing (Karger): an endpoint that leaves gives its keys to its neighbours and moves no others."""
+    """Consistent hashing (Karger): removing an endpoint moves only its own keys."""
 
     def __init__(self, endpoints: list[Endpoint], random: Random) -> None:
         super().__init__(endpoints, random)
@@ -170,7 +172,7 @@ class RingHash(Chooser):
 
 
 def eight_points(value: bytes) -> tuple[int, ...]:
-    """Eight 64-bit hashes for the price of one: a ring of 1,000 endpoints is built in a sixth of a second, not in one."""
+    """Derive eight 64-bit hashes from one digest. A ring of 1,000 endpoints then builds in 1/6 s instead of 1 s."""
     return _EIGHT.unpack(blake2b(value).digest())
 
 

@@ -10,7 +10,7 @@ HALF_OPEN: Final = 2
 STATE_NAMES: Final = ("closed", "open", "half-open")
 
 SLOTS: Final = 10
-"""The window is counted in so many parts; the oldest part falls out as a whole."""
+"""Number of buckets in the sliding window."""
 SLOW_CONNECT_S: Final = 0.5
 """A connection that fails sooner than this already fails fast, so refusing the call instead would only delay recovery."""
 
@@ -41,7 +41,7 @@ class CircuitBreaker:
         self._slot_number = 0
 
     def inherit(self, old: "CircuitBreaker") -> None:
-        """After a reload: stay open or half-open if that is how it was. The window begins anew."""
+        """Keep an open or half-open state across a reload. The window starts empty."""
         if self.enabled and old.enabled:
             self.state = old.state
             self.open_until = old.open_until
@@ -49,7 +49,7 @@ class CircuitBreaker:
             self.advisory = old.advisory and not self.counts_errors
 
     def allow(self, now: float) -> bool:
-        """Whether a call may go. While half-open each yes is a probe, to be followed by `record` or `release`."""
+        """Return whether a call is allowed. While half-open, each allowed call is a probe and must end with `record` or `release`."""
         if self.state == CLOSED or not self.enabled:
             return True
         if self.state == OPEN:
@@ -64,7 +64,7 @@ class CircuitBreaker:
         return True
 
     def caution(self, now: float) -> bool:
-        """Begin half-open on others' word. False: it is not closed, or calls of our own in the window speak for themselves."""
+        """Go half-open because of peers' reports. Returns False if the breaker is not closed or has local calls in its window."""
         if not self.enabled or self.state != CLOSED or self.rates(now)[0] > 0:
             return False
         self.state = HALF_OPEN
@@ -73,7 +73,7 @@ class CircuitBreaker:
         return True
 
     def could_allow(self, now: float) -> bool:
-        """`allow` without taking a probe's place."""
+        """Like `allow`, without reserving a probe slot."""
         if self.state == CLOSED or not self.enabled:
             return True
         if self.state == OPEN:
@@ -81,7 +81,7 @@ class CircuitBreaker:
         return self.probes_out + self.probes_ok < self.config.probes
 
     def record(self, now: float, ok: bool, latency_s: float) -> bool:
-        """A call ended. True when the state changed by it."""
+        """Record a finished call and return whether the state changed."""
         if not self.enabled:
             return False
         config = self.config
@@ -129,7 +129,7 @@ class CircuitBreaker:
         return True
 
     def release(self) -> None:
-        """A probe was given up without a result (the client left): another may take its place."""
+        """Free the slot of a probe that ended without a result, as when the client disconnects."""
         if self.state == HALF_OPEN and self.probes_out > 0:
             self.probes_out -= 1
 

@@ -2,19 +2,19 @@
 
 
 class RetryBudget:
-    """Retries and hedges under way may be a share of the requests under way, but always a few."""
+    """Limits in-flight retries and hedges to a fraction of in-flight requests, with a fixed minimum."""
 
     def __init__(self, share: float, at_least: int) -> None:
         self.share = share
         self.at_least = at_least
         self.active = 0
-        """Requests under way, told by the cluster."""
+        """In-flight requests, updated by the cluster."""
         self.spent = 0
-        """Retries and hedges under way."""
+        """In-flight retries and hedges."""
         self.refused = 0
 
     def try_start(self) -> bool:
-        """Take a place if there is one."""
+        """Reserve a slot and return whether one was available."""
         if self.spent < self.at_least or self.spent < self.share * self.active:
             self.spent += 1
             return True

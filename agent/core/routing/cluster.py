@@ -1,6 +1,6 @@
-"""What one service is given: which requests are let in, which endpoint each of them gets, when one is tried again.
+"""Per-service admission control, endpoint selection and retry timing.
 
-A choice looks at two endpoints, never at all; who may be chosen is the roster's business (agent.core.routing.endpoint_set).
+A pick compares two endpoints, never all. `agent.core.routing.endpoint_set` determines which are eligible.
 """
 
 from collections import OrderedDict
@@ -22,13 +22,14 @@ BREAKER_OPEN: Final = 2
 CONCURRENCY_LIMIT: Final = 3
 
 SPILL_FACTOR: Final = 3.0
-"""A local endpoint this many times as costly as a remote one lets the remote one have the request; where it costs less than
-`ewma_initial` it is not even compared, since leaving the zone is not worth a few milliseconds."""
+"""A request spills to a remote endpoint if the local one costs this many times as much. Local costs below `ewma_initial` are not compared,
+because a few milliseconds do not justify leaving the zone.
+"""
 PICKS_MAX: Final = 4
 
 
 def reason_text(reason: int) -> tuple[str, str]:
-    """Reason flag and words for a refusal of `Cluster.admit`."""
+    """Return the response flag and message for a rejection by `Cluster.admit`."""
     if reason == BREAKER_OPEN:
         return "CB", "the service's circuit breaker is open"
     if reason == CONCURRENCY_LIMIT:
@@ -43,8 +44,9 @@ class Cluster(EndpointSet):
         super().__init__(name, service, zone, seed, region)
         self.in_flight = 0
         self.unanswered = 0
-        """Those of them that wait for their response's head: what the adaptive limit is about. Who reads a stream for minutes, or has a
-        WebSocket open for hours, makes nobody wait."""
+        """In-flight requests still awaiting a response head. The adaptive limit counts only these, because long streams and WebSockets do
+        not indicate queueing.
+        """
         self._requests_max: int = service.limits.requests_max
         self._limiting: bool = service.concurrency.enabled
         self._measures_latency: bool = service.hedge.enabled
@@ -58,11 +60,11 @@ class Cluster(EndpointSet):
         self.refused = [0, 0, 0, 0]
         """Refusals by reason."""
         self.chose: Chooser | None = None
-        """Who made the last choice, and what it compared."""
+        """The chooser that made the last pick."""
         self._turn_at = 0.0
 
     def inherit(self, old: "Cluster", now: float) -> None:
-        """After a reload: take over the running state of the cluster that this one stands in for."""
+        """Take over the runtime state of the cluster that this one replaces in a reload."""
         self.in_flight = 0
         self.unanswered = 0
         self.breaker.inherit(old.breaker)
@@ -101,7 +103,7 @@ class Cluster(EndpointSet):
             self.note(now, "service breaker closed")
 
     def admit(self, now: float, priority: int) -> int:
-        """ADMITTED, or why not. Each admission is to be followed by `done`."""
+        """Return ADMITTED or the rejection reason. Every admitted request must end with `done`."""
         reason = ADMITTED
         if self.in_flight >= self._requests_max:
             reason = REQUESTS_MAX
@@ -119,15 +121,18 @@ class Cluster(EndpointSet):
         return ADMITTED
 
     def answered(self, now: float, latency_s: float) -> None:
-        """An admitted request has the head of a good response; `done` comes when its body is over."""
+        """Record a successful response head. `done` follows when the body ends."""
         self.limit.record(latency_s, self.unanswered)
         self.unanswered -= 1
         if self.breaker.state == HALF_OPEN and self.breaker.record(now, True, latency_s):
             self.note(now, "service breaker " + STATE_NAMES[self.breaker.state])
 
     def done(self, now: float, latency_s: float, outcome: int, answered: bool = False, isolated: bool = False) -> None:
-        """An admitted request is over. latency_s: to the response head. answered: `answered` has been told of it.
-        isolated: its route has its own breaker."""
+        """Record the end of an admitted request.
+
+        `latency_s` is the time to the response head. `answered` means that the head was already recorded, and `isolated` that the route has
+        its own breaker.
+        """
         self.in_flight -= 1
         self.budget.active = self.in_flight
         if not answered:
@@ -143,10 +148,10 @@ class Cluster(EndpointSet):
         if record_outcome(self.breaker, now, latency_s, outcome, isolated):
             self.note(now, "service breaker " + STATE_NAMES[self.breaker.state])
 
-    # -- choice
+    # -- endpoint selection
 
     def pick(self, now: float, hash_key: int = -1, avoid: Endpoint | None = None) -> Endpoint | None:
-        """The endpoint for a request; None where there is none to be had. avoid: where a try has just failed."""
+        """Pick an endpoint, or return None if none is available. `avoid` is the endpoint of an attempt that just failed."""
         self._look_if_due(now)
         chooser = self._all
         if chooser is None:
@@ -192,7 +197,7 @@ class Cluster(EndpointSet):
 
     def _choose(self, now: float, hash_key: int, turn: int, everyone: Chooser) -> Endpoint:
         if self._hashing:
-            # An endpoint that is out hands each of its keys to where a second hash of the key leads; no other key moves.
+            # Keys of an unavailable endpoint are rehashed to other endpoints. No other key moves.
             key = hash_key if turn == 0 or hash_key < 0 else ((hash_key ^ turn) * 0x9E3779B97F4A7C15) & 0xFFFFFFFFFFFFFFFF
             return everyone.choose(now, key)
         local = self._local
@@ -207,7 +212,7 @@ class Cluster(EndpointSet):
             return near
         wider = self._wider
         if wider:
-            # What a ring cannot carry goes to the next; what has failed in one is tried there again, then farther out.
+            # Excess traffic spills to the next locality ring. A failed pick is repeated in the same ring before moving outwards.
             for index in range(len(wider)):
                 if index + 3 > turn and self._random.u32() <= self._wider_shares[index] * 4_294_967_295.0:
                     self.chose = wider[index]
@@ -216,8 +221,7 @@ class Cluster(EndpointSet):
         return everyone.choose(now, hash_key)
 
     def _compared_with(self, endpoint: Endpoint, avoid: Endpoint | None, now: float) -> Endpoint | None:
-        """The other one of the last comparison, to which slow start gives what it takes from `endpoint`; None where there is
-        none to be had."""
+        """Return the other candidate of the last comparison, if usable. It gets the traffic that slow start diverts from `endpoint`."""
         chooser = self.chose
         if chooser is None or chooser.first is None:
             return None
@@ -227,8 +231,10 @@ class Cluster(EndpointSet):
         return rival
 
     def _any_usable(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
-        """The rare case that a few choices found nobody: whoever there is, from a random place on. (The walk ends at the first
-        but for those whose breaker opened since the last look.)"""
+        """Scan for any usable endpoint from a random offset, after several picks have failed.
+
+        The first candidate normally succeeds, unless its breaker opened since the last refresh.
+        """
         usable = self._usable
         count = len(usable)
         start = (self._random.u32() * count) >> 32
@@ -237,19 +243,19 @@ class Cluster(EndpointSet):
             if endpoint is not avoid and endpoint.breaker.could_allow(now):
                 return endpoint
         if avoid is not None:
-            for endpoint in self.endpoints:  # an ejected one rather than that which has just failed
+            for endpoint in self.endpoints:  # prefer an ejected endpoint to the one that just failed
                 if endpoint is not avoid and endpoint.healthy and endpoint.busy_until <= now and endpoint.breaker.could_allow(now):
                     return endpoint
         return None
 
     def has_other(self, avoid: Endpoint, now: float) -> bool:
-        """Whether a retry has anywhere else to go: an endpoint that is usable and has not asked us to wait."""
+        """Return whether a retry can use another endpoint that is usable and has no Retry-After pending."""
         self._look_if_due(now)
         usable = self._usable
         return not self._all_busy and (len(usable) > 1 or (len(usable) == 1 and usable[0] is not avoid))
 
     def explain_none(self, now: float) -> tuple[str, str]:
-        """Reason flag and words for a `pick` that found nobody."""
+        """Return the response flag and message for a `pick` that found no endpoint."""
         if not self.endpoints:
             return "UH", f"{self.name} has no endpoints"
         if not any(endpoint.breaker.could_allow(now) for endpoint in self.endpoints):
@@ -257,14 +263,14 @@ class Cluster(EndpointSet):
         return "UH", f"{self.name} has no healthy endpoint among {len(self.endpoints)}"
 
     def compared(self) -> tuple[str, float, str, float] | None:
-        """The two addresses that the last `pick` compared, each with what it cost; None where it compared none."""
+        """Return the two addresses that the last `pick` compared with their costs, or None."""
         chooser = self.chose
         if chooser is None or chooser.first is None or chooser.second is None:
             return None
         return chooser.first.address, chooser.first_cost, chooser.second.address, chooser.second_cost
 
     def explain(self, now: float) -> list[dict[str, Any]]:
-        """All about the endpoints that the last `pick` compared; a sample of all where it compared none."""
+        """Return details of the endpoints that the last `pick` compared, or of a sample if it compared none."""
         chooser = self.chose
         if chooser is None or chooser.first is None or chooser.second is None:
             return [endpoint.row(now) for endpoint in self.endpoints[:8]]
@@ -274,7 +280,7 @@ class Cluster(EndpointSet):
         return rows
 
     def state(self, now: float) -> dict[str, Any]:
-        """What `admit` looks at, in full, for an explanation."""
+        """Return the full admission state for diagnostics."""
         calls, failures, slow = self.breaker.rates(now)
         return {
             "requests_max": self.service.limits.requests_max,
@@ -290,7 +296,7 @@ class Cluster(EndpointSet):
         }
 
     def tick(self, now: float) -> None:
-        """All work that only time asks for; to be called every tenth of a second or so."""
+        """Run periodic maintenance. Call this about every 0.1 s."""
         self.limit.tick(now)
         if now >= self._turn_at:
             self._turn_at = now + 10.0
@@ -304,12 +310,12 @@ class Cluster(EndpointSet):
         return full_jitter_s(retries.backoff_base, retries.backoff_max, attempt, self._random.u32())
 
     def hedge_delay(self, now: float) -> float:
-        """Seconds after which a second try is worth it; 0.0 while too little is known."""
+        """Return the hedge delay in seconds, or 0.0 while there are too few latency samples."""
         hedge = self.service.hedge
         percentile = self.latency.percentile(hedge.percentile)
         return max(percentile, hedge.delay_min) if percentile > 0.0 else 0.0
 
-    # -- for people
+    # -- inspection
 
     def snapshot(self, now: float) -> dict[str, Any]:
         """Everything that `/clusters` shows."""

@@ -1,15 +1,15 @@
-"""Adaptive concurrency limit: a gradient of the shortest latency over the present one.
+"""Adaptive concurrency limit based on the ratio of baseline to current latency.
 
-After Netflix's concurrency-limits (Gradient2) and Envoy's adaptive concurrency filter: limit = limit × gradient + √limit, with
-gradient = clamp((tolerance × shortest + slack) / present, 0.5, 1). It grows while latency stays near its shortest and shrinks when
-requests queue, wherever they queue.
+Following Netflix's concurrency-limits (Gradient2) and Envoy's adaptive concurrency filter: limit = limit × gradient + √limit, with gradient
+= clamp((tolerance × shortest + slack) / present, 0.5, 1). The limit grows while latency stays near the baseline and shrinks when requests
+queue anywhere.
 
-Who stands in a queue waits however little there is to do for him. So *present* is what the quickest of a window took, and *shortest* the
-mean of the best window: a service that reads a profile in 2 ms and thinks for a minute about the next question has no queue. Where all
-take longer than before, and a much lower limit has not made them any quicker, it was no queue either.
+Queueing delays even the cheapest request, so *present* is a window's minimum latency and *shortest* is the best window's mean. A mix of 2
+ms reads and minute-long inference therefore does not look like a queue. Nor does a general slowdown that a much lower limit fails to
+improve.
 
-Where the limit has held requests back for a while, half of it is tried for a second each `rtt_window`, as BBR drains its queue to
-measure: an agent that starts into an overloaded service would otherwise never see what it takes without the queue.
+After the limit has been saturated for a while, it is halved for one second per `rtt_window`, much as BBR drains its queue to measure.
+Otherwise an agent that starts against an overloaded service would never observe its unloaded latency.
 """
 
 from math import sqrt
@@ -19,15 +19,15 @@ from agent.core.routing.config import Concurrency
 from agent.core.routing.overload import OverloadDetector
 
 PROBE_AFTER_WINDOWS: Final = 20
-"""Ten seconds at the limit: one that is merely on its way up to what the service can take has grown by half by then."""
+"""Ten seconds at the limit. A limit that is still ramping up to the service's capacity has grown by half by then."""
 VAIN: Final = 0.7
-"""A queue gets shorter with the limit. What still takes this share of what it took has none."""
+"""If latency stays above this fraction of its earlier value after the limit shrinks, queueing was not the cause."""
 PROBE_WINDOWS: Final = 2
-"""One for what was under way to leave, one to measure."""
+"""One window to drain in-flight requests, and one to measure."""
 
 
 class AdaptiveLimit:
-    """How many requests may be under way, set anew each window."""
+    """The concurrency limit, recomputed once per window."""
 
     def __init__(self, config: Concurrency) -> None:
         self.config = config
@@ -39,38 +39,38 @@ class AdaptiveLimit:
         self._window_lost = 0
         self._window_sum_s = 0.0
         self._window_count = 0
-        self._window_most = 0
+        self._window_peak = 0
         self._window_least_s = 0.0
         self._next_at = 0.0
         self._forget_at = 0.0
         self._probe_at = 0.0
         self._full_windows = 0
-        """Windows in a row in which the limit was what held requests back."""
+        """Consecutive windows in which the limit was saturated."""
         self._probe_windows = 0
         self._probed_from = 0.0
         self._before = 0.0
-        """The limit before it began to shrink; 0 while it does not…"""
+        """The limit before it started shrinking, or 0 if it is not shrinking."""
         self._before_s = 0.0
-        """…what the quickest took at worst since then…"""
-        self._before_most = 0
-        """…with how many under way…"""
-        self._judge_at = 0.0
-        """…and when those that came after that have been answered."""
+        """The highest per-window minimum latency since the limit started shrinking."""
+        self._before_peak = 0
+        """The peak concurrency at that latency."""
+        self._evaluate_at = 0.0
+        """When to evaluate the reduction: by then, requests admitted after it have their responses."""
 
     def enforced(self, now: float) -> bool:
         """The limit is always computed, but by default applies only during overload."""
         return self._always or self.overload.active(now)
 
     def bound(self, priority: int) -> float:
-        """Requests under way from which on this priority is shed: 0 to 5 have the whole limit, 9 has six tenths of it."""
+        """Return the concurrency at which this priority is shed: the full limit for 0 to 5, down to 60% for 9."""
         return self.limit if priority <= 5 else self.limit * (1.0 - 0.1 * (priority - 5))
 
     def record(self, latency_s: float, in_flight: int) -> None:
-        """A successful request took so long, with so many under way."""
+        """Record a successful request's latency and the concurrency at the time."""
         self._window_sum_s += latency_s
         self._window_count += 1
-        if in_flight > self._window_most:
-            self._window_most = in_flight
+        if in_flight > self._window_peak:
+            self._window_peak = in_flight
         if self._window_least_s == 0.0 or latency_s < self._window_least_s:
             self._window_least_s = latency_s
 
@@ -84,7 +84,7 @@ class AdaptiveLimit:
         return latency_s > self.config.tolerance * self.shortest_s + self.config.slack
 
     def tick(self, now: float) -> None:
-        """Set the limit anew when a window has passed."""
+        """Recompute the limit if the window has ended."""
         if now < self._next_at or not self.config.enabled:
             return
         config = self.config
@@ -93,10 +93,10 @@ class AdaptiveLimit:
             return
         present = self._window_least_s
         self._measure(now, self._window_sum_s / self._window_count)
-        congested = self._is_slow(present) and self._window_most > config.limit_min
-        self.overload.observe(now, congested, present, self._window_most, self._window_lost / self._window_count)
+        congested = self._is_slow(present) and self._window_peak > config.limit_min
+        self.overload.observe(now, congested, present, self._window_peak, self._window_lost / self._window_count)
         self._window_lost = 0
-        self._full_windows = self._full_windows + 1 if self._window_most >= 0.9 * self.limit else 0
+        self._full_windows = self._full_windows + 1 if self._window_peak >= 0.9 * self.limit else 0
         if self._probe_windows:
             self._probe_windows -= 1
             if not self._probe_windows:
@@ -110,12 +110,12 @@ class AdaptiveLimit:
             self._adjust(present, now)
         self._window_sum_s = 0.0
         self._window_count = 0
-        self._window_most = 0
+        self._window_peak = 0
         self._window_least_s = 0.0
 
     def _adjust(self, present_s: float, now: float) -> None:
         config = self.config
-        # Without slack a service that answers in 0.1 ms would be shed at 0.2 ms, which 256 connections on one busy core take.
+        # Without slack, a 0.1 ms service would be shed at 0.2 ms, a delay that 256 connections on one busy core already cause.
         gradient = (config.tolerance * self.shortest_s + config.slack) / max(present_s, 0.000001)
         gradient = min(max(gradient, 0.5), 1.0)
         limit = self.limit * gradient + sqrt(self.limit)
@@ -124,9 +124,9 @@ class AdaptiveLimit:
         elif self._before == 0.0 or present_s > self._before_s:
             self._before = self._before or self.limit
             self._before_s = present_s
-            self._before_most = self._window_most
-            self._judge_at = now + 2.0 * present_s + 4.0 * config.window
-        elif now >= self._judge_at and self._window_most <= 0.5 * self._before_most and present_s >= VAIN * self._before_s:
+            self._before_peak = self._window_peak
+            self._evaluate_at = now + 2.0 * present_s + 4.0 * config.window
+        elif now >= self._evaluate_at and self._window_peak <= 0.5 * self._before_peak and present_s >= VAIN * self._before_s:
             self.limit = self._before
             self.overload.clear()
             self._before = 0.0
@@ -134,15 +134,14 @@ class AdaptiveLimit:
             self._forget_at = now + config.rtt_window
             return
         # A limit that is not being used says nothing about whether it could be higher.
-        if gradient < 1.0 or self._window_most * 2 >= self.limit:
+        if gradient < 1.0 or self._window_peak * 2 >= self.limit:
             self.limit = min(max(limit, float(config.limit_min)), float(config.limit_max))
 
     def _measure(self, now: float, mean_s: float) -> None:
-        """Keep the shortest latency; believe a longer one when `rtt_window` has passed.
+        """Track the baseline latency, accepting a higher one after `rtt_window`.
 
-        Not while requests queue, though: each measurement would take the queue for the service, and the limit would drift up
-        with it for ever. At the lower bound there is as little queue as there can be, and what is measured is believed
-        (Envoy goes down to its minimum to measure).
+        A higher baseline is not accepted while requests queue, because it would include queueing and the limit would drift up forever. At
+        the minimum limit, queueing is minimal and the measurement is trusted (Envoy also measures at its minimum).
         """
         if self.shortest_s == 0.0 or mean_s < self.shortest_s:
             self.shortest_s = mean_s

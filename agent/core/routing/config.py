@@ -1,4 +1,4 @@
-"""Settings of services: who they are, which request is theirs, which endpoint gets it, and what protects both sides."""
+"""Service settings: endpoints, routes, load balancing and resilience."""
 
 from typing import Literal
 

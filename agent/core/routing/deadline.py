@@ -12,7 +12,7 @@ _UNIT_S: Final[dict[bytes, float]] = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m":
 
 
 def deadline_of(head: RequestHead) -> float | None:
-    """Seconds that the client gives the request, the shorter where both fields are there; None without a usable one."""
+    """Return the client's timeout in seconds, the shorter one if both headers are present, or None without a valid one."""
     best: float | None = None
     value = head.get(b"x-request-timeout-ms")
     if value is not None and value.isdigit() and len(value) <= 9:
@@ -28,7 +28,7 @@ def deadline_of(head: RequestHead) -> float | None:
 
 
 def deadline_lines(head: RequestHead, left_s: float) -> bytes:
-    """What is left, for the upstream, in the form or forms that the client used; at least 1 ms."""
+    """Serialize the remaining time, at least 1 ms, for the upstream in the formats that the client used."""
     left_ms = max(1, int(left_s * 1000.0))
     lines = b"" if head.grpc and head.get(b"x-request-timeout-ms") is None else b"X-Request-Timeout-Ms: %d\r\n" % left_ms
     if head.get(b"grpc-timeout") is not None:
@@ -38,6 +38,6 @@ def deadline_lines(head: RequestHead, left_s: float) -> bytes:
 
 
 def with_less_time(wire: bytes, spent_s: float) -> bytes:
-    """A head that `deadline_lines` went into, for a later try: with the time that the earlier ones took taken off."""
+    """Subtract the time spent on earlier attempts from the `deadline_lines` in a serialized head."""
     spent_ms = int(spent_s * 1000.0)
     return _LINES.sub(lambda found: found.group(1) + b"%d" % max(1, int(found.group(2)) - spent_ms), wire)

@@ -1,8 +1,8 @@
-"""Which endpoints the members of the mesh announce, and which of those that failed are kept while it may be we who are cut off.
+"""Tracks the endpoints that cluster members announce, with a fallback for when this agent is partitioned.
 
-A member that leaves takes its endpoints with it at once, and so does one that fails while others are alive. Once no peer is alive any
-more, it looks from here as if all had failed, one after the other: then those that failed within `keep_s` are taken back, and what this
-agent sees of them itself (health checks, ejection, breakers) decides, as it does for endpoints from the configuration.
+A member's endpoints are removed immediately if it leaves, or if it fails while other peers are alive. If no peer is alive, this agent may
+be the isolated one, so endpoints lost within `keep_s` are restored. Local health checks, ejection and breakers then govern them, as for
+configured endpoints.
 """
 
 from typing import Final
@@ -24,10 +24,10 @@ class Directory:
         self._present: dict[tuple[str, str, str], EndpointSpec] = {}
         """By service, member and address."""
         self._lost: dict[tuple[str, str, str], tuple[EndpointSpec, float]] = {}
-        """Of members that failed, and since when."""
+        """Endpoints of failed members, with the time they were lost."""
 
     def update(self, announced: dict[str, list[tuple[str, EndpointSpec]]], states: dict[str, str], now: float) -> None:
-        """announced: by service, the member and what it announces. states: of the other members."""
+        """Apply the (member, endpoint) pairs announced for each service, and the other members' `states`."""
         present: dict[tuple[str, str, str], EndpointSpec] = {}
         for service, rows in announced.items():
             for member, spec in rows:
@@ -39,7 +39,7 @@ class Directory:
         self.look(states, now)
 
     def look(self, states: dict[str, str], now: float) -> None:
-        """See who is there; to be called now and then, and with each `update`."""
+        """Re-evaluate isolation and expire lost endpoints. Runs periodically and on each `update`."""
         alive = False
         failed = False
         for state in states.values():
@@ -47,12 +47,12 @@ class Directory:
             failed = failed or state == FAILED
         self.isolated = not alive and (failed or (self.isolated and not states))
         for key, (_, since) in list(self._lost.items()):
-            # Of a member that is there or has left, it was withdrawn; one that is not known any more has failed long ago.
+            # If the member is present or has left, the endpoint was withdrawn. An unknown member counts as failed.
             if key in self._present or now - since >= self.keep_s or states.get(key[1], FAILED) != FAILED:
                 del self._lost[key]
 
     def endpoints(self) -> Announced:
-        """What is to be used now."""
+        """Return the endpoints to use now."""
         found: dict[str, dict[str, EndpointSpec]] = {}
         for key in sorted(self._present):
             found.setdefault(key[0], {}).setdefault(key[2], self._present[key])

@@ -1,4 +1,4 @@
-"""Faults made on purpose: which requests, how long, and with what status."""
+"""Fault injection: delays and aborts for a fraction of requests."""
 
 from agent.core.http.head import RequestHead
 from agent.core.routing.config import Fault
@@ -7,7 +7,7 @@ _U32 = 4_294_967_296.0
 
 
 class FaultRule:
-    """A `Fault` made ready. The random numbers are the caller's, so that a seed replays a run."""
+    """A compiled `Fault`. The caller supplies the random numbers, so a seed reproduces a run."""
 
     def __init__(self, config: Fault) -> None:
         self._header = config.header.lower().encode("latin-1")
@@ -17,13 +17,13 @@ class FaultRule:
         self._abort_below = int(config.abort_share * _U32)
 
     def applies(self, head: RequestHead) -> bool:
-        """Whether the rule looks at this request at all."""
+        """Return whether the rule applies to this request."""
         return not self._header or head.get(self._header) is not None
 
     def delay(self, random_u32: int) -> float:
-        """Seconds to hold the request back; 0.0 for none."""
+        """Return the delay to inject in seconds, or 0.0."""
         return self._delay_s if random_u32 < self._delay_below else 0.0
 
     def abort(self, random_u32: int) -> int:
-        """The status to answer with; 0 for none."""
+        """Return the status to abort with, or 0."""
         return self._status if random_u32 < self._abort_below else 0

@@ -1,6 +1,6 @@
-"""What of a request names the thing that it is about: a header field, a cookie, a query parameter, a part of the path.
+"""Extracts a routing key from a request's header, cookie, query parameter or path segment.
 
-Values are taken as they came: nothing is decoded, so that two spellings of a key are two keys (as for routes, `agent.core.routing.table`).
+Values are not decoded, so two encodings of a key are different keys.
 """
 
 from typing import Final
@@ -36,7 +36,7 @@ def query_value(target: bytes, name: bytes) -> bytes | None:
 
 
 def key_problem(place: str) -> str:
-    """What is wrong with a place where a key is to be found; empty where nothing is."""
+    """Return the error in a key source specification, or an empty string if it is valid."""
     kind, _, name = place.partition(":")
     if kind not in _KINDS or (kind == "client") == bool(name):
         return f"found {place!r}, expected header:NAME, cookie:NAME, query:NAME, path:/PATTERN/{{key}} or client"
@@ -46,7 +46,7 @@ def key_problem(place: str) -> str:
 
 
 class KeySource:
-    """Where the key of a request is: in the first of some places that has one."""
+    """Extracts a request's key from the first configured source that has one."""
 
     def __init__(self, places: tuple[str, ...]) -> None:
         self.places = places
@@ -60,7 +60,7 @@ class KeySource:
             self._paths.append(name.encode("latin-1").split(b"/") if kind == "path" else [])
 
     def of(self, head: RequestHead, client: bytes) -> bytes | None:
-        """The request's key; None where it has none."""
+        """Return the request's key, or None."""
         for index in range(len(self._kinds)):
             kind = self._kinds[index]
             value: bytes | None = None
@@ -80,7 +80,7 @@ class KeySource:
 
 
 def _part(path: bytes, pattern: list[bytes]) -> bytes | None:
-    """The part of the path at ``{key}``, where the path begins as the pattern says; ``*`` is any part."""
+    """Return the path segment at ``{key}`` if the path starts with the pattern. ``*`` matches any segment."""
     parts = path.split(b"/")
     if len(parts) < len(pattern):
         return None

@@ -9,7 +9,7 @@ _LOWEST_S: Final = 0.00005
 
 
 class LatencyWindow:
-    """Two half-windows: recording goes to the younger, percentiles look at both, the older is dropped by `turn`."""
+    """A latency histogram in two half-windows. Samples go into the newer half, and percentiles use both."""
 
     def __init__(self) -> None:
         self._young = [0] * BUCKETS
@@ -25,14 +25,14 @@ class LatencyWindow:
         self.count += 1
 
     def turn(self) -> None:
-        """Half a window has passed."""
+        """Drop the older half-window and start a new one."""
         self._old = self._young
         self._old_count = self.count
         self._young = [0] * BUCKETS
         self.count = 0
 
     def percentile(self, share: float) -> float:
-        """Seconds that this share of recent calls stayed under; 0.0 with fewer than 20 of them."""
+        """Return the given quantile of recent latencies in seconds, or 0.0 with fewer than 20 samples."""
         total = self.count + self._old_count
         if total < 20:
             return 0.0

@@ -1,4 +1,4 @@
-"""What a route asks of a request, made ready to be asked."""
+"""Compiled route match conditions."""
 
 import re
 from typing import Any, Final
@@ -17,7 +17,7 @@ def host_matches(pattern: str, host: str, authority: str) -> bool:
 
 
 def host_of(authority: str) -> str:
-    """The authority without its port, and without the dot at the end of a name that is not to be searched for in other domains."""
+    """Return the authority without its port or a fully qualified name's trailing dot."""
     if authority.startswith("["):
         return authority.partition("]")[0] + "]"
     return authority.partition(":")[0].removesuffix(".")
@@ -28,7 +28,7 @@ _UNRESERVED: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstu
 
 
 def plain_path(path: bytes) -> bytes:
-    """What servers take a path for (RFC 3986, 6.2.2): nothing is encoded without need, there are no dot segments; and no double slashes."""
+    """Normalize a path (RFC 3986 section 6.2.2): decode unnecessary escapes, and remove dot segments and repeated slashes."""
     if (b"%" not in path and b"//" not in path and b"/." not in path) or not path.startswith(b"/"):
         return path
     path = _ENCODED.sub(_decoded, path)
@@ -63,7 +63,7 @@ class Matcher:
             self._headers.append((name.lower().encode("latin-1"), value.encode("latin-1"), pattern))
 
     def failure(self, head: RequestHead, path: bytes) -> str:
-        """Why the request does not match, or empty where it does. path: its `plain_path`."""
+        """Return why the request does not match, or an empty string if it does. `path` is its `plain_path`."""
         if self._methods and head.method not in self._methods:
             return f"method {head.method.decode('latin-1')} is not one of the route's"
         if self.path and path != self.path:

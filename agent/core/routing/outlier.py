@@ -1,4 +1,4 @@
-"""Passive outlier ejection (Envoy's terms): who is put aside because of how its real requests went, and for how long."""
+"""Passive outlier detection, as in Envoy: ejects endpoints based on the outcomes of real requests."""
 
 from math import sqrt
 
@@ -7,19 +7,19 @@ from agent.core.routing.endpoint import Endpoint
 
 
 class OutlierDetector:
-    """Ejects endpoints within a cap. Overflow of our own limits never reaches it: `Endpoint.finish` counts none of that."""
+    """Ejects endpoints, up to a cap. `Endpoint.finish` excludes rejections caused by the agent's own limits."""
 
     def __init__(self, config: Outlier) -> None:
         self.config = config
         self._next_at = 0.0
 
     def ejectable(self, endpoints: list[Endpoint], now: float) -> int:
-        """How many more may be ejected: the cap, at least one, less those that are out."""
+        """Return how many more endpoints may be ejected. The cap is at least one."""
         cap = max(1, int(len(endpoints) * self.config.ejected_share_max))
         return cap - sum(1 for endpoint in endpoints if endpoint.ejected_until > now)
 
     def consecutive(self, endpoint: Endpoint) -> str:
-        """The rule of consecutive failures that an endpoint has broken, or empty."""
+        """Describe the consecutive-failure threshold that the endpoint has reached, or return an empty string."""
         config = self.config
         if config.consecutive_gateway and endpoint.consecutive_gateway >= config.consecutive_gateway:
             return f"{endpoint.consecutive_gateway} consecutive gateway errors"
@@ -28,7 +28,7 @@ class OutlierDetector:
         return ""
 
     def eject(self, endpoint: Endpoint, now: float) -> float:
-        """Put an endpoint aside; seconds for how long."""
+        """Eject an endpoint and return the duration in seconds."""
         endpoint.ejections += 1
         endpoint.ejected_total += 1
         seconds = min(self.config.ejection_base * endpoint.ejections, self.config.ejection_max)
@@ -38,8 +38,7 @@ class OutlierDetector:
         return seconds
 
     def interval(self, endpoints: list[Endpoint], now: float) -> list[tuple[Endpoint, str]]:
-        """When an interval has passed: the endpoints whose success rate or latency stands out, worst first; their windows
-        begin anew."""
+        """Once per interval, return the success rate and latency outliers, worst first, and reset the windows."""
         if now < self._next_at:
             return []
         self._next_at = now + self.config.interval

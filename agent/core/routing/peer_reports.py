@@ -1,8 +1,7 @@
-"""What peers report about endpoints, as advice: a breaker that several have opened, and the load that an endpoint itself reports.
+"""Advisory information from peers: breakers that they have opened, and the load that endpoints report.
 
-Advice never turns a request away and never overrules what this agent sees itself. A quorum of fresh reports makes it try an endpoint
-with half-open probes first, where it has no calls of its own to judge by; its own result then stands until peers report anew. While the
-agent may be cut off from the others there is no advice at all.
+Reports never reject a request or override local observations. If this agent has no recent calls to an endpoint, a quorum of fresh reports
+makes its breaker half-open. The local result then stands until peers report again. Reports are ignored while the agent may be partitioned.
 """
 
 from typing import Final
@@ -10,20 +9,20 @@ from typing import Final
 from agent.core.routing.endpoint import Endpoint
 
 QUORUM: Final = 3
-"""Peers whose reports, each worth 1 when it is new, must add up; fewer in a small cluster: half of the peers, but at least two."""
+"""Required total report weight; a new report weighs 1. Small clusters need half of the peers, but at least two."""
 QUORUM_LEAST: Final = 2
 HALF_LIFE_S: Final = 20.0
-"""A report is worth half after so long: an endpoint that has recovered must not be suspected for long on old words."""
+"""Half-life of a report's weight, so that a recovered endpoint is not suspected for long."""
 REPORT_LEAST: Final = 0.05
 CAUTIOUS_SHARE_MAX: Final = 0.5
-"""Of a service's endpoints at most this share is put under caution, so that there is always somewhere to go."""
+"""Maximum fraction of a service's endpoints that reports can make half-open, so that some always remain available."""
 ENDPOINTS_MAX: Final = 10_000
 PEERS_MAX: Final = 64
-"""Reports that are kept of one endpoint; more add nothing."""
+"""Maximum reports kept per endpoint."""
 
 
 class Advice:
-    """Peers' judgements of endpoints, by address. The host tells it what gossip says, and asks `cautious` when it looks at a service."""
+    """Peers' breaker reports by endpoint address. The driver feeds it from gossip and calls `apply` for each service."""
 
     def __init__(self) -> None:
         self._reports: dict[str, dict[str, float]] = {}
@@ -31,17 +30,17 @@ class Advice:
         self._live = 0
         self._known = 0
         self.given = 0
-        """How often advice was taken."""
+        """How often reports made a breaker half-open."""
 
-    # -- what the host tells
+    # -- inputs
 
     def members(self, live: int, failed: int) -> None:
-        """How many peers are live, and how many failed of late (those that left do not count)."""
+        """Set the numbers of live and recently failed peers. Peers that left do not count."""
         self._live = live
         self._known = live + failed
 
     def report(self, peer: str, address: str, opened: bool, now: float) -> None:
-        """A peer's breaker for an endpoint opened, or is no longer open. A report that is repeated is not new."""
+        """Record the state of a peer's breaker for an endpoint. Repeating a report does not refresh it."""
         reports = self._reports.get(address)
         if not opened:
             if reports is not None:
@@ -58,25 +57,25 @@ class Advice:
             reports[peer] = now
 
     def forget(self, peer: str) -> None:
-        """A peer is gone, and its word with it."""
+        """Discard a departed peer's reports."""
         for address in list(self._reports):
             reports = self._reports[address]
             reports.pop(peer, None)
             if not reports:
                 del self._reports[address]
 
-    # -- what it says
+    # -- decisions
 
     @property
     def cut_off(self) -> bool:
-        """Whether more than half of those that we knew have failed at once: then it may be we who are cut off."""
+        """Whether this agent may be partitioned, because no peer is live or more than half have failed."""
         return self._live == 0 or self._live * 2 < self._known
 
     def quorum(self) -> float:
         return float(max(QUORUM_LEAST, min(QUORUM, (self._live + 1) // 2)))
 
     def weight(self, address: str, now: float) -> float:
-        """What the reports on an endpoint add up to now; those from before our own last verdict do not count."""
+        """Return the decayed total of an endpoint's reports, excluding those older than the last local verdict."""
         reports = self._reports.get(address)
         if reports is None:
             return 0.0
@@ -93,11 +92,11 @@ class Advice:
 
     def suspects(self, address: str, now: float) -> bool:
         """Whether a quorum of peers has it open."""
-        # Two reports a moment apart must still make two.
+        # Allow for decay, so that two reports a moment apart still reach a quorum of two.
         return not self.cut_off and self.weight(address, now) >= self.quorum() - 0.5
 
     def apply(self, endpoints: list[Endpoint], now: float) -> list[Endpoint]:
-        """Put under caution those of a service that a quorum suspects and that we know nothing of; those newly put."""
+        """Make suspected endpoints without local observations half-open, and return them."""
         if self.cut_off or not self._reports:
             return []
         room = int(len(endpoints) * CAUTIOUS_SHARE_MAX)
@@ -116,7 +115,7 @@ class Advice:
         return found
 
     def _trim(self, now: float) -> None:
-        """Verdicts older than any report can live are of no use."""
+        """Drop local verdicts that are older than any live report."""
         oldest = now - 10.0 * HALF_LIFE_S
         for address in [address for address, at in self._settled_at.items() if at < oldest]:
             del self._settled_at[address]
@@ -125,16 +124,15 @@ class Advice:
 FRESH_S: Final = 10.0
 """Older load reports are ignored. Members in use are probed before then (`agent.features.cluster.load_probes`)."""
 CPU_BUSY: Final = 0.8
-"""Share of its processor limit above which an endpoint costs more, linearly, twice as much at the limit."""
+"""CPU utilization above which an endpoint's cost rises linearly, doubling at its CPU limit."""
 ADDED_MAX: Final = 3.0
-"""The most that a report adds to what an endpoint counts as outstanding."""
+"""Maximum load that a report can add to an endpoint, in outstanding requests."""
 
 
 class RemoteLoads:
-    """The load that endpoints report of themselves, merged into `Endpoint.resting`, which is all that the data path reads.
+    """Merges endpoints' self-reported load into `Endpoint.resting`, the only value that the data path reads.
 
-    It pushes away from those that are busier than the mean of their service, and never pulls towards the idlest: all agents see the same
-    report, and would all rush there.
+    Endpoints above the service's mean are penalized, but idle ones get no bonus: all agents see the same reports and would herd.
     """
 
     def __init__(self, fresh_s: float = FRESH_S) -> None:
@@ -142,13 +140,13 @@ class RemoteLoads:
         self._by_address: dict[str, tuple[float, float, float]] = {}
 
     def report(self, address: str, in_flight: float, cpu: float, now: float) -> None:
-        """An endpoint's agent reported its load then; what is known from later stays."""
+        """Record an endpoint's load at time `now`, unless a newer report is stored."""
         before = self._by_address.get(address)
         if (before is not None and before[0] <= now) or (before is None and len(self._by_address) < ENDPOINTS_MAX):
             self._by_address[address] = (now, max(in_flight, 0.0), max(cpu, 0.0))
 
     def reported_at(self, address: str) -> float:
-        """When its load was heard last; long ago where it never was."""
+        """Return the time of the last load report, or negative infinity."""
         report = self._by_address.get(address)
         return report[0] if report is not None else float("-inf")
 
@@ -156,7 +154,7 @@ class RemoteLoads:
         self._by_address.pop(address, None)
 
     def refresh(self, endpoints: list[Endpoint], now: float) -> None:
-        """Work out `resting` of a service's endpoints; to be called about every second, and after reports."""
+        """Recompute `resting` for a service's endpoints. Call this about once a second and after reports."""
         fresh: list[tuple[Endpoint, float, float]] = []
         total = 0.0
         for endpoint in endpoints:

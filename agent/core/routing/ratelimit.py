@@ -1,4 +1,4 @@
-"""Token buckets: one for all, or one for each key. Filled when looked at; there are no timers."""
+"""Token-bucket rate limiting, with one shared bucket or one per key. Buckets refill lazily, without timers."""
 
 from collections import OrderedDict
 
@@ -12,7 +12,7 @@ class Limiter:
 
     def __init__(self, config: RateLimit) -> None:
         self.rate = config.requests / config.per if config.per > 0 else float(config.requests)
-        """Tokens a second."""
+        """Tokens per second."""
         self.burst = float(config.burst or config.requests)
         self.text = f"{config.requests} requests in {config.per:g} s" + (f" by {config.key}" if config.key else "")
         kind, _, name = config.key.partition(":")
@@ -34,7 +34,7 @@ class Limiter:
         return client
 
     def take(self, key: bytes, now: float) -> float:
-        """0.0 when a token was there and is taken; else the seconds until there is one."""
+        """Take a token and return 0.0, or return the seconds until one is available."""
         buckets = self._buckets
         bucket = buckets.get(key)
         if bucket is None:

@@ -1,4 +1,4 @@
-"""Targets and hosts as the upstream is to see them; redirects."""
+"""Request rewrites and redirects."""
 
 import re
 from typing import Any
@@ -9,7 +9,7 @@ from agent.core.routing.match import plain_path
 
 
 class Rewriter:
-    """A `Rewrite` made ready; `matched_prefix` is the route's own."""
+    """A compiled `Rewrite`. `matched_prefix` is the route's match prefix."""
 
     def __init__(self, config: Rewrite, matched_prefix: str) -> None:
         self._from = plain_path(matched_prefix.encode("latin-1"))
@@ -22,7 +22,7 @@ class Rewriter:
         """The new target and authority. The query is kept."""
         path, mark, query = target.partition(b"?")
         if self._prefix and not path.startswith(self._from):
-            path = plain_path(path)  # the route was found by that
+            path = plain_path(path)  # the route matched the normalized path
         if self._prefix and path.startswith(self._from):
             rest = path[len(self._from) :]
             path = self._prefix.rstrip(b"/") + rest if rest.startswith(b"/") else self._prefix + rest
@@ -34,7 +34,7 @@ class Rewriter:
 
 
 def redirect_location(config: Redirect, head: RequestHead) -> bytes:
-    """The Location of a redirect: what it does not set is as the request has it."""
+    """Build a redirect's Location. Unset components come from the request."""
     path, mark, query = head.target.partition(b"?")
     if config.path:
         path = config.path.encode("latin-1")

@@ -1,4 +1,4 @@
-"""What the coordinator says of the way that requests go: a share of a service's to another one, over what the configuration says."""
+"""Coordinator-driven traffic shifts, which override the configuration to send part of a service's requests to another."""
 
 from collections.abc import Mapping
 
@@ -11,7 +11,7 @@ PARTS = 1_000_000
 
 
 class Shift(Struct, frozen=True):
-    """The document of the topic `shifts/SERVICE`: `share` of its requests go `to` another one; none at 0. sticky: as `Route.split_on`."""
+    """The `shifts/SERVICE` document: send `share` of the requests `to` another service. `sticky` works like `Route.split_on`."""
 
     to: str
     share: float
@@ -19,7 +19,7 @@ class Shift(Struct, frozen=True):
 
 
 def obstacle(services: Mapping[str, Service], name: str, shift: Shift) -> str:
-    """Why a shift cannot be followed with these services; empty where it can."""
+    """Return why a shift cannot be applied to these services, or an empty string."""
     if name not in services or shift.share <= 0.0:
         return ""
     if shift.to not in services:
@@ -28,24 +28,26 @@ def obstacle(services: Mapping[str, Service], name: str, shift: Shift) -> str:
 
 
 def shifted(services: Mapping[str, Service], shifts: Mapping[str, Shift]) -> dict[str, Service]:
-    """The services with their requests shared out. Routes that redirect, answer or split by themselves stay as they are. One that cannot
-    be followed is left out (`obstacle` says why)."""
+    """Return the services with the shifts applied, skipping those that `obstacle` rejects.
+
+    Routes that already redirect, respond directly or split are unchanged.
+    """
     found = dict(services)
     for name, shift in shifts.items():
         if name in services and shift.share > 0.0 and not obstacle(services, name, shift):
-            found[name] = _shared_out(name, services[name], shift)
+            found[name] = _with_shift(name, services[name], shift)
     return found
 
 
 def takes_requests(service: Service) -> bool:
-    """Whether it has endpoints of its own, or may come to have some."""
+    """Return whether the service has its own endpoints or can discover some."""
     return bool(service.endpoints) or service.discovered or service.shards is not None
 
 
-def _shared_out(name: str, service: Service, shift: Shift) -> Service:
-    there = round(shift.share * PARTS)
-    # The old one first: who is sent to the new one at 5 % is still at 10 %.
-    split = (Split(service=name, weight=PARTS - there), Split(service=shift.to, weight=there))
+def _with_shift(name: str, service: Service, shift: Shift) -> Service:
+    shifted_weight = round(shift.share * PARTS)
+    # Keep the original service first, so that callers shifted at 5% stay shifted at 10%.
+    split = (Split(service=name, weight=PARTS - shifted_weight), Split(service=shift.to, weight=shifted_weight))
     routes = [
         route if route.split or route.redirect or route.respond else replace(route, split=split, split_on=shift.sticky)
         for route in service.routes

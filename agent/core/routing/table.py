@@ -1,8 +1,7 @@
-"""Which service and route a request belongs to.
+"""Matches requests to services and routes.
 
-Hosts first: exact, then the longest ``*.suffix``, then ``*``. Then the service's routes in the order they are written; a
-service without a matching route is its own route. Paths are compared by what they mean, so that no other way to write one
-gets past a route; the upstream gets them as they came.
+Hosts match first: exact, then the longest ``*.suffix``, then ``*``. The service's routes are then tried in order, with the service itself
+as the default. Paths are normalized for matching, so that another spelling cannot bypass a route, but are forwarded unchanged.
 """
 
 from bisect import bisect_right
@@ -43,7 +42,7 @@ class Splitter:
 
 
 class RouteTarget:
-    """One route of a service, with everything about it made ready. limits: the service's; own: the route's."""
+    """A compiled route. `limits` are the service's rate limiters, and `own` the route's."""
 
     def __init__(
         self, name: str, route_name: str, service: Service, route: Route | None, limits: list[Limiter], own: Iterable[Limiter] = ()
@@ -51,14 +50,13 @@ class RouteTarget:
         self.service = name
         self.route = route_name
         self.key_space = ""
-        """What the cache key gets besides the service: a route chosen by header fields does not share its URLs' responses with
-        the routes that others get."""
+        """Added to the cache key of a route that matches on headers, so that it shares no responses with other routes."""
         self.scope = Scope(name, service, route_name, route)
         self.settings = EffectiveSettings(self.scope, self.scope)
         fault = self.settings.fault
         self.fault = FaultRule(fault) if fault is not None else None
         self.limits = [*limits, *own]
-        """The service's, whose buckets all of its routes share, and then the route's own."""
+        """The service's limiters, which all its routes share, followed by the route's own."""
         self.request_edits = _edits(service.request_headers)
         self.response_edits = _edits(service.response_headers)
         self.rewrite: Rewriter | None = None
@@ -112,8 +110,10 @@ def _both(first: HeaderEdits | None, second: HeaderEdits | None) -> HeaderEdits 
 
 
 class ServiceRoutes:
-    """The routes of one service in order, and the service itself as the last. before: as they were; rate limits that stay as they are keep
-    their buckets, so that the steps of a rollout do not fill them."""
+    """A service's routes in order, ending with the service's default route.
+
+    Unchanged rate limits keep their buckets from `before`, so that rollout steps do not refill them.
+    """
 
     def __init__(self, name: str, service: Service, before: "ServiceRoutes | None" = None) -> None:
         self.name = name
@@ -136,14 +136,14 @@ class ServiceRoutes:
         return [self.default, *[target for _, target in self.routes]]
 
     def own_limits(self, index: int, route: Route) -> list[Limiter] | None:
-        """Of the route at that place, if it is this one as far as limits go."""
+        """Return the limiters of the route at `index` if its match and rate limits equal those of `route`."""
         routes = self.service.routes
         if index >= len(routes) or (routes[index].match, routes[index].rate_limits) != (route.match, route.rate_limits):
             return None
         return self.routes[index][1].limits[len(self.service.rate_limits) :]
 
     def match(self, head: RequestHead) -> RouteTarget | None:
-        """None where no route matches and the service has nowhere of its own to send the request."""
+        """Return the matching route, or None if there is none and the service has no endpoints of its own."""
         if self.routes:
             path = plain_path(head.path)
             for matcher, target in self.routes:
@@ -155,10 +155,9 @@ class ServiceRoutes:
 
 
 class RouteTable:
-    """All services of a listener, compiled once for a configuration.
+    """A listener's services, compiled once per configuration.
 
-    before: the table that this one stands in for, whose services are taken over where nothing about them changed, so that a
-    reload does not fill their rate limits' buckets.
+    Unchanged services are reused from the previous table, `before`, so that a reload does not refill their rate limit buckets.
     """
 
     def __init__(self, services: Mapping[str, Service], before: "RouteTable | None" = None) -> None:
@@ -167,9 +166,9 @@ class RouteTable:
         self._suffix: dict[str, ServiceRoutes] = {}
         self._any: ServiceRoutes | None = None
         self.by_fields = any(route.match.headers for service in services.values() for route in service.routes)
-        """Whether any route looks at header fields."""
+        """Whether any route matches on headers."""
         self.shaped: list[tuple[str, CachePolicy]] = []
-        """What keys of stored responses begin with where they do not hold the whole target, and their policy."""
+        """The key prefix and policy of each route whose cache keys normalize the query."""
         for name, service in services.items():
             known = before.services.get(name) if before is not None else None
             routes = known if known is not None and known.service == service else ServiceRoutes(name, service, known)
@@ -209,7 +208,7 @@ class RouteTable:
             self._exact[pattern] = routes
 
     def match(self, head: RequestHead) -> RouteTarget | None:
-        """The route of a request; None where no service claims its host."""
+        """Return the request's route, or None if nothing matches."""
         routes = self.service_of(head.authority.decode("latin-1"))
         return routes.match(head) if routes is not None else None
 
@@ -255,7 +254,7 @@ _UNTOUCHABLE = frozenset({"content-length", "transfer-encoding", "connection", "
 
 
 def conflicts(services: Mapping[str, Service], at: str = "services") -> list[tuple[str, str]]:
-    """What contradicts itself in the routing of these services: (path in the file, what was found and expected)."""
+    """Return the routing configuration's errors as (config path, message)."""
     found: list[tuple[str, str]] = []
     claimed: dict[str, str] = {}
     for name, service in services.items():
@@ -300,7 +299,7 @@ def _edit_conflicts(rules: HeaderRules | None, path: str) -> list[tuple[str, str
         for name, value in pairs.items():
             try:
                 HeaderEdits({name: value}, {}, ())
-            except (BadMessage, UnicodeEncodeError):  # whose words have the value, which may be a secret, and go into logs
+            except (BadMessage, UnicodeEncodeError):  # their messages include the value, which may be a secret and would be logged
                 text = "found an invalid header name, or a value with a line break, a control character or a character above U+00FF"
                 found.append((f"{path}.{part}.{name}", f"{text}, expected a legal field"))
     for name in [*rules.set, *rules.add, *rules.remove]:

@@ -1,7 +1,7 @@
-"""Texts of a service's configuration that become octets of a message, or are compared with them: each must be able to be one.
+"""Validates configuration strings that are written into HTTP messages or compared with them.
 
-A space in a rewritten path, a line break in a redirect or a reference to a group that a regular expression does not have would
-otherwise be found by a request, not by whoever wrote it.
+This catches errors at load time that would otherwise fail requests: a space in a rewritten path, a line break in a redirect, or a reference
+to a missing regular expression group.
 """
 
 import re
@@ -24,11 +24,11 @@ _SCHEME: Final = (re.compile(r"(?:[A-Za-z][0-9A-Za-z+.-]*)?"), "a scheme such as
 
 Rule = tuple[re.Pattern[str], str]
 Text = tuple[str, str, Rule]
-"""Path in the file, the text, what it must be."""
+"""The config path, the string and the rule that it must satisfy."""
 
 
 def text_conflicts(service: Service, path: str) -> list[tuple[str, str]]:
-    """Texts that cannot be what they are for: (path in the file, what was found and expected)."""
+    """Return the service's invalid strings as (config path, message)."""
     found = [(at, f"found {text[:60]!r}, expected {rule[1]}") for at, text, rule in _texts(service, path) if not rule[0].fullmatch(text)]
     found.extend(health_conflicts(service.health, f"{path}.health"))
     if service.dns.refresh <= 0:
@@ -43,7 +43,7 @@ def text_conflicts(service: Service, path: str) -> list[tuple[str, str]]:
 
 
 def health_conflicts(check: HealthCheck, path: str) -> list[tuple[str, str]]:
-    """What would make checks fail always, or follow each other without a pause."""
+    """Return settings that would make health checks always fail or run without a pause."""
     found = []
     if not _PATH[0].fullmatch(check.path):
         found.append((f"{path}.path", f"found {check.path[:60]!r}, expected {_PATH[1]}"))

@@ -1,4 +1,4 @@
-"""How far endpoints are: in the agent's zone, in its region, in other regions by how long it takes to get there."""
+"""Groups endpoints by locality: the agent's zone, its region, then other regions by latency."""
 
 from math import log2
 from typing import Final
@@ -6,18 +6,20 @@ from typing import Final
 from agent.core.routing.endpoint import Endpoint
 
 FARTHEST: Final = 99
-"""Class of a region to which no latency is known."""
+"""The class of a region with unknown latency."""
 _LEAST_S: Final = 0.002
 
 
 def latency_class(seconds: float) -> int:
-    """Classes are a factor of two wide, so that two regions that are about as far share what is left for them: up to 2 ms, 4 ms, 8 ms, …"""
+    """Return the latency's power-of-two class (up to 2 ms, 4 ms, 8 ms, …), so that similarly distant regions share spillover."""
     return max(int(log2(seconds / _LEAST_S)) + 1, 0) if seconds > _LEAST_S else 0
 
 
 def rings_of(endpoints: list[Endpoint], zone: str, region: str, distances: dict[str, int]) -> list[list[Endpoint]]:
-    """The agent's zone, then the rest of its region, then the other regions by class, the nearest first. The first two are there
-    even when they are empty; without a zone the first is. An endpoint that names no region is taken to be in the agent's."""
+    """Group endpoints into the agent's zone, the rest of its region, then other regions by latency class.
+
+    The first two groups are always present; the first is empty without a zone. An endpoint without a region counts as local.
+    """
     near: list[Endpoint] = []
     same: list[Endpoint] = []
     others: dict[int, list[Endpoint]] = {}

@@ -1,5 +1,7 @@
-"""Keeping a copy of a response that goes straight to its client: a part of something (206), or what a POST says a GET of the
-same URL would bring. Everything else that is stored comes through a fill."""
+"""Caches responses that stream directly to their client: partial content (206), and POST responses that can satisfy a later GET.
+
+All other responses are cached through a fill.
+"""
 
 from time import perf_counter
 from typing import Final
@@ -16,13 +18,13 @@ from agent.proxy.reply import Reply
 
 PIECES_MAX: Final = 16_384
 PIECE_MIN: Final = 65_536
-"""Pieces that are smaller on average are joined to one."""
-_STATED: Final = frozenset({"s-maxage", "max-age", "expires", "cdn-cache-control"})
-"""Rules that give explicit freshness in the sense of RFC 9110 section 9.3.3: the response's own words."""
+"""Chunks are concatenated if their average size is below this."""
+_EXPLICIT_FRESHNESS: Final = frozenset({"s-maxage", "max-age", "expires", "cdn-cache-control"})
+"""Rules that count as explicit freshness information (RFC 9110 section 9.3.3)."""
 
 
 class CacheWriter:
-    """Takes the octets as they pass, and stores them once they are whole."""
+    """Buffers a response body as it streams and stores it when complete."""
 
     def __init__(self, path: DataPath, policy: RoutePolicy, head: RequestHead, entry: Entry, key: bytes) -> None:
         self.path = path
@@ -30,13 +32,13 @@ class CacheWriter:
         self.head = head
         self.entry = entry
         self.key = key
-        """Of the whole response."""
+        """Cache key of the complete response."""
         self.epoch = path.store.epoch
         self.body: list[bytes] = []
         self.size = 0
         self.keeping = True
         self.framed = True
-        """The message itself says where it ends."""
+        """Whether the body has explicit framing instead of ending when the connection closes."""
 
     def add(self, piece: bytes) -> None:
         if not self.keeping:
@@ -49,14 +51,14 @@ class CacheWriter:
             self.drop()
 
     def drop(self) -> None:
-        """It will not be stored, or has been."""
+        """Release the buffered body and stop buffering."""
         if self.keeping:
             self.keeping = False
             self.path.store.filling -= self.size
             self.body = []
 
     def end(self) -> None:
-        """The response is complete."""
+        """Store the completed response."""
         store = self.path.store
         entry = self.entry
         if not self.keeping or store.purged_since(self.epoch, self.head.authority, self.head.target, self.key):
@@ -69,7 +71,7 @@ class CacheWriter:
         entry.length = self.size
         if entry.first >= 0:
             if not is_exact(entry) and not self.framed:
-                return  # cut short by its end, for all that anybody can tell
+                return  # the body may have been truncated
             stored = store.find_part(self.key, self.head)
             if stored is not None and joinable(stored, entry) and stored.length + entry.length <= store.object_bytes_max:
                 join(stored, entry)
@@ -82,14 +84,16 @@ class CacheWriter:
 def keeper_of(
     exchange: Reply, policy: RoutePolicy, response: ResponseHead, epoch: int, started: float, suffix: bytes
 ) -> CacheWriter | None:
-    """What keeps this response, where it is one to keep. epoch: of the store when the request was sent; started: by
-    `perf_counter`; suffix: what plugins add to the key."""
+    """Return a writer if the response is cacheable.
+
+    `epoch` is the store's epoch when the request was sent, `started` a `perf_counter` time, and `suffix` the plugins' key suffix.
+    """
     head = exchange.head
     path = exchange.path
     key = exchange.plan.key
     status = response.status
     if status == 206 and head.method == b"GET" and key:
-        return _keeper_of_part(path, policy, head, response, key, epoch, started)
+        return _partial_writer(path, policy, head, response, key, epoch, started)
     if status != 200 or head.method != b"POST" or head.named_by_connection():
         return None
     location = response.get(b"content-location")
@@ -99,7 +103,7 @@ def keeper_of(
     now = path.wall()
     decision = storage_of(path, policy, head, response, now)
     lifetime = decision.lifetime
-    if not decision.store or lifetime is None or lifetime.rule not in _STATED or lifetime.seconds <= 0.0:
+    if not decision.store or lifetime is None or lifetime.rule not in _EXPLICIT_FRESHNESS or lifetime.seconds <= 0.0:
         return None
     if path.store.purged_since(epoch, head.authority, head.target, key):
         return None
@@ -109,7 +113,7 @@ def keeper_of(
     return CacheWriter(path, policy, head, entry, key)
 
 
-def _keeper_of_part(
+def _partial_writer(
     path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, key: bytes, epoch: int, started: float
 ) -> CacheWriter | None:
     span = content_range(response)

@@ -1,5 +1,4 @@
-"""What a response means to the store: whether it is kept, and what one that passed by makes stale (RFC 9111 sections 3, 4.3.5
-and 4.4)."""
+"""A response's effects on the cache: storage and invalidation (RFC 9111 sections 3, 4.3.5 and 4.4)."""
 
 from typing import Final
 
@@ -18,14 +17,13 @@ _NO_STORE: Final = Storage(False, "no-store", "RFC 9111 5.2.2.5")
 
 
 def after_pass(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, flight: bytes) -> Storage:
-    """To be called with the response to a request that made no flight because its key's responses were not to be shared lately:
-    where this one is, the next makes a flight again."""
+    """Handle the response to a hit-for-pass request. A cacheable response re-enables coalescing for its key."""
     now = path.wall()
     if response.flags & f.CACHE_CONTROL:
         rules = directives_of(response)
         if rules.no_store and not rules.must_understand and response.get(b"cdn-cache-control") is None:
             note_pass(path.hit_for_pass, flight, now, response.status)
-            return _NO_STORE  # the usual reason, seen at a glance
+            return _NO_STORE  # fast path for the most common reason
     decision = storage_of(path, policy, head, response, now)
     if decision.store:
         path.hit_for_pass.pop(brief(flight), None)
@@ -35,13 +33,12 @@ def after_pass(path: DataPath, policy: RoutePolicy, head: RequestHead, response:
 
 
 def says_of_others(status: int, rule: str) -> bool:
-    """Whether a response that is not stored, by this rule, lets expect the same of the next: not where it was the one request that kept
-    its response from being shared."""
+    """Return whether later responses are likely to be uncacheable too, that is, the cause was not specific to this request."""
     return status not in (206, 304) and rule != "request-no-store"
 
 
 def storage_of(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, now: float) -> Storage:
-    """Whether the response is stored: by the rules, and where they say yes by the plugins."""
+    """Decide whether to store the response. Plugins can veto one that the caching rules allow."""
     decision = decide_storage(head, response, policy.cache, now)
     plugins = path.plugins
     lifetime = decision.lifetime
@@ -52,8 +49,10 @@ def storage_of(path: DataPath, policy: RoutePolicy, head: RequestHead, response:
 
 
 def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, key: bytes) -> None:
-    """To be called with the response to every request that came neither through a fill nor past one. key: under which the request
-    was looked up, with what plugins added to it; empty where it was not."""
+    """Refresh or invalidate entries after a response that was neither a fill nor hit-for-pass.
+
+    `key` is the lookup key including any plugin suffix, or empty if there was no lookup.
+    """
     if head.method == b"HEAD":
         if key:
             _refresh(path, policy, head, response, key)
@@ -65,7 +64,7 @@ def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, respo
         if path.tell is not None:
             path.tell(policy.cluster.name, host, target)
         if policy.cache.key_query != "whole":
-            # Under a shaped key one response stands for several targets.
+            # With a normalized query, several targets share one key.
             shaped = key_of(policy.key_prefix, host, target, policy.cache)
             path.store.purge_key(shaped)
             if head.flags & f.FORWARDED:

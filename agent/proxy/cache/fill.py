@@ -1,7 +1,6 @@
-"""One flight for one key: a response on its way into the cache, and the requests that wait for it (`agent.proxy.cache.flight`).
+"""A cache fill: one upstream response, stored and shared with the requests waiting for it (`agent.proxy.cache.flight`).
 
-When the response turns out not to be for the cache, it goes to the first, and the others send their own requests
-(`agent.proxy.cache.release`).
+An uncacheable response goes to the first client only. The others then send their own requests (`agent.proxy.cache.release`).
 """
 
 from typing import Final
@@ -25,13 +24,13 @@ from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 
 JOIN_MAX: Final = 65_536
-"""Bodies up to this size are kept as one piece."""
+"""Bodies up to this size are stored as one chunk."""
 PIECES_MAX: Final = 16_384
-"""A body in more pieces than this is not kept: each is an object, and some origins send chunks of a few octets."""
+"""Bodies with more chunks are not cached: each chunk is an object, and some origins send only a few bytes per chunk."""
 
 
 class Fill(Flight):
-    """A response on its way into the cache."""
+    """Receives an upstream response, stores it and serves the waiting readers."""
 
     # -- ResponseSink
 
@@ -45,7 +44,7 @@ class Fill(Flight):
         if part is not None:
             self.part = None
             if head.status == 206 or head.status == 416:
-                self._on_rest(part, head, now)
+                self._on_remainder(part, head, now)
                 return
         stale = self.stale
         if stale is not None:
@@ -55,9 +54,9 @@ class Fill(Flight):
             if head.status >= 500 and self._serve_stale(stale, now, head.status, True):
                 return
         decision = storage_of(self.path, self.policy, self.head, head, now)
-        self._note(decision)
+        self._record_decision(decision)
         if decision.store:
-            self._to_readers(self._begin(head, decision, now), now, head.status)
+            self._start_readers(self._begin(head, decision, now), now, head.status)
         else:
             self._pass_on(head, stale, now, decision.rule)
 
@@ -75,7 +74,7 @@ class Fill(Flight):
         return entry
 
     def on_found(self, entry: Entry, where: bytes) -> bool:
-        """Another agent or a tier has it, so nobody asks the upstream. False: a purge came meanwhile."""
+        """Complete the fill with a hit from a peer or tier. Returns False if the key was purged or the fill is no longer waiting."""
         if self.state != WAITING or self._purged():
             return False
         now = self.path.wall()
@@ -85,25 +84,25 @@ class Fill(Flight):
         value = cache_status.shared(entry, now, where, self.fwd)
         leader, self.leader = self.leader, None
         readers, self.readers = self.readers, []
-        strangers = []
+        mismatched = []
         for reader in readers:
-            another = bool(entry.vary) and variant_of(entry.vary, reader.head) != entry.variant
-            if another or evaluate(entry, reader.head, now, self.policy.cache).kind != HIT:
-                strangers.append(reader)
+            other_variant = bool(entry.vary) and variant_of(entry.vary, reader.head) != entry.variant
+            if other_variant or evaluate(entry, reader.head, now, self.policy.cache).kind != HIT:
+                mismatched.append(reader)
             else:
                 reader.source = None
                 reader.outcome = counters.SHARED
                 serve_entry(reader, entry, now, value if reader is leader else cache_status.collapsed(value))
-        if strangers:
-            ReleaseGate(self.leaver, strangers).open()
+        if mismatched:
+            ReleaseGate(self.leaver, mismatched).open()
         return True
 
-    def _on_rest(self, part: Entry, head: ResponseHead, now: float) -> None:
-        """The rest of a stored part came, or cannot be had: then the whole is asked for (RFC 9111 section 3.4)."""
+    def _on_remainder(self, part: Entry, head: ResponseHead, now: float) -> None:
+        """Combine a stored partial response with its remainder, or else refetch the full response (RFC 9111 section 3.4)."""
         if completes(part, head) and not self._purged():
             whole = completed(part, head)
             decision = storage_of(self.path, self.policy, self.head, whole, now)
-            self._note(decision)
+            self._record_decision(decision)
             if decision.store:
                 entry = self._begin(whole, decision, now)
                 if part.first == 0:
@@ -111,7 +110,7 @@ class Fill(Flight):
                     self.total = part.length
                 else:
                     self.tail = part.body
-                self._to_readers(entry, now, head.status)
+                self._start_readers(entry, now, head.status)
                 return
         self.path.store.remove(part)
         forward = self.forward
@@ -121,7 +120,7 @@ class Fill(Flight):
         self.fwd = b"uri-miss"
         self.leaver.refetch(self)
 
-    def _note(self, decision: Storage) -> None:
+    def _record_decision(self, decision: Storage) -> None:
         leader = self.leader
         if leader is not None and leader.record is not None:
             leader.record.storage_at = self.path.now
@@ -130,7 +129,7 @@ class Fill(Flight):
     def _on_validated(self, stale: Entry, head: ResponseHead, now: float) -> None:
         merged = merge_304(stale, head, self.head, self.policy.cache, self.requested_at, now)
         if merged is None:
-            # The validator that was confirmed is not the one stored: forget it and ask for the whole.
+            # The 304's validator does not match the stored one: drop the entry and refetch unconditionally.
             self.path.store.remove(stale)
             self.stale = None
             self.forward = None
@@ -153,7 +152,7 @@ class Fill(Flight):
             serve_entry(reader, merged, now, value if reader is self.leader else cache_status.collapsed(value))
 
     def _serve_stale(self, stale: Entry, now: float, status: int, answered: bool) -> bool:
-        """Answer with the stale response whoever may have it; True when the upstream's error is not needed by anyone."""
+        """Serve the stale entry to each reader that accepts it. Returns True if no reader is left to receive the error."""
         served = []
         for reader in self.readers:
             if may_serve_stale_on_error(stale, reader.head, now, answered):
@@ -172,22 +171,22 @@ class Fill(Flight):
         self._cancel()
         return True
 
-    def _to_readers(self, entry: Entry, now: float, status: int) -> None:
+    def _start_readers(self, entry: Entry, now: float, status: int) -> None:
         self.state = STREAMING
         self.status_value = cache_status.forwarded(self.fwd, status, self.keeping, False)
-        strangers = []
+        mismatched = []
         for reader in list(self.readers):
             if reader is not self.leader and entry.vary and variant_of(entry.vary, reader.head) != entry.variant:
-                strangers.append(reader)
+                mismatched.append(reader)
             elif not reader.over:
                 self._start(reader, entry, reader is not self.leader)
-        for stranger in strangers:
-            self.readers.remove(stranger)
-        if strangers:
-            ReleaseGate(self.leaver, strangers).open()
+        for waiter in mismatched:
+            self.readers.remove(waiter)
+        if mismatched:
+            ReleaseGate(self.leaver, mismatched).open()
 
     def _pass_on(self, head: ResponseHead, stale: Entry | None, now: float, rule: str) -> None:
-        """The response is for its first reader alone, by this rule."""
+        """Send a response that `rule` made uncacheable to the leader only, and release the other readers."""
         if stale is not None and head.status < 500:
             self.path.store.remove(stale)
         self.state = PASSING
@@ -248,7 +247,7 @@ class Fill(Flight):
                 leader.source = None
                 leader.send_end(trailers)
             return
-        if self.state == DONE:  # a validation: its readers have been served
+        if self.state == DONE:  # a revalidation, whose readers were already served
             self.forward = None
             self.leader = None
         if self.state != STREAMING:

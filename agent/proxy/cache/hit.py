@@ -1,4 +1,4 @@
-"""The shortest way through the agent: a plain request for a fresh stored response, answered at once."""
+"""The fast path: serves a simple request directly from a fresh cache entry."""
 
 from agent.core.cache.cost import WIRE_BODY_MAX
 from agent.core.http.fields import REQUEST_ID

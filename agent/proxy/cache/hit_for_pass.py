@@ -1,19 +1,20 @@
-"""Remembering for which keys it is no use to wait on another's request, because the response would not be shared."""
+"""Hit-for-pass: remembers keys with uncacheable responses, so that their requests are not coalesced."""
 
 from typing import Final
 
 from agent.core.http.parse_cache import brief
 
 PASS_S: Final = 60.0
-"""How long a key whose response could not be stored is not collapsed, counted anew from each such response. One that can be stored ends
-it at once, so that this is long rather than short: whoever waits in vain waits twice."""
+"""Seconds for which coalescing stays off after each uncacheable response. A long period is safe because a cacheable response ends it
+immediately, whereas needless coalescing doubles latency.
+"""
 FAILED_S: Final = 10.0
-"""After an error, which is over some time; it is not counted anew, so that an upstream that comes back meets no crowd."""
+"""The period after an error response. Further errors do not extend it, so that a recovering upstream is not stampeded."""
 PASSES_MAX: Final = 10_000
 
 
 def note_pass(passes: dict[bytes, float], flight: bytes, now: float, status: int) -> None:
-    """The response for this key was not to be shared. Keys are remembered by `brief`, those longest without such a response go first."""
+    """Record an uncacheable response. Keys are shortened with `brief`, and the least recently recorded is evicted first."""
     name = brief(flight)
     known = passes.pop(name, 0.0)
     if len(passes) >= PASSES_MAX:
@@ -22,7 +23,7 @@ def note_pass(passes: dict[bytes, float], flight: bytes, now: float, status: int
 
 
 def passes_now(passes: dict[bytes, float], flight: bytes, now: float) -> bool:
-    """Whether the key's responses were not to be shared lately."""
+    """Return whether the key is currently marked hit-for-pass."""
     if not passes:
         return False
     flight = brief(flight)

@@ -1,4 +1,4 @@
-"""Purges that were asked for: by an operator here, or on another agent of the mesh."""
+"""Applies purges requested by a local operator or by another agent."""
 
 from urllib.parse import urlsplit
 
@@ -9,7 +9,7 @@ KINDS = ("url", "prefix", "host", "tag", "service", "all")
 
 
 def subject(kind: str, text: str) -> tuple[bytes, bytes]:
-    """Host and value of a purge as they travel between agents, from what a person writes. ValueError: it is not what it is for."""
+    """Parse a purge argument into the (host, value) pair that agents exchange. Raises ValueError if a URL has no host."""
     if kind in ("url", "prefix"):
         parts = urlsplit(text)
         if not parts.netloc:
@@ -22,15 +22,18 @@ def subject(kind: str, text: str) -> tuple[bytes, bytes]:
 
 
 def purge(path: DataPath, kind: str, host: bytes, value: bytes, soft: bool, heard: bool = False) -> int:
-    """Drop what these mean, or (soft) make it stale; how many stored responses that were. A kind that is not known here, of a newer
-    agent, makes everything stale. heard: from another agent, which has told the tiers."""
+    """Remove matching entries, or mark them stale if `soft`, and return their number.
+
+    An unknown kind, sent by a newer agent, marks everything stale. `heard` means that the purge came from another agent, which has already
+    purged the tiers.
+    """
     store = path.store
     if path.remote_cache is not None:
         path.remote_cache.on_purge(kind, host, value, heard)
     if kind == "url":
         count = store.purge_url(host, value, soft)
         for keys, policy in path.table.shaped:
-            # Under a shaped key one response stands for several targets.
+            # With a normalized query, several targets share one key.
             count += store.purge_key(key_of(keys, host.lower(), value, policy), soft, host)
         return count
     if kind == "prefix":

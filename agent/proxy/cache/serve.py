@@ -1,4 +1,4 @@
-"""Stored responses on the wire."""
+"""Serializes cached responses and writes them to clients."""
 
 from typing import Final
 
@@ -18,9 +18,11 @@ _CRLF: Final = b"\r\n"
 
 
 def hit_wire(path: DataPath, entry: Entry, second: int) -> bytes:
-    """The response to a plain GET, remembered on the entry for this second of wall time: head and body where the body is
-    at most `WIRE_BODY_MAX` octets, else the head alone."""
-    # Age as it will be at the end of the second: it must never be too small.
+    """Serialize the response to a simple GET and memoize it on the entry for this wall-clock second.
+
+    The result includes the body only if that is at most `WIRE_BODY_MAX` bytes.
+    """
+    # Use the age at the end of the second: Age must never be understated.
     raw = _head(path, entry, second + 0.999, cache_status.hit(entry, second), None, entry.length, True)
     if entry.length <= WIRE_BODY_MAX:
         raw = raw + b"".join(entry.body)
@@ -30,7 +32,7 @@ def hit_wire(path: DataPath, entry: Entry, second: int) -> bytes:
 
 
 def serve_entry(exchange: Exchange, entry: Entry, now: float, status_value: bytes) -> None:
-    """Answer an exchange from a stored response: whole, a range of it, or only the news that nothing has changed."""
+    """Serve a cache entry, honouring conditional and range headers."""
     head = exchange.head
     path = exchange.path
     exchange.entry = entry
@@ -60,7 +62,7 @@ def serve_entry(exchange: Exchange, entry: Entry, now: float, status_value: byte
     if head.flags & f.RANGE:
         status, body, content_range = selected(entry, head)
         if content_range is not None:
-            # A 416 is not about the stored response: it has none of its fields.
+            # A 416 does not describe the stored response, so it omits the stored headers.
             fields = [content_range] if status == 416 else [*fields, content_range]
             length = sum([len(piece) for piece in body])
     raw = _head(path, entry, now, status_value, edits, length, exchange.keep, status, fields)
@@ -71,8 +73,10 @@ def serve_entry(exchange: Exchange, entry: Entry, now: float, status_value: byte
 
 
 def start_streaming(exchange: Exchange, entry: Entry, length: int, now: float, status_value: bytes, unshared: list[Field]) -> bool:
-    """Begin an answer whose body is still arriving. length: -1 while unknown; unshared: fields that this client gets beside
-    the stored ones. False: answered without a body already."""
+    """Start a response whose body is still arriving. Returns False if the exchange is already complete.
+
+    `length` is -1 if unknown. `unshared` holds extra headers for this client only.
+    """
     head = exchange.head
     exchange.entry = entry
     exchange.cache_status = status_value

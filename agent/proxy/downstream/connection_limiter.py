@@ -1,7 +1,7 @@
-"""Clients that are waited for: what their unfinished heads may hold together, and who makes room when there are too many of them.
+"""Bounds the total memory of incomplete request heads, and sheds idle clients when there are too many connections.
 
-Whoever holds most, or has been silent for longest, goes first. What HAProxy and Envoy do, with a fixed buffer each or a watched heap, costs
-those who are served; here only those who keep the agent waiting pay, and a client that sends a head at once is never among them for long.
+The largest buffer or the longest-idle connection is shed first. Unlike fixed per-connection buffers (HAProxy) or heap monitoring (Envoy),
+this affects only clients that keep the agent waiting, not those that send their heads promptly.
 """
 
 import sys
@@ -11,50 +11,50 @@ from typing import Final
 from agent.proxy.interfaces import BufferingConnection, OpenConnection
 
 NEW_S: Final = 1.0
-"""Who has come, or has been answered, within this makes no room: it may be about to say something."""
+"""Grace period in seconds before a new or recently served connection can be shed."""
 AT_ONCE: Final = 64
-"""One in so many of those who could make room does, so that not every newcomer looks through all of them."""
+"""One in this many candidates is shed per scan, so that not every new connection triggers a scan."""
 
 
 class ConnectionLimiter:
-    """One for all listeners."""
+    """Shared by all listeners."""
 
     def __init__(self) -> None:
         self.clients_max = sys.maxsize
-        """So many connections leave the process open files for everything else (agent.runtime.sockets.open_files)."""
+        """The connection limit that leaves enough file descriptors for other uses (`agent.runtime.sockets.open_files`)."""
         self.heads: dict[BufferingConnection, int] = {}
-        """Octets of unfinished heads, and of requests sent ahead, by their connections, in the order in which they began."""
+        """Buffered bytes of incomplete heads and pipelined requests by connection, oldest first."""
         self.size_bytes = 0
         self.leaving: set[OpenConnection] = set()
-        """Closed to make room, and not yet gone."""
+        """Connections that were shed but have not finished closing."""
         self.none_until = 0.0
-        """Nobody could make room: it is not looked for anew with each newcomer."""
+        """After a scan finds nothing to shed, further scans are skipped until this time."""
 
-    def hold(self, connection: BufferingConnection, size_bytes: int, most: int) -> None:
-        """So much of its head, or behind the request under way, is there now."""
+    def hold(self, connection: BufferingConnection, size_bytes: int, limit: int) -> None:
+        """Record a connection's buffered size, and shed the largest buffers while the total exceeds the limit."""
         self.size_bytes += size_bytes - self.heads.get(connection, 0)
         self.heads[connection] = size_bytes
-        while self.size_bytes > most:
-            largest = max(self.heads, key=self.heads.__getitem__)  # of several, the first
+        while self.size_bytes > limit:
+            largest = max(self.heads, key=self.heads.__getitem__)  # the oldest wins a tie
             self.whole(largest)
-            largest.give_way(f"incomplete request heads exceed {most} bytes in total, and this one is the largest")
+            largest.give_way(f"incomplete request heads exceed {limit} bytes in total, and this one is the largest")
 
     def hold_back(self, connection: BufferingConnection) -> None:
-        """What it has sent ahead waits for its turn."""
+        """Account for a connection's pipelined input, and pause reading if it exceeds the buffer limit."""
         size_bytes = len(connection.buffer)
         if size_bytes > connection.path.http.buffer_bytes_max:
             connection.pause_reading()
         self.hold(connection, size_bytes, connection.path.http.heads_bytes_max)
 
     def whole(self, connection: BufferingConnection) -> None:
-        """It holds nothing that waits."""
+        """Stop counting a connection's buffered input."""
         self.size_bytes -= self.heads.pop(connection, 0)
 
     def gone(self, connection: OpenConnection) -> None:
         self.leaving.discard(connection)
 
     def make_room(self, connections: set[OpenConnection], too_many: int, now: float) -> bool:
-        """Whether so many of them are leaving or can be sent away, since they have kept the agent waiting for longest."""
+        """Shed the longest-idle connections, and return whether at least `too_many` are closing."""
         if len(self.leaving) >= too_many:
             return True
         if now < self.none_until:

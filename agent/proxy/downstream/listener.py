@@ -12,15 +12,15 @@ from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
 from agent.runtime.sockets import enable_keepalive
 
 HANDSHAKE_S = 0.1
-"""A TCP handshake inside a pod or a rack takes less."""
+"""Upper bound on a TCP handshake within a pod or rack."""
 
 
 class ListenError(Exception):
-    """An address cannot be listened on."""
+    """A listener could not bind its address."""
 
 
 class Listener:
-    """One address, served until it is closed."""
+    """Accepts connections on one address."""
 
     def __init__(self, listener_context: ListenerContext, host: str, port: int, reuse_port: bool, backlog: int) -> None:
         self.listener_context = listener_context
@@ -29,8 +29,8 @@ class Listener:
         self._reuse_port = reuse_port
         self._backlog = backlog
         self._server: Any = None
-        self._twin: socket.socket | None = None
-        """The same listening socket under another descriptor: it outlives the server for as long as a hand-over takes."""
+        self._duplicate: socket.socket | None = None
+        """A duplicate descriptor of the listening socket, which outlives the server during a hand-over."""
 
     async def open(self, loop: asyncio.AbstractEventLoop) -> None:
         """Bind and listen. Raises `ListenError` naming the address."""
@@ -49,7 +49,7 @@ class Listener:
             enable_keepalive(sock)
             sock.bind((self.host, self.port))
             sock.setblocking(False)
-            self._twin = sock.dup()
+            self._duplicate = sock.dup()
             factory = self._protocol
             self._server = await loop.create_server(factory, sock=sock, backlog=self._backlog)
             self.port = sock.getsockname()[1]
@@ -63,21 +63,21 @@ class Listener:
         return ClientConnection(self.listener_context) if acceptor is None else acceptor()
 
     def address(self) -> str:
-        """Where it listens, with the port that the kernel chose where the configuration said 0."""
+        """The bound address, with the kernel-assigned port if port 0 was configured."""
         if self.port == 0 and self.host.startswith("/"):
             return f"unix:{self.host}"
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     async def close(self) -> None:
-        """Accept no more; what is open goes on, and what the kernel has accepted for this process is taken."""
+        """Stop listening. Open connections continue, and those in the kernel's accept queue are still served."""
         if self._server is None:
             return
         self._server.close()
         self._server = None
-        twin = self._twin
-        if twin is None:
+        duplicate = self._duplicate
+        if duplicate is None:
             return
-        twin.setblocking(False)
+        duplicate.setblocking(False)
         loop = asyncio.get_running_loop()
         taken: list[asyncio.Task[Any]] = []
 
@@ -85,8 +85,8 @@ class Listener:
             factory: Any = self._protocol
             taken.append(loop.create_task(loop.connect_accepted_socket(factory, connection)))
 
-        if self._reuse_port and steer_away(twin, accepted):
-            await asyncio.sleep(HANDSHAKE_S)  # those whose handshake had begun
-        accept_all(twin, accepted)
-        twin.close()
+        if self._reuse_port and steer_away(duplicate, accepted):
+            await asyncio.sleep(HANDSHAKE_S)  # let handshakes in progress complete
+        accept_all(duplicate, accepted)
+        duplicate.close()
         await asyncio.gather(*taken, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""What a client's connection is at, and how long it may be."""
+"""Client connection states and their timer."""
 
 import math
 from typing import Final
@@ -14,8 +14,9 @@ CLOSED: Final = 4
 LINGER_S: Final = 2.0
 LINGER_MAX_S: Final = 30.0
 LINGER_BYTES_MAX: Final = 67_108_864
-"""After a last response the client's rest is read and dropped, until nothing has come for a moment: closing on unread octets would
-reset the connection and could take the response with it (RFC 9112 section 9.6). Many clients read it only when they have sent all."""
+"""Maximum input discarded during a lingering close. Closing with unread input would send a reset, which can destroy the response (RFC 9112
+section 9.6), and many clients read the response only after sending the whole request.
+"""
 
 
 class ConnectionTimer(Timed):

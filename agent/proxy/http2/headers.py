@@ -183,7 +183,7 @@ class RequestDecoder:
 
     def __init__(self) -> None:
         self.size = 0
-        """Of the last head, in bytes."""
+        """Size of the last head in bytes."""
         self._headers: Received = ()
         self._ended = False
         self._limits: HttpLimits | None = None
@@ -204,7 +204,7 @@ class RequestDecoder:
 
 
 class ResponseDecoder:
-    """The same for responses."""
+    """Decodes one connection's response heads, skipping the work when a header list repeats."""
 
     def __init__(self, bytes_max: int, count_max: int) -> None:
         self._bytes_max = bytes_max
@@ -225,5 +225,5 @@ class ResponseDecoder:
 
 
 def trailer_headers(last_chunk: bytes) -> Headers:
-    """From the end of a chunked body."""
+    """Convert the trailers at the end of a chunked body to a header list."""
     return [] if last_chunk == LAST_CHUNK else _extend([], last_chunk.split(b"\r\n"), 1)

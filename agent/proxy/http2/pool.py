@@ -27,7 +27,7 @@ class Http2Pool(Multiplexer):
         self.pool = pool
         self.owner = owner
         self.sessions: list[PooledSession] = []
-        """Those that accept new streams."""
+        """Sessions that accept new streams."""
         self.waiting: OrderedDict[Try, bool] = OrderedDict()
         """Attempts, and whether each may fall back to HTTP/1.1."""
         self.dialling = False

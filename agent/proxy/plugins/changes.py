@@ -1,4 +1,4 @@
-"""What plugins decide about a request, checked and put together."""
+"""Validates and merges the changes that plugins make to a request."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -12,12 +12,12 @@ _RESPONSE_RESERVED: Final = frozenset(name.encode("ascii") for name in RESPONSE_
 
 
 def request_fields(headers: Mapping[str, str]) -> list[Field]:
-    """Fields that a plugin sets on a request. Raises ValueError (or what a wrong type raises) on one that may not be."""
+    """Convert a plugin's request headers to fields. Raises ValueError for an invalid or reserved header; wrong types also raise."""
     return _fields(headers, _REQUEST_RESERVED)
 
 
 def response_fields(headers: Mapping[str, str]) -> list[Field]:
-    """The same for a response."""
+    """Like `request_fields`, for response headers."""
     return _fields(headers, _RESPONSE_RESERVED)
 
 
@@ -32,15 +32,14 @@ def _fields(headers: Mapping[str, str], reserved: frozenset[bytes]) -> list[Fiel
 
 
 def names(headers: Iterable[str]) -> frozenset[bytes]:
-    """Names to remove, as fields have them. Raises TypeError for a text, each letter of which would be a name."""
+    """Normalize header names to remove. Raises TypeError for a bare string, which would be iterated by character."""
     if isinstance(headers, str):
         raise TypeError(f"remove_headers: found {headers!r:.80}, expected a tuple such as ({headers!r:.80},)")
     return frozenset([name.lower().encode("latin-1") for name in headers])
 
 
 def changed_head(head: RequestHead, fields: list[Field], removed: frozenset[bytes]) -> RequestHead:
-    """The head as it is after the changes; the one given may be shared and is not touched. What the agent parsed out of the
-    first one (authority, framing, upgrade) stays."""
+    """Return a modified copy of the head, which may be shared. The parsed authority, framing and upgrade are preserved."""
     dropped = removed | {field.name for field in fields}
     kept = [field for field in head.fields if field.name not in dropped]
     kept.extend(fields)
@@ -60,15 +59,15 @@ def changed_head(head: RequestHead, fields: list[Field], removed: frozenset[byte
 
 
 class Decision:
-    """What all plugins together made of one request."""
+    """The combined result of all plugins for one request."""
 
     __slots__ = ("answer", "body_bytes_max", "cache_suffix", "fields", "head", "reason", "removed", "service", "view", "wants")
 
     def __init__(self, head: RequestHead) -> None:
         self.head = head
-        """As changed so far."""
+        """The request head with the changes so far."""
         self.answer: tuple[int, list[tuple[bytes, bytes]], bytes] | None = None
-        """Status, fields and body in place of what would have come."""
+        """The status, headers and body of a plugin's direct response."""
         self.reason = ""
         self.fields: list[Field] = []
         self.removed: frozenset[bytes] = frozenset()
@@ -76,11 +75,11 @@ class Decision:
         self.cache_suffix = b""
         self.body_bytes_max = 0
         self.wants: list[tuple[Any, int]] = []
-        """Who is to be called with the body, and how much of it at most."""
+        """Plugins that requested the body, each with its size limit."""
         self.view: Any = None
 
     def take_answer(self, answer: Answer) -> None:
-        """Raises ValueError or TypeError where it is no response."""
+        """Record a plugin's response. Raises ValueError or TypeError if it is invalid."""
         status, body = answer.status, answer.body
         if not isinstance(status, int) or not 200 <= status <= 599:
             raise ValueError(f"answered with status {status!r}, expected 200 to 599")
@@ -91,7 +90,7 @@ class Decision:
         self.answer = (status, fields, body)
 
     def take_changes(self, entry: Any, changes: RequestChanges, services: Mapping[str, object]) -> bool:
-        """True where they change fields. Nothing is taken where they raise ValueError or TypeError."""
+        """Merge a plugin's changes and return whether headers changed. On ValueError or TypeError, nothing is applied."""
         fields = request_fields(changes.set_headers)
         removed = names(changes.remove_headers)
         if reserved := removed & _REQUEST_RESERVED & _FRAMING:
@@ -119,11 +118,11 @@ _FRAMING: Final = frozenset({b"host", b"connection", b"proxy-connection", b"cont
 
 
 COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of all bodies under way together: what one plugin finds little for one request is too much for many at once."""
+"""Limit on all in-flight body copies together, because per-request limits do not bound the total."""
 
 
 class BodyCopy:
-    """A request's body on its way, kept for the plugins that asked for it as far as the largest of them wants it, and there is room."""
+    """Buffers a streaming request body for plugins, up to the largest requested limit and within the shared budget."""
 
     __slots__ = ("_held", "_host", "_most", "_no_room", "_pieces", "_size", "_view", "_wants")
 
@@ -131,21 +130,20 @@ class BodyCopy:
         self._host = host
         self._view = view
         self._wants = wants
-        self._most = max(most for _, most in wants)
+        self._most = max(limit for _, limit in wants)
         self._pieces: list[bytes] = []
         self._size = 0
         self._held = 0
-        """Of `PluginHost.copied`."""
+        """Bytes charged to `PluginHost.copied`."""
         self._no_room = False
 
     def let_go(self) -> None:
-        """Keep nothing more of it: it has ended, or nobody will hear of it."""
+        """Release the buffered body."""
         self._host.copied -= self._held
         self._held = 0
         self._pieces = []
 
     def add(self, piece: bytes) -> None:
-        """Some more octets."""
         self._size += len(piece)
         if self._size > self._most or self._no_room:
             self.let_go()
@@ -158,10 +156,10 @@ class BodyCopy:
             self._host.copied += len(piece)
 
     def end(self) -> None:
-        """The body is whole."""
+        """Deliver the complete body to the plugins."""
         body = b"".join(self._pieces)
         self.let_go()
-        for entry, most in self._wants:
-            if self._no_room and self._size <= most:
+        for entry, limit in self._wants:
+            if self._no_room and self._size <= limit:
                 entry.count("bodies_without_room", 1)
-            self._host.request_body(entry, self._view, body if self._size <= most and not self._no_room else None)
+            self._host.request_body(entry, self._view, body if self._size <= limit and not self._no_room else None)

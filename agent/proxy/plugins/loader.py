@@ -21,7 +21,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")
 
 
 class PluginError(Exception):
-    """A plugin cannot be loaded or configured; `path` is where in the configuration."""
+    """A plugin cannot be loaded or configured. `path` locates the problem in the configuration."""
 
     def __init__(self, path: str, message: str) -> None:
         super().__init__(f"{path}: {message}")
@@ -30,9 +30,9 @@ class PluginError(Exception):
 
 
 def find_plugin_class(name: str, path: str, at: str) -> type[Plugin]:
-    """The class of a plugin: from `path` where it is given, else bundled, else installed. Raises `PluginError`.
+    """Find a plugin class at `path` if given, otherwise among bundled and then installed plugins. Raises `PluginError`.
 
-    path: ``file.py``, ``package_directory`` or either with ``:Class`` behind it; at: where in the configuration it is named.
+    `path` is ``file.py`` or ``package_directory``, optionally followed by ``:Class``. `at` is the config path for error messages.
     """
     if path:
         return _from_path(name, path, f"{at}.path")
@@ -56,7 +56,7 @@ def find_plugin_class(name: str, path: str, at: str) -> type[Plugin]:
 
 
 def installed() -> list[Any]:
-    """The entry points of installed plugins. An agent without plugins does not load what it takes to look for them."""
+    """Return the installed plugins' entry points. The import is lazy, so an agent without plugins does not pay for it."""
     from importlib.metadata import entry_points
 
     return list(entry_points(group=GROUP))
@@ -128,7 +128,7 @@ def _checked(found: Any, called: str, at: str) -> type[Plugin]:
 
 
 def build_plugin(config: Any, at: str) -> Plugin:
-    """A plugin from its configuration, checked. Raises `PluginError`."""
+    """Validate a plugin's configuration and instantiate it. Raises `PluginError`."""
     cls = find_plugin_class(config.name, config.path, at)
     try:
         own = msgspec.convert(with_numbers(config.config, cls.Config), cls.Config)

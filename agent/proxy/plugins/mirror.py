@@ -1,4 +1,4 @@
-"""Requests of plugins' own (mirrors): sent through the same forwarding, their responses dropped."""
+"""Sends plugin-initiated (mirror) requests through normal forwarding and discards the responses."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -13,18 +13,18 @@ from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.forward import Forward
 
 ASIDES_MAX: Final = 256
-"""Requests of plugins that may be under way at once."""
+"""Maximum mirror requests in flight."""
 ASIDE_BYTES_MAX: Final = 16_777_216
-"""Octets of their bodies, all together."""
+"""Maximum total body bytes of mirror requests in flight."""
 DEADLINE_S: Final = 60.0
 """Applies unless `timeouts.request` is set: no client waits for these requests, so none would ever cancel them."""
 PRIORITY: Final = 9
-"""They are the first to be shed."""
+"""The lowest priority, so mirror requests are shed first."""
 _NOT_COPIED: Final = frozenset({"connection", "content-length", "transfer-encoding", "upgrade", "expect", "te", "http2-settings"})
 
 
 class Mirrors:
-    """Sends plugins' requests and forgets them, a bounded number at once."""
+    """Sends fire-and-forget requests for plugins, with bounded concurrency."""
 
     def __init__(self, path: DataPath) -> None:
         self.path = path
@@ -32,7 +32,7 @@ class Mirrors:
         self.bytes = 0
 
     def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> bool:
-        """False where it cannot be taken: too many are under way, no such service, or no legal request."""
+        """Start a request. Returns False if a limit is reached, the service is unknown or the request is invalid."""
         path = self.path
         known = path.table.services.get(service)
         if known is None or self.under_way >= ASIDES_MAX or self.bytes + len(body) > ASIDE_BYTES_MAX or method == "CONNECT":
@@ -73,7 +73,7 @@ class Mirrors:
 
 
 class MirrorRequest(ResponseSink):
-    """Takes a response and drops it."""
+    """A sink that discards the response."""
 
     def __init__(self, owner: Mirrors, size: int) -> None:
         self.owner = owner
@@ -93,7 +93,7 @@ class MirrorRequest(ResponseSink):
         """Dropped."""
 
     def on_flush(self) -> None:
-        """Nothing is held."""
+        """Nothing is buffered."""
 
     def on_end(self, trailers: list[Field]) -> None:
         self._over()
@@ -105,7 +105,7 @@ class MirrorRequest(ResponseSink):
         self._over()
 
     def on_request_writable(self) -> None:
-        """The body is with the forwarding already."""
+        """The whole body was already passed to `Forward`."""
 
     def on_connected(self) -> None:
         """Never a tunnel."""

@@ -1,5 +1,4 @@
-"""Notices from another thread that a plugin keeps the agent to itself: the agent can say nothing then, and whoever looks for the reason
-would find an empty log."""
+"""Detects a plugin that blocks the event loop. It runs in its own thread, because a blocked loop cannot log anything."""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -9,41 +8,44 @@ from types import FrameType
 from typing import Final
 
 STILL_S: Final = 3.0
-"""Without a sign of life from the agent, before its plugin is told of."""
+"""Seconds without a heartbeat from the loop before the plugin is reported."""
 LOOK_S: Final = 1.0
 
 
 class Watchdog:
-    """Of the thread that makes it. plugins: names by the files that they are in; told: hears name, place and seconds, once each time."""
+    """Watches the thread that creates it.
 
-    def __init__(self, plugins: Mapping[str, str], told: Callable[[str, str, float], None]) -> None:
+    `plugins` maps source files to plugin names. The callback gets the name, location and duration in seconds, once per stall.
+    """
+
+    def __init__(self, plugins: Mapping[str, str], on_stall: Callable[[str, str, float], None]) -> None:
         self._plugins = plugins
-        self._told = told
+        self._on_stall = on_stall
         self._watched = get_ident()
         self._seen = perf_counter()
         self._ended = Event()
         Thread(target=self._run, name="plugin-watch", daemon=True).start()
 
     def alive(self) -> None:
-        """The watched thread got here."""
+        """Record a heartbeat from the watched thread."""
         self._seen = perf_counter()
 
     def end(self) -> None:
         self._ended.set()
 
     def _run(self) -> None:
-        told = 0.0
+        on_stall = 0.0
         while not self._ended.wait(LOOK_S):
             seen = self._seen
             still_s = perf_counter() - seen
-            if still_s > STILL_S and told != seen:
-                name, place = self._where(sys._current_frames().get(self._watched))
+            if still_s > STILL_S and on_stall != seen:
+                name, location = self._locate_plugin(sys._current_frames().get(self._watched))
                 if name:
-                    told = seen
-                    self._told(name, place, still_s)
+                    on_stall = seen
+                    self._on_stall(name, location, still_s)
 
-    def _where(self, frame: FrameType | None) -> tuple[str, str]:
-        """The plugin that is at work, and its innermost line; empty where none is."""
+    def _locate_plugin(self, frame: FrameType | None) -> tuple[str, str]:
+        """Return the running plugin's name and innermost source line, or empty strings if none is running."""
         while frame is not None:
             name = self._plugins.get(frame.f_code.co_filename)
             if name is not None:

@@ -16,13 +16,12 @@ if TYPE_CHECKING:
     from agent.proxy.remote_cache.service import RemoteCache
 
 HOPS_MAX: Final = 2
-"""At the URL, and at the variant that a signpost there leads to."""
+"""One lookup for the URL, and one for the variant that its Vary marker selects."""
 WAIT_S_MAX: Final = 30.0
 
 
 class Ticket:
-    """What a fill that asks the upstream owes: to the key's home and to the tier what it brings, or the news that it brings nothing; and
-    to other fills its place under the cap."""
+    """The resources that an upstream fill must settle: leases from the key's owner and the tier, and a fill limiter slot."""
 
     __slots__ = ("capped", "key", "leased", "remote_cache", "service", "tier_lease")
 
@@ -39,12 +38,15 @@ class Ticket:
         return self.leased is not None or self.tier_lease is not None or self.capped
 
     def lost(self, unshared: bool) -> None:
-        """Nothing comes of it, for anybody else."""
+        """Release the leases without sharing a response."""
         self.remote_cache.lost(self, unshared)
 
 
 class Search:
-    """`run` once. Afterwards: `copy` and `layer`, or the `ticket` to ask the upstream with; `down`: some layer did not answer."""
+    """A single-use remote lookup.
+
+    After `run`, a hit is in `copy` and `layer`; a miss leaves the `ticket` for the upstream fetch. `down` means that a layer failed.
+    """
 
     def __init__(self, remote_cache: "RemoteCache", fill: Fill) -> None:
         self._remote_cache = remote_cache
@@ -78,11 +80,11 @@ class Search:
         return max(self._until - time.monotonic(), 0.0)
 
     async def _peers(self) -> tuple[bytes, ...]:
-        """What a variant is told by, where that is the answer."""
-        fellows = self._remote_cache.fellows
-        if fellows is None:
+        """Query the key's owner. Returns the Vary header names if it responds with those."""
+        peers = self._remote_cache.fellows
+        if peers is None:
             return ()
-        outcome = await fellows.fill(self._space, self._key, self._left_s())
+        outcome = await peers.fill(self._space, self._key, self._left_s())
         self.peer = outcome.peer
         if outcome.kind == FOUND:
             return self._take(outcome)
@@ -96,12 +98,12 @@ class Search:
         return ()
 
     async def _holder(self) -> tuple[bytes, ...]:
-        """It is for us to load; one that says of itself that it has the key among its hottest may save us that."""
-        fellows = self._remote_cache.fellows
+        """Before going upstream, try a peer that advertises the key as hot."""
+        peers = self._remote_cache.fellows
         holder = self._remote_cache.holder(self._space, self._fill.key)
-        if fellows is None or not holder:
+        if peers is None or not holder:
             return ()
-        outcome = await fellows.look(holder, self._space, self._key)
+        outcome = await peers.look(holder, self._space, self._key)
         if outcome.kind != FOUND:
             return ()
         self.peer = holder
@@ -126,20 +128,20 @@ class Search:
             return ()
         leased = self.ticket.leased
         if leased is not None and leased.before:
-            await remote.break_lease(self._service, self._key, leased.before)  # its holder is gone, which the tier cannot know
+            await remote.break_lease(self._service, self._key, leased.before)  # the tier cannot know that the holder died
         token = leased.token if leased is not None else random.randint(1, TOKEN_MAX)
-        answer = await remote.seek(self._service, self._key, self._fill.key, self._fill.stale, self._left_s(), token)
-        self.down = self.down or answer.down
-        self.ticket.tier_lease = answer.lease
-        if answer.copy is not None or answer.names:
-            self.copy = answer.copy
-            self.layer = answer.layer
-            self._hand_over(answer.data)
-        return answer.names
+        result = await remote.seek(self._service, self._key, self._fill.key, self._fill.stale, self._left_s(), token)
+        self.down = self.down or result.down
+        self.ticket.tier_lease = result.lease
+        if result.copy is not None or result.names:
+            self.copy = result.copy
+            self.layer = result.layer
+            self._hand_over(result.data)
+        return result.names
 
     def _hand_over(self, data: bytes) -> None:
-        """Those who wait at the key's home get it from us."""
-        leased, fellows = self.ticket.leased, self._remote_cache.fellows
-        if leased is not None and fellows is not None:
+        """Send the response to the key's owner for the agents waiting there."""
+        leased, peers = self.ticket.leased, self._remote_cache.fellows
+        if leased is not None and peers is not None:
             self.ticket.leased = None
-            fellows.offer(leased, self._space, self._key, data)
+            peers.offer(leased, self._space, self._key, data)

@@ -1,4 +1,4 @@
-"""A request on its way to the owner of its shard: it follows the map, follows an owner that knows better, and waits out a hand-over."""
+"""Forwards a request to its shard's owner, following the shard map and owners' redirects, and waiting during hand-overs."""
 
 from typing import Final
 
@@ -16,16 +16,16 @@ from agent.proxy.upstream.connection import UpstreamConnection
 from agent.proxy.upstream.forward import IDEMPOTENT, Forward
 
 REDIRECTS_MAX: Final = 8
-"""A request that has been sent elsewhere so often is answered 503."""
+"""A request fails with 503 after this many redirects."""
 LOOK_S: Final = 0.25
-"""What waits for a newer map asks the owner again so often: it may be back before there is one."""
+"""Retry interval while waiting for a newer map, because the owner may recover first."""
 WOKEN_AT_ONCE: Final = 32
 WOKEN_APART_S: Final = 0.002
-"""A newer map lets that many go at a time, so that a new owner does not get all of them in one instant."""
+"""Interval between the batches of waiters that a new map releases, to avoid a burst at the new owner."""
 
 
 class ShardForward(Forward):
-    """`Forward` to an owner. Without state (affinity) any other instance will do where the owner does not answer."""
+    """Forwards to a shard's owner. In affinity mode, it falls back to any other instance if the owner does not respond."""
 
     def __init__(self, path: DataPath, policy: RoutePolicy, use: ShardUse, sink: ResponseSink, head: RequestHead, wire: bytes) -> None:
         super().__init__(path, policy, policy.cluster, sink, head, wire)
@@ -33,13 +33,13 @@ class ShardForward(Forward):
         self.shards = use.shards
         self.redirects = 0
         self.resent = False
-        """It was sent whole, got no answer, and was sent again."""
+        """Whether the request was resent after an attempt that was sent but got no response."""
         self.named = ""
-        """The address that an owner's agent sent it on to, where there is no map here."""
+        """The address from an owner's redirect, used if this agent has no map."""
         self.hold_until = 0.0
         self.waits = False
         self.gone: Endpoint | None = None
-        """An owner that took no connection, where any other will do."""
+        """An unreachable owner to avoid in affinity mode."""
 
     def start(self) -> None:
         self.shards.flying[self] = None
@@ -92,15 +92,15 @@ class ShardForward(Forward):
             text = "no map of this shard set has been received yet"
         if shards.waiting >= WAITING_MAX:
             text = f"{WAITING_MAX} requests are already waiting for a shard's next owner"
-        self._give_in(now, text)
+        self._fail_unavailable(now, text)
 
-    def _give_in(self, now: float, text: str) -> None:
+    def _fail_unavailable(self, now: float, text: str) -> None:
         text = f"{self.shards.name}: {text}"
         self._note("refused", flags.SHARD_MOVING, text)
         self._fail(now, outcome.LOCAL, Failure(503, flags.SHARD_MOVING, text, 1.0))
 
     def _hold(self, now: float) -> bool:
-        """Wait for a newer map, or for the owner to be back. False where it has waited long enough."""
+        """Wait for a newer map or for the owner to recover. Returns False if the request cannot wait any longer."""
         shards = self.shards
         if self.hold_until == 0.0:
             self.hold_until = now + shards.hold_s
@@ -111,47 +111,47 @@ class ShardForward(Forward):
             return False
         self.waits = True
         shards.waiting += 1
-        self.attempt = None  # what comes of the body meanwhile is kept
+        self.attempt = None  # buffer body data that arrives during the wait
         self.stop_timer()
-        self.timer = self.path.loop.call_later(min(LOOK_S, self.hold_until - now), self._look_again)
+        self.timer = self.path.loop.call_later(min(LOOK_S, self.hold_until - now), self._reroute)
         return True
 
-    def _let_go(self) -> None:
+    def _stop_waiting(self) -> None:
         if self.waits:
             self.waits = False
             self.shards.waiting -= 1
 
-    def _look_again(self) -> None:
+    def _reroute(self) -> None:
         self.stop_timer()
-        self._let_go()
+        self._stop_waiting()
         if not self.over:
             self._try(self.path.clock(), self.gone, False)
 
     def on_new_map(self, number: int) -> None:
-        """A newer map is there. number: of this request among those that are told."""
+        """Reroute after a map update. `number` is this request's position among those notified."""
         if self.over:
             return
         if self.waits:
             self.stop_timer()
-            self.timer = self.path.loop.call_later(number // WOKEN_AT_ONCE * WOKEN_APART_S, self._look_again)
+            self.timer = self.path.loop.call_later(number // WOKEN_AT_ONCE * WOKEN_APART_S, self._reroute)
             return
         attempt = self.attempt
         table = self.shards.table
         if table is None or attempt is None or attempt.over or self.winner is not None or self.hash_key < 0 or self.shards.affinity:
             return
         if attempt.endpoint.address not in table.of_slot[self.hash_key].addresses and self._may_send_again(attempt):
-            # An owner that has lost the slice and has not answered yet may never do so: it hangs, or cannot be reached.
+            # A former owner that has not responded yet may be hung or unreachable.
             self.resent = self.resent or attempt.sent
             attempt.abandon(self.path.clock())
-            self._look_again()
+            self._reroute()
 
     def _may_send_again(self, attempt: Attempt) -> bool:
-        """Whether it can have had no effect, or may have it twice; once only, as it may be what killed the owner."""
+        """Return whether the request is unsent or idempotent. It is resent at most once, because it may have crashed the owner."""
         if self.hedge is not None or not self.body_kept:
             return False
         return not attempt.sent or (self.head.method in IDEMPOTENT and not self.resent)
 
-    # -- what owners say
+    # -- owners' responses
 
     def on_head(self, attempt: Attempt, head: ResponseHead) -> None:
         if head.status != 421 or not head.flags & f.SHARD or self.winner is not None:
@@ -167,9 +167,9 @@ class ShardForward(Forward):
         self.stop_timer()
         shards = self.shards
         if not self.body_kept:
-            self._give_in(now, f"slot {self.hash_key} moved while sending a body that is too large to replay")
+            self._fail_unavailable(now, f"slot {self.hash_key} moved while sending a body that is too large to replay")
         elif self.redirects > REDIRECTS_MAX:
-            self._give_in(now, f"slot {self.hash_key} moved {self.redirects} times")
+            self._fail_unavailable(now, f"slot {self.hash_key} moved {self.redirects} times")
         elif said.owner and shards.table is None and shards.meet is not None:
             shards.meet(said.owner)
             self.named = said.owner
@@ -177,7 +177,7 @@ class ShardForward(Forward):
         elif said.owner and shards.learn(said.version, said.start, said.end, said.generation, said.owner):
             self._try(now, None, False)
         else:
-            self._nobody(now)  # the one who was asked knows no more than we do, or the slice is between owners
+            self._nobody(now)  # the responder has no newer map, or the slice is between owners
 
     def _try_elsewhere(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
         if code == outcome.LOCAL or self.hash_key < 0:
@@ -187,7 +187,7 @@ class ShardForward(Forward):
             if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
                 self._retry(attempt, now)
                 return
-            # Where many owners end at once, several in a row may be gone: what was never sent can wait until that is known.
+            # In a mass failure, several owners in a row may be down. An unsent request can wait for the map to catch up.
             waits = not attempt.sent and self.body_kept
             self.gone = attempt.endpoint
         elif self._may_send_again(attempt):
@@ -200,14 +200,16 @@ class ShardForward(Forward):
             self._fail(now, timeouts.blamed(self, attempt, now, code, detail), timeouts.failure_of(self, code, detail))
 
     def _conclude(self, now: float, code: int) -> None:
-        self._let_go()
+        self._stop_waiting()
         self.shards.flying.pop(self, None)
         super()._conclude(now, code)
 
 
 class OwnedForward(Forward):
-    """From an owner's agent to its application, for an exclusive slice. The lease is looked at again when there is a connection: between
-    the two this process may have been stopped, for longer than others waited for it."""
+    """Forwards a request for an exclusive slice from the owner's agent to its application.
+
+    The lease is rechecked after connecting, because the process may have been paused past its expiry in between.
+    """
 
     def __init__(self, path: DataPath, policy: RoutePolicy, use: ShardUse, sink: ResponseSink, head: RequestHead, wire: bytes) -> None:
         super().__init__(path, policy, policy.cluster, sink, head, wire)
@@ -225,7 +227,7 @@ class OwnedForward(Forward):
 
 
 def forward_of(path: DataPath, policy: RoutePolicy, sink: ResponseSink, head: RequestHead, wire: bytes, slot: int) -> Forward:
-    """The way of a request whose service takes part in a shard set: to the owner, or, where this agent is its agent, to the application."""
+    """Create the `Forward` for a sharded service: to the shard's owner or, on the owner's agent, to the application."""
     use = policy.shards
     assert use is not None
     if not use.owner:

@@ -1,4 +1,4 @@
-"""A request that comes to the owner of its shard, or to one that took itself for it, or was taken for it."""
+"""Checks on arrival that this agent owns a request's shard."""
 
 from typing import Final
 
@@ -13,7 +13,7 @@ _PLAIN: Final = (b"Content-Type", b"text/plain; charset=utf-8")
 
 
 class Ticket:
-    """A request that the application answers for an exclusive slice. Its exchange tells it when it is over."""
+    """Tracks an in-flight request for an exclusive slice until its exchange ends."""
 
     def __init__(self, shards: ShardSet, slot: int, exchange: Exchange) -> None:
         self.shards = shards
@@ -22,11 +22,11 @@ class Ticket:
         self.at_head = False
 
     def released(self) -> None:
-        """The request is over."""
+        """Called when the request ends."""
         self.shards.tickets.pop(self, None)
 
     def cut(self, why: str) -> None:
-        """This agent may not answer it any more."""
+        """Abort the request, because this agent may no longer serve its slice."""
         self.shards.cut += 1
         exchange = self.exchange
         exchange.cancel_upstream()
@@ -34,7 +34,7 @@ class Ticket:
 
 
 def refused(exchange: Exchange, use: ShardUse) -> bool:
-    """Find the request's slot. Where this agent is the one that answers, and may not: answer so."""
+    """Compute the request's slot. On an owner's agent that may not serve it, send a rejection and return True."""
     slot = use.slot(exchange.head, caller_of(exchange))
     exchange.hash_key = slot
     if not use.owner or slot < 0:
@@ -44,7 +44,7 @@ def refused(exchange: Exchange, use: ShardUse) -> bool:
     table = shards.table
     if table is not None:
         shard = table.of_slot[slot]
-        if shards.may_serve(shard, exchange.path.now) and not _knows_better(exchange, shard.generation):
+        if shards.may_serve(shard, exchange.path.now) and not _sender_has_newer_map(exchange, shard.generation):
             if shards.exclusive:
                 ticket = Ticket(shards, slot, exchange)
                 shards.tickets[ticket] = None
@@ -57,8 +57,8 @@ def refused(exchange: Exchange, use: ShardUse) -> bool:
     return True
 
 
-def _knows_better(exchange: Exchange, generation: int) -> bool:
-    """Whether the sender goes by a newer map, in which the slice has changed since."""
+def _sender_has_newer_map(exchange: Exchange, generation: int) -> bool:
+    """Return whether the sender's map has a newer generation of the slice."""
     if not exchange.head.flags & f.SHARD:
         return False
     return Told(exchange.head.get(b"x-pilotfish-shard") or b"").generation > generation

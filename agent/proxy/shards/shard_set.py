@@ -1,11 +1,11 @@
-"""A shard set as one agent's data path has it: who owns what, what waits for a newer map, what of its own slices is under way.
+"""The data path's view of a shard set: ownership, requests waiting for a newer map, and in-flight requests for local slices.
 
-Agents tell each other of shards in a field of their own, `X-Pilotfish-Shard`:
+Agents exchange shard information in the `X-Pilotfish-Shard` header:
 
-- with a request, the slot of its key and the map that the sender went by: ``carts;slot=12;generation=12``;
-- with the answer 421 to it, where to go instead: ``carts;version=14;start=0;end=66;generation=14;owner=10.0.0.2:15006``, without an owner
-  where nobody has the slice just now;
-- to the application, its fencing token: ``carts;slot=12;generation=12``.
+- On a request, the key's slot and its generation in the sender's map: ``carts;slot=12;generation=12``.
+- On a 421 response, the redirect: ``carts;version=14;start=0;end=66;generation=14;owner=10.0.0.2:15006``. The owner is omitted while the
+  slice is unassigned.
+- To the application, the fencing token: ``carts;slot=12;generation=12``.
 """
 
 from collections.abc import Callable
@@ -21,18 +21,18 @@ from agent.core.routing.keys import KeySource
 
 FIELD: Final = b"X-Pilotfish-Shard"
 WAITING_MAX: Final = 1024
-"""Requests of a set that wait for a slice between owners; more are answered 503."""
+"""Maximum requests per shard set that wait for a hand-over. Further requests get 503."""
 HOLD_S: Final = 10.0
-"""How long they wait while no map has said otherwise."""
+"""The default wait for a hand-over, until a map specifies one."""
 
 
 def never() -> float:
-    """The lease of an agent that has none."""
+    """Return the lease expiry of an agent that has no lease."""
     return 0.0
 
 
 class ShardSet:
-    """`table` is a cell: a newer map takes its place at once."""
+    """The state of one shard set. A newer map replaces `table` atomically."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -41,28 +41,30 @@ class ShardSet:
         self.exclusive = False
         self.keeps = False
         self.doubtful = False
-        """The latest map could not be read: what this agent owned by the one before may be another's."""
+        """The latest map was unreadable, so slices owned under the previous one may have moved."""
         self.hold_s = HOLD_S
         self.drain_s = HOLD_S
         self.lease_until: Callable[[], float] = never
-        """Monotonic seconds until which this agent may serve what is exclusive."""
+        """Returns the monotonic time until which this agent may serve exclusive slices."""
         self.meet: Callable[[str], None] | None = None
-        """Makes an owner known that no map has named yet."""
+        """Registers an owner's address that no map has listed yet."""
         self.flying: dict[Any, None] = {}
-        """Requests on their way to an owner (agent.proxy.shards.forward), in the order that they came."""
+        """Requests being forwarded to an owner, in arrival order (`agent.proxy.shards.forward`)."""
         self.waiting = 0
         self.tickets: dict[Any, None] = {}
-        """Requests that this agent's instance answers for slices that are exclusive (agent.proxy.shards.ownership)."""
+        """In-flight local requests for exclusive slices (`agent.proxy.shards.ownership`)."""
         self.counts: dict[int, int] = {}
-        """Requests by slot since somebody last took them."""
+        """Requests by slot since the counts were last collected."""
         self.redirected = 0
         self.held = 0
         self.refused = 0
         self.cut = 0
 
     def install(self, table: SlotTable) -> None:
-        """A newer map. What waits for one looks again; what is under way here for a slice that was taken away unasked, as from one who is
-        dead, ends at once."""
+        """Install a newer map and reroute waiting requests.
+
+        In-flight local requests are aborted if their slice was reassigned without a hand-over, as happens when an owner is presumed dead.
+        """
         before, self.table = self.table, table
         if before is not None and self.exclusive:
             for ticket in list(self.tickets):
@@ -72,7 +74,7 @@ class ShardSet:
             request.on_new_map(number)
 
     def may_serve(self, shard: Shard, now: float) -> bool:
-        """Whether this agent's instance answers for the slice now."""
+        """Return whether the local application may serve the slice now."""
         if self.affinity:
             return True
         if not shard.mine or shard.leaving:
@@ -80,15 +82,16 @@ class ShardSet:
         if not self.exclusive:
             return True
         until = self.lease_until()
-        # Who is kept needs a lease once: a map from the disk of an agent that has just begun may be older than what it let go of.
+        # An owner that keeps its slices past lease expiry still needs an initial lease: a map loaded from disk at start-up may list slices
+        # that it has since released.
         return not self.doubtful and (now < until or (self.keeps and until > 0.0))
 
     def table_shards(self) -> list[Shard]:
-        """The slices of the map, where there is one."""
+        """Return the map's slices, or an empty list without a map."""
         return self.table.shards if self.table is not None else []
 
     def busy(self) -> list[int]:
-        """Slots with requests under way here that it would take no more of."""
+        """Return the slots that no longer accept local requests but still have some in flight."""
         table = self.table
         found: set[int] = set()
         for ticket in self.tickets:
@@ -98,7 +101,7 @@ class ShardSet:
         return sorted(found)
 
     def learn(self, version: int, start: int, end: int, generation: int, address: str) -> bool:
-        """An owner's agent says that a slice is elsewhere. True where that is news."""
+        """Apply a redirect from an owner's agent. Returns True if it is newer than the local map."""
         table = self.table
         if table is None or version <= table.version or not 0 <= start < end <= SLOTS or generation <= table.of_slot[start].generation:
             return False
@@ -109,7 +112,7 @@ class ShardSet:
 
 
 class ShardUse:
-    """One service's part in a shard set. owner: the service is this agent's own application."""
+    """A service's role in a shard set. `owner` means that the service is this agent's own application."""
 
     def __init__(self, shards: ShardSet, places: tuple[str, ...], cluster: Cluster, owner: bool) -> None:
         self.shards = shards
@@ -121,7 +124,10 @@ class ShardUse:
         self._known_of: list[Endpoint] = []
 
     def slot(self, head: RequestHead, client: bytes) -> int:
-        """The slot of a request's key; -1 where it has none. Whose client it is only the first agent sees: the owner's goes by its word."""
+        """Return the slot of the request's key, or -1 without a key.
+
+        Only the first agent sees the client's address, so the owner's agent trusts the forwarded slot for client keys.
+        """
         key = self.key.of(head, b"")
         if key is not None:
             return slot_of(key)
@@ -133,7 +139,7 @@ class ShardUse:
         return slot_of(client)
 
     def endpoint(self, address: str) -> Endpoint | None:
-        """The cluster's endpoint of that address."""
+        """Return the cluster's endpoint with this address."""
         if self._known_of is not self.cluster.endpoints:
             self._known_of = self.cluster.endpoints
             self._known = {endpoint.address: endpoint for endpoint in self._known_of}
@@ -141,7 +147,7 @@ class ShardUse:
 
 
 class Told:
-    """A value of the field, taken apart. Numbers that are absent or none are -1."""
+    """A parsed X-Pilotfish-Shard value. Missing or invalid numbers are -1."""
 
     def __init__(self, value: bytes) -> None:
         name, *parts = value.split(b";")
@@ -161,7 +167,7 @@ def _number(found: dict[bytes, bytes], name: bytes) -> int:
 
 
 def told(shards: ShardSet, slot: int) -> bytes:
-    """What the field says to a sender that is to go elsewhere, or to wait."""
+    """Return the X-Pilotfish-Shard value that redirects a sender or makes it wait."""
     table = shards.table
     if table is None:
         return shards.name.encode("latin-1") + b";version=0"

@@ -1,4 +1,4 @@
-"""The access log: JSON lines, sampled, written by a thread so that a slow disk holds up no request."""
+"""The access log: sampled JSON lines, written by a thread so that a slow disk never blocks requests."""
 
 import contextlib
 import json
@@ -21,7 +21,7 @@ from agent.runtime.redaction import redact, redact_query
 _REOPEN = "reopen"
 _STOP = "stop"
 LINES = 32
-"""Written at once at most: where that fails, all of them count as lost."""
+"""Maximum lines per write. If the write fails, all of them count as lost."""
 
 
 class AccessLogger:
@@ -31,7 +31,7 @@ class AccessLogger:
         self.errors = 0
         self.config = config
         self.last_error = ""
-        """Why the last line could not be written; for the one who tells it to empty."""
+        """The last write error. The code that reports it clears it."""
         self._sample = config.sample
         self._seen = 0.0
         self._queue: queue.Queue[dict[str, Any] | str] = queue.Queue(config.queue_max)
@@ -40,13 +40,13 @@ class AccessLogger:
 
     @property
     def lost(self) -> int:
-        """Lines that are written nowhere."""
+        """The number of lines that were dropped or failed to write."""
         return self.errors + self.dropped
 
     def record(self, exchange: ResponseSink, elapsed_s: float) -> None:
         """Log a finished exchange."""
         assert isinstance(exchange, Exchange)
-        if not self._wanted(exchange.status >= 500 or exchange.grpc_status in grpc.SERVER_ERRORS or bool(exchange.flag)):
+        if not self._should_log(exchange.status >= 500 or exchange.grpc_status in grpc.SERVER_ERRORS or bool(exchange.flag)):
             return
         head = exchange.head
         self._put(
@@ -70,8 +70,8 @@ class AccessLogger:
         )
 
     def record_hit(self, client: bytes, head: RequestHead, entry: Entry, service: str, elapsed_s: float) -> None:
-        """A plain request was answered from the store."""
-        if self._wanted(False):
+        """Log a cache hit served on the fast path."""
+        if self._should_log(False):
             self._put(
                 {
                     "ts": time.time(),
@@ -92,7 +92,7 @@ class AccessLogger:
             )
 
     def record_refused(self, client: bytes, failure: Failure) -> None:
-        """What came was no request."""
+        """Log input that was rejected before it became a request."""
         self._put(
             {
                 "ts": time.time(),
@@ -103,7 +103,7 @@ class AccessLogger:
             }
         )
 
-    def _wanted(self, always: bool) -> bool:
+    def _should_log(self, always: bool) -> bool:
         if always:
             return True
         self._seen += self._sample
@@ -117,12 +117,12 @@ class AccessLogger:
             self._queue.put_nowait(row)
         except queue.Full:
             self.dropped += 1
-            if self.dropped & (self.dropped - 1) == 0:  # the first, the second, the fourth and so on
+            if self.dropped & (self.dropped - 1) == 0:  # report at powers of two
                 self.last_error = "lines come faster than they are written"
 
     def _run(self) -> None:
         file: Any = None
-        lines = 0  # that the file has not taken yet
+        lines = 0  # not flushed yet
         while True:
             row = self._queue.get()
             try:
@@ -136,7 +136,7 @@ class AccessLogger:
                     continue
                 lines += 1
                 if file is None:
-                    file = sys.stdout if self.config.path == "-" else _opened(self.config.path)
+                    file = sys.stdout if self.config.path == "-" else _open_log(self.config.path)
                 file.write(json.dumps(self._redacted(row)) + "\n")
                 if self._queue.empty() or lines >= LINES:
                     file.flush()
@@ -155,12 +155,12 @@ class AccessLogger:
         return row
 
     def reopen(self) -> None:
-        """Go on in a file opened anew by its name, after log rotation has moved the old one."""
+        """Reopen the file by name after log rotation."""
         with contextlib.suppress(queue.Full):
             self._queue.put_nowait(_REOPEN)
 
     def close(self) -> None:
-        """Write what waits, then stop."""
+        """Flush queued lines, then stop."""
         try:
             self._queue.put(_STOP, timeout=1.0)
         except queue.Full:
@@ -168,8 +168,8 @@ class AccessLogger:
         self._thread.join(2.0)
 
 
-def _opened(path: str) -> Any:
-    """To go on in it, on a new line where a full disk has cut the last one."""
+def _open_log(path: str) -> Any:
+    """Open the log for appending, terminating any line that a full disk truncated."""
     torn = False
     if os.path.isfile(path) and os.path.getsize(path):
         with open(path, "rb") as old:

@@ -1,4 +1,4 @@
-"""Plain counters of the data path. Others read them at a scrape; nothing here allocates or locks for a request."""
+"""Data path counters, read at scrape time. Recording a request neither allocates nor locks."""
 
 from bisect import bisect_left
 from typing import Final
@@ -12,8 +12,9 @@ BYPASS: Final = 5
 LOCAL: Final = 6
 SHARED: Final = 7
 OUTCOMES: Final = ("pass", "hit", "stale", "revalidated", "miss", "bypass", "local", "shared")
-"""What the cache had to do with a response: not asked, fresh, stale, confirmed by the upstream, not there, not allowed to,
-a response of the agent's own making, or one that another agent or a tier had."""
+"""Cache outcomes, in order: not consulted, fresh hit, stale hit, revalidated, miss, not permitted, agent-generated response, and hit at a
+peer or tier.
+"""
 
 CLASSES: Final = 6
 LATENCY_BOUNDS_S: Final = (
@@ -40,11 +41,11 @@ LATENCY_BOUNDS_S: Final = (
 
 _FINE_US: Final = 10_000
 _FINE: Final[bytes] = bytes(bisect_left(LATENCY_BOUNDS_S, (micros + 1) / 1_000_000.0) for micros in range(_FINE_US))
-"""The bucket of each whole number of µs up to 10 ms (every bound is one): an index instead of a search."""
+"""The bucket index for each microsecond up to 10 ms, which avoids a search. All bounds are whole microseconds."""
 
 
 class Series:
-    """Requests of one service, code class and outcome: how many, how long, how many in each latency bucket."""
+    """The latency histogram for one service, status class and cache outcome."""
 
     __slots__ = ("buckets", "count", "sum_s")
 
@@ -61,7 +62,7 @@ class Series:
 
 
 class ServiceCounters:
-    """Everything counted about one service."""
+    """The counters of one service."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -72,13 +73,13 @@ class ServiceCounters:
         self.retries_over_budget = 0
         self.hedges = 0
         self.collapsed = 0
-        """Requests that waited on another's fill."""
+        """Requests that joined another request's fill."""
         self.stale_served = 0
         self.fills = 0
         self.fills_failed = 0
         self.stored = 0
         self.aborted = 0
-        """Responses that broke off after their head."""
+        """Responses that failed after their head was sent."""
         self.grpc_calls: dict[int, int] = {}
         """Finished gRPC calls by status code."""
         self.flags: dict[str, int] = {}

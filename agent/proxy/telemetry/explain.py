@@ -1,7 +1,6 @@
-"""Why a request was answered as it was: the chain of decisions, put together only when somebody asks.
+"""Explains the decisions made for a request, on demand.
 
-What the data path keeps of a request is a `RequestRecord` (agent.proxy.telemetry.request_record); here its steps get their names
-and their order.
+The data path keeps only a `RequestRecord` (`agent.proxy.telemetry.request_record`). This module names and orders its steps.
 """
 
 import json
@@ -15,7 +14,7 @@ from agent.proxy.telemetry.counters import OUTCOMES
 from agent.proxy.telemetry.request_record import RequestRecord
 
 Step = tuple[Any, ...]
-"""When it was taken (seconds of perf_counter), its name, and the values that `STEPS` names."""
+"""A step's `perf_counter` time, its name, and the values listed in `STEPS`."""
 
 STEPS: Final[dict[str, tuple[str, ...]]] = {
     "plugin": ("plugin", "did"),
@@ -39,30 +38,32 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
     "hedge refused": ("detail",),
     "storage": ("store", "verdict", "section", "lifetime"),
 }
-"""The steps of a trace and what each says."""
+"""The field names of each kind of step."""
 
 
 def find(records: Iterable[RequestRecord], request_id: str, target: str) -> RequestRecord | None:
-    """The latest story with that X-Request-Id (or target); None where none is kept."""
+    """Return the latest retained record with this X-Request-Id or target, or None."""
     wanted = request_id.encode("latin-1", "replace")
-    aim = target.encode("latin-1", "replace")
+    wanted_target = target.encode("latin-1", "replace")
     for record in reversed(list(records)):
         head = record.head
-        if (wanted and wanted in (record.request_id, head.get(b"x-request-id"))) or (aim and head.target == aim):
+        if (wanted and wanted in (record.request_id, head.get(b"x-request-id"))) or (wanted_target and head.target == wanted_target):
             return record
     return None
 
 
 def told(agent_id: str, record: RequestRecord) -> bytes:
-    """The explanation as JSON, the answer to a request with X-Pilotfish-Why."""
+    """Serialize the explanation as the JSON response to an X-Pilotfish-Why request."""
     return json.dumps(explain(agent_id, record), indent=2).encode("ascii") + b"\n"
 
 
 def explain(agent_id: str, record: RequestRecord) -> dict[str, Any]:
-    """The explanation: the request, what became of it, and the steps in the order that they were taken."""
+    """Return the request, its outcome and its steps in chronological order."""
     head = record.head
     steps = list(record.table.explain(head, record.discovered))
-    steps.extend(_step(entry, record.started) for entry in sorted([*_usual(record), *record.more], key=lambda entry: float(entry[0])))
+    steps.extend(
+        _step(entry, record.started) for entry in sorted([*_common_steps(record), *record.more], key=lambda entry: float(entry[0]))
+    )
     return {
         "agent": agent_id,
         "id": (record.request_id or head.get(b"x-request-id") or b"").decode("latin-1"),
@@ -95,14 +96,14 @@ def _settings(record: RequestRecord) -> dict[str, dict[str, Any]]:
 
 
 def _cache_status(record: RequestRecord) -> str:
-    """As the client was told; a plain hit does not keep it."""
+    """Return the Cache-Status that the client received, reconstructing it for fast-path hits."""
     if not record.cache_status and OUTCOMES[record.outcome] == "hit":
         return f"pilotfish; hit; ttl={int(record.fresh_for_s)}"
     return record.cache_status.decode("latin-1")
 
 
-def _usual(record: RequestRecord) -> list[Step]:
-    """The steps that have fields of their own."""
+def _common_steps(record: RequestRecord) -> list[Step]:
+    """Return the steps that are stored in dedicated record fields."""
     steps: list[Step] = []
     if record.looked_at:
         found = (record.age_s, record.fresh_for_s) if record.age_s or record.fresh_for_s else ()
@@ -151,7 +152,7 @@ def _step(entry: Step, started: float) -> dict[str, Any]:
 
 
 def _compared(value: Any) -> list[dict[str, Any]]:
-    """Rows in full where the explanation was asked for with the request, else addresses and scores."""
+    """Return the balancer's candidates: full rows for an X-Pilotfish-Why request, otherwise addresses and scores."""
     if value is None:
         return []
     if isinstance(value, list):

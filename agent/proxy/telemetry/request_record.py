@@ -1,7 +1,7 @@
-"""What is remembered of one request so that it can be explained later: values that were at hand anyway, in one object.
+"""Per-request diagnostics, built from values that the data path already has.
 
-The steps that nearly every request takes once have fields of their own; what is rarer, or comes again, goes into `more`. Nothing
-here is as large as a body, and nothing holds on to a connection. `agent.proxy.telemetry.explain` gives all of it names.
+Common steps have dedicated fields; rare or repeated ones go into `more`. A record never references a body or a connection.
+`agent.proxy.telemetry.explain` renders it.
 """
 
 from time import perf_counter
@@ -18,14 +18,14 @@ from agent.core.routing.table import RouteTable
 
 
 class RequestRecord:
-    """One request's. Times are seconds of `perf_counter`; 0 where a step was not taken."""
+    """The decisions made for one request. Times are `perf_counter` seconds, or 0 for a step that did not happen."""
 
     def __init__(self, head: RequestHead, table: RouteTable, started: float) -> None:
         self.head = head
         self.table = table
         self.started = started
         self.in_full = False
-        """The explanation was asked for with the request: note all that was looked at."""
+        """Record full detail, because the request asked for an explanation."""
         self.request_id = b""
         self.service = ""
         self.discovered = ""
@@ -40,7 +40,7 @@ class RequestRecord:
         self.endpoint = ""
         self.elapsed_s = 0.0
         self.looked_at = 0.0
-        """The cache was asked: what it had to say and where that is written, the age of what is stored and how long it is fresh."""
+        """Time of the cache lookup. The next fields hold its verdict, RFC section, and the entry's age and remaining freshness."""
         self.looked = ""
         self.section = ""
         self.age_s = 0.0
@@ -52,26 +52,26 @@ class RequestRecord:
         self.concurrency_limit = 0.0
         self.retries_under_way = 0
         self.tried_at = 0.0
-        """The first try."""
+        """Time of the first attempt."""
         self.tried = ""
         self.first = ""
-        """The two addresses that were compared for it, and what they cost; empty where none were."""
+        """The first of the two endpoints that the balancer compared; empty if it compared none."""
         self.first_cost = 0.0
         self.second = ""
         self.second_cost = 0.0
         self.answered_at = 0.0
-        """The response head that was passed on."""
+        """Arrival time of the response head that was forwarded."""
         self.answered_by = ""
         self.answered_status = 0
         self.answered_try = 0
         self.storage_at = 0.0
         self.storage: Storage | None = None
         self.trace: Trace | None = None
-        """Where it stands in its trace, where the agent traces."""
+        """The trace context, if tracing is enabled."""
         self.more: list[tuple[Any, ...]] = _NOTHING
 
     def note(self, step: str, *details: Any) -> None:
-        """A step of `agent.proxy.telemetry.explain.STEPS` with its values."""
+        """Record a step from `agent.proxy.telemetry.explain.STEPS` with its values."""
         if self.more is _NOTHING:
             self.more = []
         self.more.append((perf_counter(), step, *details))
@@ -81,7 +81,7 @@ _NOTHING: list[tuple[Any, ...]] = []
 
 
 def note_look(record: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
-    """What the cache said."""
+    """Record the result of the cache lookup."""
     record.looked_at = at
     record.looked = verdict
     record.section = section
@@ -90,7 +90,7 @@ def note_look(record: RequestRecord, at: float, verdict: str, section: str, age_
 
 
 def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
-    """What a request was let in, or refused, by."""
+    """Record the breaker, concurrency and retry budget state at admission."""
     if record.admitted_at > 0.0 or record.in_full:
         state = cluster.state(now) if record.in_full else None
         record.note("admission", cluster.name, cluster.breaker.state, cluster.in_flight, cluster.limit.limit, cluster.budget.spent, state)
@@ -104,7 +104,7 @@ def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
 
 
 def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:
-    """The endpoint of a try, and which it was compared with."""
+    """Record an attempt's endpoint and the candidates that it was compared with."""
     if record.tried_at > 0.0 or record.in_full:
         compared: Any = cluster.explain(now) if record.in_full else cluster.compared()
         record.note("try", number, endpoint.address, hedge, compared)
@@ -120,7 +120,7 @@ def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number
 
 
 def note_answer(record: RequestRecord, upstream: str, status: int, number: int, now: float) -> None:
-    """Who answered, and at which try."""
+    """Record which upstream responded, and on which attempt."""
     record.answered_at = now
     record.answered_by = upstream
     record.answered_status = status
@@ -128,7 +128,7 @@ def note_answer(record: RequestRecord, upstream: str, status: int, number: int, 
 
 
 def wire_of_try(wire: bytes, record: RequestRecord | None, number: int, spent_s: float) -> bytes:
-    """A head for the upstream as a later try sends it: with less time left, and as a span of its own."""
+    """Update a serialized request head for a later attempt, with the remaining timeout and a new span ID."""
     wire = with_less_time(wire, spent_s)
     if record is not None and record.trace is not None:
         wire = record.trace.again(wire, number)

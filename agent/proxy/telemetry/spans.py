@@ -1,7 +1,6 @@
-"""The spans of a request, made of its `RequestRecord` when it is over: one, and one for each try where it was tried more than once.
+"""Builds spans from a finished `RequestRecord`: one for the request and, if it had several attempts, one for each.
 
-Names and attributes are those of OpenTelemetry's semantic conventions for HTTP spans; what they have no name for begins with
-``pilotfish.``.
+Names and attributes follow OpenTelemetry's HTTP semantic conventions. Custom attributes start with ``pilotfish.``.
 """
 
 from collections.abc import Callable
@@ -17,15 +16,15 @@ from agent.runtime.otlp.wire import CLIENT, INTERNAL, REMOTE, REMOTE_KNOWN, SERV
 
 SCHEMA: Final = "https://opentelemetry.io/schemas/1.37.0"
 METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"QUERY"})
-"""Any other is told as `_OTHER`, so that a client cannot make up names of spans without end."""
+"""Other methods are reported as `_OTHER`, so that clients cannot create unbounded span names."""
 CLOCK_S: Final = 1e-7
-"""Readings of the clock nearer than that are one and the same."""
-_OF_TRIES: Final = frozenset({"try", "try failed", "response discarded", "response"})
-"""Steps of a story that are told by spans; the others are events."""
+"""Clock readings closer than this count as equal."""
+_ATTEMPT_STEPS: Final = frozenset({"try", "try failed", "response discarded", "response"})
+"""Steps that are reported as spans. All others become span events."""
 
 
 class Try:
-    """One try on one endpoint, as far as the story tells."""
+    """One attempt, reconstructed from the request record."""
 
     def __init__(self, begun: float, endpoint: str, hedge: bool) -> None:
         self.begun = begun
@@ -34,13 +33,15 @@ class Try:
         self.hedge = hedge
         self.status = 0
         self.error = ""
-        """Why it failed; empty where it did not."""
+        """The failure reason, or empty on success."""
         self.detail = ""
 
 
 def tries_of(record: RequestRecord) -> dict[int, Try]:
-    """The tries by number. One that found its connection closed and was sent again under its number counts as one; one that began when the
-    client had its answer (a validation of what was stale) is not the request's."""
+    """Return the request's attempts by number.
+
+    A resend after a closed connection counts as the same attempt. Background revalidations that began after the response are excluded.
+    """
     found: dict[int, Try] = {}
     over = record.started + record.elapsed_s - CLOCK_S
     if 0.0 < record.tried_at < over:
@@ -69,30 +70,30 @@ def tries_of(record: RequestRecord) -> dict[int, Try]:
 
 
 class SpanMaker:
-    """Makes spans of stories. offset_s: from the clock of a story to seconds since 1970."""
+    """Converts request records to spans. `offset_s` returns the offset from the records' clock to Unix time."""
 
     def __init__(self, offset_s: Callable[[], float], query: bool) -> None:
         self.offset_s = offset_s
         self.query = query
 
     def spans(self, record: RequestRecord) -> list[bytes]:
-        """OTLP's spans of one request, its own first."""
+        """Return the encoded OTLP spans, starting with the request's own."""
         trace = record.trace
         if trace is None:
             return []
         offset_s = self.offset_s()
-        tries = tries_of(record)
-        several = len(tries) > 1
-        serves = trace.kind == INGRESS
-        kind = SERVER if serves else INTERNAL if several else CLIENT
-        name, attributes = self._request(record, trace, serves)
-        if len(tries) == 1 and not serves:
-            attributes.extend(_peer(next(iter(tries.values())).endpoint))
+        attempts = tries_of(record)
+        several = len(attempts) > 1
+        is_server = trace.kind == INGRESS
+        kind = SERVER if is_server else INTERNAL if several else CLIENT
+        name, attributes = self._request(record, trace, is_server)
+        if len(attempts) == 1 and not is_server:
+            attributes.extend(_peer(next(iter(attempts.values())).endpoint))
         error: bytes | None = None
-        if record.status >= (500 if serves else 400) or (record.flag and record.status < 400 and record.flag != "PL"):
+        if record.status >= (500 if is_server else 400) or (record.flag and record.status < 400 and record.flag != "PL"):
             attributes.append(attribute("error.type", record.flag or str(record.status)))
             error = record.detail.encode("utf-8", "replace")
-        elif record.grpc_status in grpc.SERVER_ERRORS or (record.grpc_status > 0 and not serves):
+        elif record.grpc_status in grpc.SERVER_ERRORS or (record.grpc_status > 0 and not is_server):
             attributes.append(attribute("error.type", grpc.NAMES[record.grpc_status]))
             error = b""
         own_id = trace.span_id(0 if several else 1)
@@ -102,25 +103,25 @@ class SpanMaker:
         events = _events(record, offset_s) if record.more else []
         found = [span(trace.trace_id, own_id, trace.parent_id, trace.state, above, name, kind, begun, ended, attributes, events, error)]
         if several:
-            for number, one in tries.items():
-                found.append(self._try(record, trace, own_id, flags, name, number, one, offset_s))
+            for number, one in attempts.items():
+                found.append(self._attempt_span(record, trace, own_id, flags, name, number, one, offset_s))
         return found
 
-    def _request(self, record: RequestRecord, trace: Trace, serves: bool) -> tuple[bytes, list[bytes]]:
-        """The name of the span, and what is told of the request as a whole."""
+    def _request(self, record: RequestRecord, trace: Trace, is_server: bool) -> tuple[bytes, list[bytes]]:
+        """Return the request span's name and attributes."""
         head = record.head
         method = head.method if head.method in METHODS else b"_OTHER"
         name = (b"HTTP" if method == b"_OTHER" else method) + (b" " + trace.route.encode("utf-8", "replace") if trace.route else b"")
         found = [attribute("http.request.method", method)]
         if method == b"_OTHER":
             found.append(attribute("http.request.method_original", head.method))
-        found.extend(self._url(record, serves))
+        found.extend(self._url(record, is_server))
         if record.status:
             found.append(attribute("http.response.status_code", record.status))
         found.append(attribute("network.protocol.version", "2" if head.http2 else "1.1" if head.minor else "1.0"))
         if record.grpc_status >= 0:
             found.append(attribute("rpc.grpc.status_code", record.grpc_status))
-        if trace.client and serves:
+        if trace.client and is_server:
             found.append(attribute("client.address", trace.client))
         found.append(attribute("http.response.body.size", trace.bytes_out))
         if record.service:
@@ -135,7 +136,7 @@ class SpanMaker:
             found.append(attribute("pilotfish.request_id", request_id))
         return name, found
 
-    def _url(self, record: RequestRecord, serves: bool) -> list[bytes]:
+    def _url(self, record: RequestRecord, is_server: bool) -> list[bytes]:
         head = record.head
         path, mark, query = head.target.partition(b"?")
         host, _, port = head.authority.rpartition(b":")
@@ -144,7 +145,7 @@ class SpanMaker:
         found = [attribute("server.address", host.strip(b"[]"))]
         if len(port) <= 5:
             found.append(attribute("server.port", int(port)))
-        if serves:
+        if is_server:
             found += [attribute("url.scheme", "http"), attribute("url.path", path)]
             if mark and self.query:
                 found.append(attribute("url.query", query))
@@ -152,7 +153,7 @@ class SpanMaker:
             found.append(attribute("url.full", b"http://" + head.authority + (head.target if self.query else path)))
         return found
 
-    def _try(
+    def _attempt_span(
         self, record: RequestRecord, trace: Trace, parent: bytes, flags: int, name: bytes, number: int, one: Try, offset_s: float
     ) -> bytes:
         attributes = [attribute("http.request.method", record.head.method if record.head.method in METHODS else b"_OTHER")]
@@ -173,10 +174,10 @@ class SpanMaker:
 
 
 def _events(record: RequestRecord, offset_s: float) -> list[bytes]:
-    """What was decided on the way, as `GET /why` tells it."""
+    """Return span events for the decisions that `GET /why` reports."""
     found = []
     for when, step, *values in record.more:
-        if step not in _OF_TRIES:
+        if step not in _ATTEMPT_STEPS:
             told = [
                 attribute(f"pilotfish.{name}", value if isinstance(value, (str, int)) else str(value))
                 for name, value in zip(STEPS[step], values, strict=False)

@@ -1,4 +1,4 @@
-"""Connections to one endpoint: kept, dialled and waited for within bounds."""
+"""A bounded pool of connections to one endpoint."""
 
 import asyncio
 from collections import deque
@@ -15,10 +15,10 @@ from agent.runtime.sockets import SHORTAGES
 from agent.runtime.wheel import TimerWheel
 
 DIALS_MAX: Final = 512
-"""So many connections to an endpoint are made at a time: the queue in which its kernel keeps them for it is short."""
+"""Maximum concurrent dials per endpoint, because its accept queue is short."""
 
 PRUDENCE: Final = 0.9
-"""Of the time that an endpoint keeps an idle connection: from then on it may be closing it while a request is on its way."""
+"""After this fraction of the endpoint's observed idle timeout, reusing a connection may race with its close."""
 
 AGE_JITTER: Final = 0.25
 """A connection retires up to this share before its maximum age, so that those opened together do not reconnect together."""
@@ -52,7 +52,7 @@ class PoolLimits:
 
 
 class Pool(ConnectionHome):
-    """The connections of one endpoint. Last used, first reused, so that the surplus grows old and is closed."""
+    """The connections of one endpoint. Reuse is LIFO, so surplus connections reach their idle timeout."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, wheel: TimerWheel, host: str, port: int, limits: PoolLimits) -> None:
         self.loop = loop
@@ -70,7 +70,7 @@ class Pool(ConnectionHome):
         """The endpoint rejected HTTP/2, and is not offered it again before this time."""
         self.dialling = 0
         self.kept_s = 0.0
-        """How long the endpoint had kept the idle connection that it closed last; 0 where it keeps them for longer than we do."""
+        """The endpoint's last observed idle timeout, or 0 if it is longer than ours."""
         self.waiting: deque[Try] = deque()
         self.connects = 0
         self.connect_failures = 0
@@ -107,19 +107,21 @@ class Pool(ConnectionHome):
             )
 
     def is_doubtful(self) -> bool:
-        """Whether the endpoint may be closing the connection that is next, so that a request that must not be repeated is better sent on a
-        new one (where there may be one more)."""
+        """Return whether the next idle connection may be about to close and a new one can be dialled.
+
+        If so, a request that cannot be retried should use a new connection.
+        """
         if self.kept_s == 0.0 or not self.idle or not self._may_dial():
             return False
         return perf_counter() - self.idle[-1].idle_since > PRUDENCE * self.kept_s
 
     def forget(self, user: Try) -> None:
-        """`user` no longer wants a connection it was waiting for."""
+        """Remove `user` from the wait queue."""
         if user in self.waiting:
             self.waiting.remove(user)
 
     def close(self) -> None:
-        """The endpoint is gone: idle connections close now, busy ones when they come back."""
+        """Close idle connections now, and busy ones when they are released."""
         self.closed = True
         for connection in self.idle:
             connection.close()
@@ -202,7 +204,7 @@ class Pool(ConnectionHome):
         finally:
             self.dialling -= 1
         if connection is not None and connection.state == CLOSED:
-            # It was closed, or sent octets that nobody asked for, before there was anything to ask.
+            # The upstream closed the connection or sent unsolicited data before the first request.
             code = outcome.RESET
             detail = f"{self.address} closed the connection at once"
         elif connection is not None and self.veto is not None:

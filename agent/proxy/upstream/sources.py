@@ -1,4 +1,4 @@
-"""Where the endpoints of one service come from: configuration and DNS, the members of the mesh, the map of a shard set."""
+"""The sources of a service's endpoints: configuration and DNS, cluster members' announcements, and the shard map."""
 
 import asyncio
 
@@ -8,7 +8,7 @@ from agent.proxy.upstream.pool import Pool
 
 
 class Sources:
-    """Puts them together for a cluster. What is in several is as the configuration has it."""
+    """Merges a cluster's endpoints from all sources. The configuration takes precedence for duplicates."""
 
     def __init__(self, cluster: Cluster, fixed: list[EndpointSpec]) -> None:
         self.cluster = cluster
@@ -17,24 +17,24 @@ class Sources:
         self.placed: list[EndpointSpec] = []
 
     def take_fixed(self, specs: list[EndpointSpec]) -> None:
-        """What DNS says now."""
+        """Replace the configured and DNS-resolved endpoints."""
         self.fixed = specs
         self.install()
 
     def take_announced(self, specs: list[EndpointSpec]) -> None:
-        """What members announce now."""
+        """Replace the endpoints that members announce."""
         self.announced = specs
         self.install()
 
     def take_placed(self, specs: list[EndpointSpec]) -> None:
-        """Owners of shards."""
+        """Replace the shard owners' endpoints."""
         self.placed = specs
         self.install()
 
     def install(self) -> None:
-        """Give the cluster what there is, at once. Requests that are under way at an endpoint that is gone go on."""
+        """Apply the merged endpoints. In-flight requests to removed endpoints continue."""
         found = {spec.address: spec for spec in (*self.placed, *self.announced)}
         found.update({spec.address: spec for spec in self.fixed})
-        for gone in self.cluster.update(list(found.values()), asyncio.get_running_loop().time()):
-            if isinstance(gone.pool, Pool):
-                gone.pool.close()
+        for removed in self.cluster.update(list(found.values()), asyncio.get_running_loop().time()):
+            if isinstance(removed.pool, Pool):
+                removed.pool.close()

@@ -1,4 +1,4 @@
-"""The time limits of a request on its way to an upstream, and what a try's end in failure is called."""
+"""Upstream request timeouts, and the classification of failed attempts."""
 
 from typing import Final
 
@@ -15,7 +15,7 @@ ATTEMPT: Final = "the attempt exceeded its timeout"
 IDLE: Final = "the upstream stopped in the middle of a response body"
 
 PATIENCE_S: Final = 0.5
-"""A client whose own deadline gives an endpoint less time than this says nothing about the endpoint."""
+"""A timeout does not count against an endpoint if the client's deadline allowed less time than this."""
 
 _FLAG_OF: Final = {
     outcome.CONNECT_FAILURE: flags.UPSTREAM_UNREACHABLE,
@@ -31,35 +31,37 @@ def flag_of(code: int) -> str:
     return _FLAG_OF.get(code, flags.UPSTREAM_RESET)
 
 
-def late_flag(contest: Contest) -> str:
-    """Whose limit it was that the request ran into."""
-    return flags.DEADLINE if contest.clients_deadline else flags.UPSTREAM_TIMEOUT
+def late_flag(request: Contest) -> str:
+    """Return the flag that distinguishes the client's deadline from a configured timeout."""
+    return flags.DEADLINE if request.clients_deadline else flags.UPSTREAM_TIMEOUT
 
 
-def blamed(contest: Contest, attempt: Attempt, now: float, code: int, detail: str) -> int:
-    """The outcome as the endpoint and the service's breaker hear of it: a client that gives no time, or keeps its body back until time
-    is up, must not have them put aside for everybody."""
+def blamed(request: Contest, attempt: Attempt, now: float, code: int, detail: str) -> int:
+    """Return the outcome to report to the endpoint and the circuit breaker.
+
+    A client with a very short deadline or a slow upload must not be able to eject an endpoint or open the breaker.
+    """
     if code != outcome.TIMEOUT or detail != REQUEST:
         return code
     connection = attempt.connection
     if connection is not None and not connection.request_sent and not connection.writing_paused:
         return outcome.LOCAL
-    return outcome.CANCELLED if contest.clients_deadline and now - attempt.started < PATIENCE_S else code
+    return outcome.CANCELLED if request.clients_deadline and now - attempt.started < PATIENCE_S else code
 
 
-def failure_of(contest: Contest, code: int, detail: str) -> Failure:
-    """What the client is told of the last try's failure."""
+def failure_of(request: Contest, code: int, detail: str) -> Failure:
+    """Convert the last attempt's outcome to the failure that the client receives."""
     if code == outcome.TIMEOUT:
-        return Failure(504, late_flag(contest) if detail == REQUEST else flags.UPSTREAM_TIMEOUT, detail)
+        return Failure(504, late_flag(request) if detail == REQUEST else flags.UPSTREAM_TIMEOUT, detail)
     return Failure(503 if code == outcome.CONNECT_FAILURE or code == outcome.LOCAL else 502, flag_of(code), detail)
 
 
-def arm_response_limit(contest: Contest, connection: UpstreamConnection, now: float) -> None:
-    """The request is sent: the soonest of its limits for the response head begins to run."""
-    path = contest.path
-    limit = contest.deadline
+def arm_response_limit(request: Contest, connection: UpstreamConnection, now: float) -> None:
+    """After sending the request, arm the earliest of the timeouts for its response head."""
+    path = request.path
+    limit = request.deadline
     reason = REQUEST
-    policy = contest.policy
+    policy = request.policy
     if policy.first_byte_s > 0.0 and (limit == 0.0 or now + policy.first_byte_s < limit):
         limit = now + policy.first_byte_s
         reason = FIRST_BYTE
@@ -71,11 +73,11 @@ def arm_response_limit(contest: Contest, connection: UpstreamConnection, now: fl
         path.wheel.arm(connection, limit)
 
 
-def arm_idle_limit(contest: Contest, connection: UpstreamConnection, now: float) -> None:
-    """The response has begun, or a tunnel is open: from here on it only must not stand still."""
-    limit_s = contest.path.client_timeouts.tunnel_idle if connection.state == TUNNEL else contest.policy.idle_s
+def arm_idle_limit(request: Contest, connection: UpstreamConnection, now: float) -> None:
+    """Arm the idle timeout, the only one that applies once the response has started or a tunnel is open."""
+    limit_s = request.path.client_timeouts.tunnel_idle if connection.state == TUNNEL else request.policy.idle_s
     connection.limit_reason = IDLE
     if limit_s > 0.0:
-        contest.path.wheel.arm(connection, now + limit_s)
+        request.path.wheel.arm(connection, now + limit_s)
     else:
         connection.deadline = 0.0

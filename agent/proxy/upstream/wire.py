@@ -1,4 +1,4 @@
-"""The head that an upstream gets, put together from what is the same for a repeated head and what is not."""
+"""Serializes the upstream request head from a memoized prefix and per-request headers."""
 
 from agent.core.http import fields as f
 from agent.core.http.fields import Field
@@ -10,10 +10,10 @@ from agent.proxy.exchange import Exchange
 
 
 def upstream_wire(exchange: Exchange, policy: RoutePolicy, extra: list[Field], strip_conditionals: bool) -> bytes:
-    """Request line and fields, ending in the empty line.
+    """Return the request line, headers and terminating empty line.
 
-    extra: validators of a stored response; strip_conditionals: leave out the client's own, which are answered from what the
-    validation brings.
+    `extra` holds a stored response's validators. `strip_conditionals` omits the client's conditional headers, which are evaluated against
+    the revalidated entry instead.
     """
     head = exchange.head
     if head.method == b"CONNECT":
@@ -75,14 +75,16 @@ def _prefix(exchange: Exchange, strip_conditionals: bool, host: bytes = b"") -> 
 
 
 def _connected_to(exchange: Exchange) -> bytes:
-    """The authority of a request over HTTP/1.0 that names none: what its client connected to (RFC 9112 section 3.3). An empty Host is
-    refused by some servers."""
-    place = exchange.connection.original_destination
-    if place is None:
+    """Return the address that the client connected to, as the authority of an HTTP/1.0 request without one.
+
+    Some servers reject an empty Host. See RFC 9112 section 3.3.
+    """
+    address = exchange.connection.original_destination
+    if address is None:
         transport = exchange.connection.transport
         name = None if transport.is_closing() else transport.get_extra_info("sockname")
         if not isinstance(name, tuple) or len(name) < 2:
             return b"localhost"  # a Unix socket, or a client that has left
-        place = (str(name[0]), int(name[1]))
-    host, port = place
+        address = (str(name[0]), int(name[1]))
+    host, port = address
     return (f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode("ascii", "replace")

@@ -1,4 +1,4 @@
-"""Eviction policies: which entry goes when room is needed. One face (`base.Policy`), one file a policy."""
+"""Eviction policies, one per module. All implement `base.Policy`."""
 
 from agent.core.cache.eviction.adaptive import Adaptive
 from agent.core.cache.eviction.base import Node, Policy

@@ -1,8 +1,8 @@
-"""The shape of the queues that the traffic asks for, found while it runs.
+"""An eviction policy that tunes its queue parameters (a `Shape`) to the traffic at run time.
 
-Shadows (`agent.core.cache.eviction.shadow`) try ten shapes on a sample of the keys. When one has saved more than the shape in
-use, by more than chance and by more than the change costs, the cache takes it; nothing is flushed, the queues take their new
-proportions as entries come and go. docs/concepts/eviction.md has hit ratios, and docs/design/caching.md the alternatives.
+Shadow caches (`agent.core.cache.eviction.shadow`) simulate ten shapes on a sample of the keys. The cache adopts a shape whose lead exceeds
+both noise and the cost of switching. Nothing is flushed: the queues converge as entries are inserted and evicted. docs/concepts/eviction.md
+has hit ratios, and docs/design/caching.md the alternatives.
 """
 
 from typing import Final
@@ -23,30 +23,30 @@ SHAPES: Final = (
     Shape("hold", 0.01, 1, 7, 0.0, fills=True),
     Shape("hold and recall", 0.01, 1, 7, 1.0, fills=True),
 )
-"""The paper's first: the best single one, and what a cache begins with. "balance" is for churn. From "forget" to "far" there is
-hardly any room for what is new, and what went is let in at once when it comes again after none to five times as many others as the
-cache holds: how long that pays is what traffic differs in most. "recent" is for what is used again soon and then never, and those
-that hold for loops longer than the cache."""
+"""The first is the paper's S3-FIFO: the best single shape, and the initial one. "balance" suits churn. "forget" to "far" have a tiny small
+queue and ghost lists of zero to five times the cache size, the parameter in which workloads differ most. "recent" suits short-lived reuse,
+and the holding shapes suit loops larger than the cache.
+"""
 SHIFT_MIN: Final = 3
 SHIFT_MAX: Final = 5
 SHIFT_LAST: Final = 14
-"""The sample is an eighth to a 32nd of the keys; of very large caches less."""
+"""The sample is 1/8 to 1/32 of the keys, or less for very large caches."""
 SHADOW_ENTRIES: Final = 512
-"""With more entries than this, a shadow's sample is halved down to a 32nd; with a quarter of them it is doubled."""
+"""Above this many shadow entries the sampling rate is halved, down to 1/32. Below a quarter of it, the rate is doubled."""
 SHADOW_ENTRIES_MAX: Final = 8192
-"""With more than this it is halved whatever it is: what bounds the memory that shadows take."""
+"""Above this many entries the rate is halved further, which bounds the shadows' memory."""
 SHADOW_CAPACITY_MIN: Final = 4
 BLOCK_MIN: Final = 32
 BLOCK_MAX: Final = 1024
-"""Sampled requests from one judgement to the next: as many as a shadow has entries, within these."""
+"""Bounds on the sampled requests between evaluations. Within them, a block equals the shadow's entry count."""
 DECAY: Final = 1.0 - 1.0 / 20
-"""What the past counts for after a block: some twenty of them are remembered."""
+"""Decay per block, which gives a memory of about 20 blocks."""
 SURE: Final = 1.0
 """Standard deviations by which another shape must be ahead."""
 MOVE_COST: Final = 0.1
-"""Hits that another shape must be ahead by for each entry that has to leave one queue for the other."""
+"""Required lead, in hits, per entry that would have to change queues."""
 HOLD_COST: Final = 0.2
-"""The same for each entry held, before the cache takes a shape that lets in nothing new: where it is wrong, it is long wrong."""
+"""Required lead per cached entry for a shape that admits nothing new, because a wrong switch takes long to undo."""
 SAMPLED: Final = (1 << SHIFT_MIN) - 1
 
 
@@ -58,7 +58,7 @@ class Adaptive(Queues):
         self._shift = SHIFT_MIN
         self._mask = (1 << SHIFT_MIN) - 1
         self._sampled = [0] * (SHIFT_LAST + 1)
-        """Of what the cache holds, the size that each sample has."""
+        """Total size of the cached entries in the sample, for each sampling rate."""
         self._shadows = Shadows(self._shadow_capacity(), SHAPES)
         self._leads = [Lead() for _ in range(len(SHAPES) * len(SHAPES))]
         self._seen = 0
@@ -84,7 +84,7 @@ class Adaptive(Queues):
         return gone
 
     def remove(self, node: Node) -> None:
-        """It goes out of the shadows as well, or they would answer what a purge has taken."""
+        """Also remove the node from the shadows, which would otherwise count hits on purged entries."""
         if node.queue and node.ident & SAMPLED == 0:
             self._tally(node.ident, -node.size)
         self._take(node)
@@ -106,8 +106,10 @@ class Adaptive(Queues):
             self._sampled[shift] += size
 
     def _shadow_capacity(self) -> int:
-        """The sample's part of the room: what it has of a cache that is half full at least. A sample of a few hundred keys may well
-        be a tenth larger than its due, and with the room for its due a loop that fits would seem not to."""
+        """Scale the capacity by the sample's actual share of the cache, once that is half full.
+
+        A sample of a few hundred keys can be 10% above its expected size, which would make a loop that fits appear not to.
+        """
         sampled = self._sampled[self._shift]
         if sampled and self.used * 2 > self.capacity:
             return max(SHADOW_CAPACITY_MIN, round(self.capacity * (sampled / self.used)))
@@ -118,10 +120,10 @@ class Adaptive(Queues):
         self._shadows.access(node.ident, node.size, node.cost)
         self._seen += 1
         if self._seen >= self._block:
-            self._judge()
+            self._evaluate()
 
-    def _judge(self) -> None:
-        """At the end of a block: who is ahead, and is the sample as large as it should be?"""
+    def _evaluate(self) -> None:
+        """At the end of a block, compare the shapes and adjust the sampling rate."""
         shadows = self._shadows
         saved = [shadow.saved for shadow in shadows.each]
         least_spread = self._wanted * self._wanted / self._seen

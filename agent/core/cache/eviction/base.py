@@ -1,23 +1,23 @@
-"""What policies share: nodes that carry their own place, lists of them, and the face of a policy."""
+"""The eviction policy interface, intrusive node lists and the ghost table."""
 
 from typing import Final
 
 IDENT_MASK: Final = (1 << 62) - 1
-"""Of a node's identity: integers of so many bits are no objects where the policies are compiled."""
+"""Mask for node identities. Integers of this width stay unboxed in compiled code."""
 
 
 class Node:
-    """Something cached, as a policy sees it. A node is in at most one list of one policy."""
+    """A cached item as seen by a policy. A node is in at most one list of one policy."""
 
     __slots__ = ("after", "before", "cost", "freq", "ident", "queue", "size")
 
     def __init__(self, ident: int, size: int) -> None:
         self.ident = ident
-        """A hash of its key, all bits alike; what ghosts and sketches remember it by, and what samples are taken by."""
+        """A uniform hash of the key, used by ghost lists, sketches and sampling."""
         self.size = size
-        """What it takes, in the unit of the cache's capacity."""
+        """Size, in the unit of the cache's capacity."""
         self.cost = 1.0
-        """What it costs to fetch again, times the weight of its kind of data, in any unit; more than 0. Set before it is inserted."""
+        """Refetch cost times the data type's weight, in any unit. Must be positive, and set before insertion."""
         self.freq = 0
         self.queue = 0
         """Which of the policy's lists it is in; 0 for none."""
@@ -26,7 +26,7 @@ class Node:
 
 
 class NodeList:
-    """A doubly linked list of nodes, newest first, that knows the sum of their sizes."""
+    """A doubly linked list of nodes, newest first, that tracks their total size."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -50,7 +50,7 @@ class NodeList:
         self.count += 1
 
     def remove(self, node: Node) -> None:
-        """Take a node out, wherever it stands."""
+        """Unlink a node."""
         before = node.before
         after = node.after
         if before is None:
@@ -75,31 +75,34 @@ class NodeList:
 
 
 class Policy:
-    """A cache of `capacity`. The store calls `hit` for each use, `insert` for each new node and `remove` for each that goes
-    for another reason; it drops what `insert` returns."""
+    """The eviction policy interface for a cache of `capacity`.
+
+    The store calls `hit` on each use, `insert` for each new node and `remove` for explicit removals. It drops the nodes that `insert`
+    returns.
+    """
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
         self.used = 0
 
     def hit(self, node: Node) -> None:
-        """A node was used."""
+        """Record a use of the node."""
         raise NotImplementedError
 
     def insert(self, node: Node) -> list[Node]:
-        """A new node; returns the nodes that had to go, which may be the new one itself."""
+        """Add a node and return the evicted nodes, which may include the new one."""
         raise NotImplementedError
 
     def remove(self, node: Node) -> None:
-        """A node goes, not for want of room."""
+        """Remove a node for a reason other than eviction."""
         raise NotImplementedError
 
     def lists(self) -> list[NodeList]:
-        """Its lists of nodes, those that are used most first."""
+        """Return the node lists, hottest first."""
         raise NotImplementedError
 
     def resize(self, capacity: int) -> list[Node]:
-        """Take another capacity; returns what had to go."""
+        """Change the capacity and return the evicted nodes."""
         raise NotImplementedError
 
 
@@ -108,13 +111,14 @@ GHOST_SLOTS_MIN: Final = 64
 HASH_BITS: Final = 32
 HASH_MASK: Final = (1 << HASH_BITS) - 1
 CLOCK_MAX: Final = (1 << 62 - HASH_BITS) - 1
-"""Comings that fit beside a hash into an integer that is no object where this is compiled."""
+"""The largest insertion counter that fits beside a hash in an unboxed integer."""
 
 
 class Bucket:
-    """Four ghosts, the latest first, each its coming and its hash in one integer; 0 for none.
+    """Four ghost entries, newest first. Each packs an insertion counter and a hash into one integer; 0 is empty.
 
-    Attributes, as reading an element of an array takes 50 ns in compiled code, and a list would hold an object for each."""
+    They are attributes because an array read takes 50 ns in compiled code, and a list would box each value.
+    """
 
     __slots__ = ("first", "fourth", "second", "third")
 
@@ -125,14 +129,14 @@ class Bucket:
         self.fourth = 0
 
     def add(self, ghost: int) -> None:
-        """In place of the oldest, if it is full."""
+        """Add a ghost, dropping the oldest if the bucket is full."""
         self.fourth = self.third
         self.third = self.second
         self.second = self.first
         self.first = ghost
 
     def take(self, hashed: int) -> int:
-        """The ghost with this hash, which is gone then; 0 if there is none."""
+        """Remove and return the ghost with this hash, or 0 if there is none."""
         found = self.first
         if found & HASH_MASK != hashed:
             found = self.second
@@ -156,10 +160,10 @@ class Bucket:
 
 
 class Ghosts:
-    """Identities of what went lately, forgotten when as many others as the limit have come since.
+    """The identities of recently evicted nodes. Each expires after `limit` further insertions.
 
-    A table of buckets of four: some 20 bytes a ghost, where a dictionary in order would take 200. A full bucket forgets its
-    oldest a little early, and of two identities whose hashes are alike one is taken for the other.
+    This four-way set-associative table uses about 20 bytes per ghost, against 200 for an ordered dictionary. It is approximate: a full
+    bucket drops its oldest ghost early, and hash collisions give false positives.
     """
 
     def __init__(self) -> None:
@@ -181,7 +185,7 @@ class Ghosts:
         bucket.add(self._clock << HASH_BITS | hashed)
 
     def take(self, ident: int) -> bool:
-        """Whether it was there; it is not any more."""
+        """Remove an identity and return whether it was present."""
         hashed = (ident ^ (ident >> 15)) & HASH_MASK
         ghost = self._buckets[hashed & self._mask].take(hashed)
         return ghost != 0 and self._clock - (ghost >> HASH_BITS) < self._limit
@@ -190,7 +194,7 @@ class Ghosts:
         return sum([1 for ghost in self._all() if self._clock - (ghost >> HASH_BITS) < self._limit])
 
     def _all(self) -> list[int]:
-        """The oldest of each bucket first."""
+        """Return all ghosts, oldest first within each bucket."""
         found = []
         for bucket in self._buckets:
             found += [ghost for ghost in (bucket.fourth, bucket.third, bucket.second, bucket.first) if ghost]
@@ -202,9 +206,9 @@ class Ghosts:
         for ghost in ghosts:
             self._buckets[ghost & self._mask].add(ghost)
 
-    def _resize(self, places: int) -> None:
+    def _resize(self, slots: int) -> None:
         buckets = GHOST_SLOTS_MIN // WAYS
-        while buckets * WAYS < places:
+        while buckets * WAYS < slots:
             buckets *= 2
         self._mask = buckets - 1
         self._buckets = [Bucket() for _ in range(buckets)]

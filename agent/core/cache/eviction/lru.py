@@ -29,11 +29,11 @@ class Lru(Policy):
         return self._make_room()
 
     def _make_room(self) -> list[Node]:
-        gone: list[Node] = []
+        evicted: list[Node] = []
         while self.used > self.capacity:
             node = self.nodes.oldest
             if node is None:
                 break
             self.remove(node)
-            gone.append(node)
-        return gone
+            evicted.append(node)
+        return evicted

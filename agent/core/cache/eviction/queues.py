@@ -1,11 +1,11 @@
-"""The two queues of S3-FIFO with their proportions as parameters, and with the value of what they hold.
+"""A parameterized, cost-aware version of the two S3-FIFO queues.
 
-S3-FIFO (Yang et al., SOSP 2023) is one `Shape`: a tenth of the room for what is new, two uses to be kept, as many ghosts as
-entries. Other traffic wants other shapes, and a cache can take another one at any moment: nothing moves until room is needed.
+S3-FIFO (Yang et al., SOSP 2023) is one `Shape`: a small queue of 10%, promotion after two hits, and as many ghosts as entries. The shape
+can change at any time; nodes move only when space is needed.
 
-An entry is worth its uses times what it costs to fetch again, over its size (Cherkasova's GDSF, 1998). Here that is a *step*:
-what one more turn in the main queue costs it, 16 where it is as dear and as large as the median of those that come up for
-eviction; a use is worth 16. Where all sizes and costs are alike every step is 16, and the queues are those of the paper.
+An entry's value is hits times refetch cost divided by size (Cherkasova's GDSF, 1998). Each hit adds 16 credits, and each reinsertion into
+the main queue charges a *step*. The step is 16 for an entry with the median size-to-cost ratio of eviction candidates. With uniform sizes
+and costs, every step is 16 and the queues behave as in the paper.
 """
 
 from typing import Final
@@ -15,34 +15,34 @@ from agent.core.cache.eviction.base import Ghosts, Node, NodeList, Policy
 SMALL: Final = 1
 MAIN: Final = 2
 USE: Final = 16
-"""What a use adds to `Node.freq`, which these queues count in sixteenths."""
+"""Credit added to `Node.freq` per hit."""
 FREQ_MAX: Final = 15 * USE
 STEP_MAX: Final = 4096
 TURNS_MAX: Final = 256
-"""Nodes that are given another turn before one must go: no insertion takes long, whatever was used meanwhile. When a large cache
-has filled for the first time, runs of used nodes are long: with 32, P3 lost 0.4 points at 100,000 entries."""
+"""Maximum reinsertions before an eviction is forced, which bounds insertion time. A large cache that has just filled has long runs of used
+nodes: a limit of 32 cost 0.4 points of hit ratio on the P3 trace at 100,000 entries.
+"""
 GHOSTS_MIN: Final = 64
 MEDIAN_STEP: Final = 0.002
 
 
 class Shape:
-    """How the queues share the room and whom they keep."""
+    """Queue proportions and promotion thresholds."""
 
     __slots__ = ("fills", "ghosts", "name", "share", "uses", "uses_max")
 
     def __init__(self, name: str, share: float, uses: int, uses_max: int, ghosts: float, fills: bool = False) -> None:
         self.name = name
         self.share = share
-        """The small queue's part of the room."""
+        """The small queue's fraction of the capacity."""
         self.uses = uses
-        """Uses in the small queue that let a node into the main one."""
+        """Hits in the small queue required for promotion to the main queue."""
         self.uses_max = uses_max
-        """Uses that count in the main one."""
+        """Maximum hits counted in the main queue."""
         self.ghosts = ghosts
-        """Ghosts, in entries held."""
+        """Ghost list size, as a multiple of the number of cached entries."""
         self.fills = fills
-        """Whether what leaves the small queue goes on to the main one, used or not, until that has its part of the room. Of a loop
-        that is longer than the cache, some of it then stays instead of all of it passing through."""
+        """Promote even unused nodes until the main queue is full, so that part of a loop larger than the cache stays cached."""
 
 
 class Queues(Policy):
@@ -53,12 +53,12 @@ class Queues(Policy):
         self.ghosts = Ghosts()
         self.shape = shape
         self.median = 0.0
-        """Size over cost of the median node that came up for eviction."""
+        """Estimated median size-to-cost ratio of eviction candidates."""
         self._small_max = 1
         self.reshape(shape)
 
     def reshape(self, shape: Shape) -> None:
-        """Take another shape; what is held stays where it is until room is needed."""
+        """Change the shape. Nodes stay in place until space is needed."""
         self.shape = shape
         self._small_max = max(1, int(self.capacity * shape.share))
 
@@ -100,20 +100,20 @@ class Queues(Policy):
         return self._make_room()
 
     def _make_room(self) -> list[Node]:
-        gone: list[Node] = []
+        evicted: list[Node] = []
         turns = TURNS_MAX
         while self.used > self.capacity:
-            before = len(gone)
+            before = len(evicted)
             if self.small.size > self._small_max or self.main.count == 0:
-                self._from_small(gone, turns <= 0)
+                self._from_small(evicted, turns <= 0)
             else:
-                self._from_main(gone)
-            turns = TURNS_MAX if len(gone) > before else turns - 1
+                self._from_main(evicted)
+            turns = TURNS_MAX if len(evicted) > before else turns - 1
         if self.shape.fills:
             while turns > 0 and self.small.size > self._small_max:
                 turns -= 1
                 self._promote_oldest()
-        return gone
+        return evicted
 
     def _promote_oldest(self) -> None:
         node = self.small.oldest
@@ -122,26 +122,26 @@ class Queues(Policy):
             node.freq = 0
             self.main.push(node)
 
-    def _from_small(self, gone: list[Node], now: bool) -> None:
-        """The oldest of the small queue goes on to the main one or goes; `now`: goes whatever its uses."""
+    def _from_small(self, evicted: list[Node], force: bool) -> None:
+        """Promote or evict the small queue's oldest node. `force` forces eviction."""
         node = self.small.oldest
         if node is None:
             return
         shape = self.shape
         step = self._step(node)
-        if not now and _counted(node.freq, shape.uses_max, step) + USE >= (shape.uses + 1) * step:
+        if not force and _counted(node.freq, shape.uses_max, step) + USE >= (shape.uses + 1) * step:
             self._promote_oldest()
             return
-        self._drop(node, gone)
+        self._drop(node, evicted)
         self.ghosts.add(node.ident, max(GHOSTS_MIN, int((self.main.count + self.small.count) * shape.ghosts)))
 
-    def _from_main(self, gone: list[Node]) -> None:
+    def _from_main(self, evicted: list[Node]) -> None:
         node = self._main_victim()
         if node is not None:
-            self._drop(node, gone)
+            self._drop(node, evicted)
 
     def _main_victim(self) -> Node | None:
-        """The oldest of the main queue that has no turn left; those before it take theirs."""
+        """Return the main queue's oldest node without enough credit, reinserting those before it."""
         uses_max = self.shape.uses_max
         node = self.main.oldest
         for _ in range(TURNS_MAX):
@@ -156,12 +156,12 @@ class Queues(Policy):
             node = self.main.oldest
         return node
 
-    def _drop(self, node: Node, gone: list[Node]) -> None:
+    def _drop(self, node: Node, evicted: list[Node]) -> None:
         self._take(node)
-        gone.append(node)
+        evicted.append(node)
 
     def _step(self, node: Node) -> int:
-        """What a turn costs the node, by its size and cost; and the median comes nearer to it (stochastic approximation)."""
+        """Return the node's reinsertion charge, and update the median by stochastic approximation."""
         value = node.size / node.cost
         median = self.median
         if value == median:
@@ -172,6 +172,6 @@ class Queues(Policy):
 
 
 def _counted(freq: int, uses_max: int, step: int) -> int:
-    """The uses that count: a large node needs more of them, and may have them."""
+    """Cap a node's credit. Large nodes pay more per reinsertion, so their cap is higher."""
     limit = uses_max * max(USE, step)
     return limit if freq > limit else freq

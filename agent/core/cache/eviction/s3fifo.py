@@ -1,7 +1,7 @@
 """S3-FIFO (Yang et al., FIFO queues are all you need for cache eviction, SOSP 2023).
 
-A small queue for what is new, a main queue for what was used again, and ghosts of what left the small one. A hit only
-counts; queues move when room is needed.
+New nodes enter a small queue, reused ones move to a main queue, and a ghost list tracks evictions from the small queue. A hit only
+increments a counter; nodes move when space is needed.
 """
 
 from typing import Final
@@ -13,7 +13,7 @@ MAIN: Final = 2
 FREQ_MAX: Final = 3
 SMALL_SHARE: Final = 0.1
 PROMOTE_FREQ: Final = 2
-"""Uses in the small queue that let a node into the main one (the paper's evaluation counts likewise)."""
+"""Hits in the small queue required for promotion, as in the paper's evaluation."""
 GHOSTS_MIN: Final = 64
 
 
@@ -58,15 +58,15 @@ class S3Fifo(Policy):
         return self._make_room()
 
     def _make_room(self) -> list[Node]:
-        gone: list[Node] = []
+        evicted: list[Node] = []
         while self.used > self.capacity:
             if self.small.size > self._small_max or self.main.count == 0:
-                self._from_small(gone)
+                self._from_small(evicted)
             else:
-                self._from_main(gone)
-        return gone
+                self._from_main(evicted)
+        return evicted
 
-    def _from_small(self, gone: list[Node]) -> None:
+    def _from_small(self, evicted: list[Node]) -> None:
         node = self.small.oldest
         if node is None:
             return
@@ -77,9 +77,9 @@ class S3Fifo(Policy):
             return
         self.used -= node.size
         self.ghosts.add(node.ident, max(GHOSTS_MIN, self.main.count + self.small.count))
-        gone.append(node)
+        evicted.append(node)
 
-    def _from_main(self, gone: list[Node]) -> None:
+    def _from_main(self, evicted: list[Node]) -> None:
         node = self.main.oldest
         if node is None:
             return
@@ -89,4 +89,4 @@ class S3Fifo(Policy):
             return
         self.main.remove(node)
         self.used -= node.size
-        gone.append(node)
+        evicted.append(node)

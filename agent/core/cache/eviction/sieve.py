@@ -14,15 +14,15 @@ class Sieve(Policy):
 
     def insert(self, node: Node) -> list[Node]:
         node.freq = 0
-        gone: list[Node] = []
+        evicted: list[Node] = []
         while self.used + node.size > self.capacity and self.nodes.count:
-            self._evict(gone)
+            self._evict(evicted)
         self.nodes.push(node)
         self.used += node.size
         if self.used > self.capacity:
             self.remove(node)
-            gone.append(node)
-        return gone
+            evicted.append(node)
+        return evicted
 
     def remove(self, node: Node) -> None:
         if node.queue:
@@ -36,12 +36,12 @@ class Sieve(Policy):
 
     def resize(self, capacity: int) -> list[Node]:
         self.capacity = capacity
-        gone: list[Node] = []
+        evicted: list[Node] = []
         while self.used > self.capacity and self.nodes.count:
-            self._evict(gone)
-        return gone
+            self._evict(evicted)
+        return evicted
 
-    def _evict(self, gone: list[Node]) -> None:
+    def _evict(self, evicted: list[Node]) -> None:
         node = self._hand or self.nodes.oldest
         while node is not None and node.freq:
             node.freq = 0
@@ -49,4 +49,4 @@ class Sieve(Policy):
         if node is not None:
             self._hand = node
             self.remove(node)
-            gone.append(node)
+            evicted.append(node)

@@ -1,5 +1,4 @@
-"""W-TinyLFU (Einziger, Friedman and Manes, ACM TOS 2017): a small LRU window, a segmented LRU behind it, and a frequency
-sketch that decides who may pass from the one to the other."""
+"""W-TinyLFU (Einziger, Friedman and Manes, ACM TOS 2017): a small LRU window, and a segmented LRU with frequency-based admission."""
 
 from typing import Final
 
@@ -18,7 +17,7 @@ HALVED: Final = bytes([count >> 1 for count in range(256)])
 
 
 class Sketch:
-    """Count-min of four rows; all counts are halved when as many as ten times its width have come."""
+    """A four-row count-min sketch. All counts are halved after ten times its width in additions."""
 
     def __init__(self, width: int) -> None:
         size = 64
@@ -87,16 +86,16 @@ class WTinyLfu(Policy):
         self._sketch.add(node.ident)
         self.window.push(node)
         self.used += node.size
-        gone: list[Node] = []
+        evicted: list[Node] = []
         while self.window.size > self._window_max:
             candidate = self.window.oldest
             if candidate is None:
                 break
             self.window.remove(candidate)
             self.probation.push(candidate)
-            self._contest(candidate, gone)
-        self._shrink(gone)
-        return gone
+            self._admit(candidate, evicted)
+        self._shrink(evicted)
+        return evicted
 
     def remove(self, node: Node) -> None:
         if node.queue == WINDOW:
@@ -115,12 +114,12 @@ class WTinyLfu(Policy):
     def resize(self, capacity: int) -> list[Node]:
         self.capacity = capacity
         self._set_shares()
-        gone: list[Node] = []
-        self._shrink(gone)
-        return gone
+        evicted: list[Node] = []
+        self._shrink(evicted)
+        return evicted
 
-    def _contest(self, candidate: Node, gone: list[Node]) -> None:
-        """While there is too much: the candidate and the oldest on probation compare how often they were asked for."""
+    def _admit(self, candidate: Node, evicted: list[Node]) -> None:
+        """While over capacity, evict the less frequent of the candidate and the oldest probation node."""
         while self.used > self.capacity:
             victim = self.probation.oldest
             if victim is None or victim is candidate:
@@ -128,14 +127,14 @@ class WTinyLfu(Policy):
             if victim is not candidate and self._sketch.estimate(candidate.ident) <= self._sketch.estimate(victim.ident):
                 victim = candidate
             self.remove(victim)
-            gone.append(victim)
+            evicted.append(victim)
             if victim is candidate:
                 return
 
-    def _shrink(self, gone: list[Node]) -> None:
+    def _shrink(self, evicted: list[Node]) -> None:
         while self.used > self.capacity:
             victim = self.probation.oldest or self.protected.oldest or self.window.oldest
             if victim is None:
                 return
             self.remove(victim)
-            gone.append(victim)
+            evicted.append(victim)
