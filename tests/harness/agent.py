@@ -72,7 +72,8 @@ class AgentProcess:
         ready = wait_until(lambda: self.event("ready") or self._died(), "the agent to be ready", self.ready_within_s)
         assert isinstance(ready, dict), self.stderr
         self.addresses = ready
-        self.admin = _place(ready["admin"])
+        if not ready["admin"].startswith("unix:"):
+            self.admin = _place(ready["admin"])
         if ready.get("egress") and not ready["egress"][0].startswith("unix:"):
             self.egress = _place(ready["egress"][0])
         return self

@@ -13,11 +13,13 @@ from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError
 from agent.backup.archive import Encoder, Kind, Manifest
+from agent.coordinator.access_control import ANYBODY, CALLER
 from agent.coordinator.store.factory import is_external
 from agent.coordinator.store.interfaces import Store, StoreError
 from agent.features.consensus.spec import CONSENSUS, HIERARCHY
 from agent.features.coordinator.spec import COORDINATOR
 from agent.runtime.build import describe
+from agent.runtime.local_caller import is_local_caller
 
 if TYPE_CHECKING:
     from agent.cluster.consensus.service import Consensus
@@ -31,10 +33,22 @@ HEARTBEAT_S: Final = 1.0
 Send = Callable[[Kind, bytes], Awaitable[None]]
 
 
+async def may_download(request: web.Request) -> bool:
+    """A backup holds all data and secrets, so no anonymous role extends to remote callers."""
+    return bool(request.get(CALLER, ANYBODY).by) or await is_local_caller(request)
+
+
 class BackupApi(AdminApi):
     _running = False
 
     async def download(self, request: web.Request) -> web.StreamResponse:
+        if not await may_download(request):
+            self.agent.log.warning("backup_refused", peer=request.remote)
+            fix = "run `pilotfish backup save` on the agent's host, or add an admin token to access.tokens and set $PILOTFISH_ACCESS_TOKEN"
+            raise RequestError(403, f"without credentials, backups need a direct loopback connection: {fix}")
+        return await self.stream(request)
+
+    async def stream(self, request: web.Request) -> web.StreamResponse:
         if self._running:
             raise RequestError(409, "another backup is in progress")
         self._running = True

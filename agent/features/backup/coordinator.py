@@ -7,7 +7,7 @@ from aiohttp import web
 from agent.admin.api import RequestError
 from agent.coordinator.access_control import caller
 from agent.coordinator.part import Part, Route
-from agent.features.backup.admin import BackupApi
+from agent.features.backup.admin import BackupApi, may_download
 from agent.features.backup.openapi import download_operation
 from agent.features.coordinator.spec import COORDINATOR
 from agent.framework.feature import Feature
@@ -22,11 +22,14 @@ class BackupPart(Part):
         return [Route("GET", "/v1/backup", "admin", self._download, download_operation("ApiError"), anywhere=True)]
 
     async def _download(self, request: web.Request) -> web.StreamResponse:
+        if not await may_download(request):
+            fix = "add an admin token to coordinator.tokens and set $PILOTFISH_TOKEN"
+            raise ApiError(403, "forbidden", f"without credentials, backups need a direct loopback connection: {fix}")
         if self.api is None:
             raise ApiError(503, "backup_unavailable", "the coordinator is starting")
         await self.context.audit.record(caller(request).name, "backup.save", self.context.identity)
         try:
-            return await self.api.download(request)
+            return await self.api.stream(request)
         except RequestError as error:
             raise ApiError(error.status, "backup_unavailable", str(error)) from None
 

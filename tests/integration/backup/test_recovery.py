@@ -186,6 +186,33 @@ def test_only_administrators_can_save(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("mode", "names"), [("fast", "abc"), ("byzantine", "abcd")])
+def test_total_loss_in_other_modes(tmp_path, mode, names):
+    file = tmp_path / "backup"
+    with Group(*names, consensus={"mode": mode, "voters": len(names)}) as group:
+        group.wait_for_mode(mode)
+        lock(group, "a", "held")
+        for name in names:  # without an idempotency key, so that puts can take the fast path
+            for number in range(5):
+                key = f"{name}{number}"
+                eventually(lambda name=name, key=key: Client(group, name).put(key, "saved") == 200)
+                file.write_bytes(eventually(lambda: (result := group.agents["b"].call("/backup"))[0] == 200 and result[1]))
+                with unpack(file, lambda kind, size: None) as contents:
+                    assert key.encode() in contents.state.kv.records
+        revision, token = put(group, "a", "a0", b"lost"), lock(group, "a", "later")
+        lose_everything(group)
+        restore(group.agents["a"], file)
+        for name in names:
+            group.start(name)
+        group.wait_for_voters(*names)
+        group.wait_for_mode(mode)
+        group.agents["a"].kill()
+        assert put(group, "b", "other", b"new") > revision
+        assert lock(group, "c", "held") > token
+        assert eventually(lambda: Client(group, "c").get("a0")) == "saved"
+
+
+@pytest.mark.slow
 def test_total_loss_of_three_coordinators(tmp_path):
     file = tmp_path / "backup"
     with Coordinators("a", "b", "c", section={"tokens": TOKENS}) as group:
