@@ -3,6 +3,7 @@
 import asyncio
 
 from agent.runtime.api.server import ApiServer
+from agent.state.lease_owners import LeaseOwners
 from agent.state.reads import Reads
 from agent.state.remote_reads import RemoteReads
 from agent.state.service import Service
@@ -26,5 +27,6 @@ class StateContext:
         self.questions = RemoteReads(service, server.router)
         self.reads = Reads(service, self.questions)
         self.writes = Writes(service, self.stats)
+        self.owners = LeaseOwners(service)
         self.hub = WatchHub(service, self.config, self.stats, self.wheel)
         self.waits = Waits(self.loop)

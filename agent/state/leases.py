@@ -1,5 +1,6 @@
 """Request handlers for leases and sessions."""
 
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from agent.runtime.api.plan import whole
 from agent.state.bodies import LeaseBody, SessionBody
 from agent.state.context import StateContext
 from agent.state.kv import ttl_of
+from agent.state.lease_owners import attached_keys
 from agent.state.outcomes import answer_outcome
 
 LEASE_TTL: Final = "10s"
@@ -30,17 +32,36 @@ def _id(call: Call, what: str) -> int:
     return whole(what, call.plan.name, 1)
 
 
+def _create(api: StateContext, call: Call, command: c.LeaseGrant | c.SessionOpen, id_field: str, fields: dict[str, float]) -> None:
+    owner = api.server.guard.owner(call) if api.server.guard is not None else ""
+
+    def done(call: Call, outcome: Outcome) -> None:
+        respond = partial(answer_outcome, call, {id_field: outcome.value, **fields}, outcome, 201)
+        if owner and isinstance(outcome.value, int):
+            api.owners.record(call, outcome.value, owner, respond)
+        else:
+            respond()
+
+    api.writes.submit(call, command, done)
+
+
+def _end(api: StateContext, call: Call, command: type[c.LeaseRevoke | c.SessionEnd], lease: int, result_field: str) -> None:
+    owner_records = int(api.owners.has_record(lease))
+
+    def done(call: Call, outcome: Outcome) -> None:
+        assert isinstance(outcome.value, int)
+        answer_outcome(call, {result_field: True, "deleted": outcome.value - owner_records, "revision": outcome.revision}, outcome)
+
+    api.writes.submit(call, command(lease), done)
+
+
 # -- leases
 
 
 def grant(api: StateContext, call: Call) -> None:
     ttl = call.read_body(_LEASE).ttl
     ttl_ms = ttl_of(LEASE_TTL if ttl is None else ttl)
-
-    def done(call: Call, outcome: Outcome) -> None:
-        answer_outcome(call, {"lease": outcome.value, "ttl_s": ttl_ms / 1000}, outcome, 201)
-
-    api.writes.submit(call, c.LeaseGrant(ttl_ms), done)
+    _create(api, call, c.LeaseGrant(ttl_ms), "lease", {"ttl_s": ttl_ms / 1000})
 
 
 def keep(api: StateContext, call: Call) -> None:
@@ -53,11 +74,7 @@ def _kept(call: Call, outcome: Outcome) -> None:
 
 
 def revoke(api: StateContext, call: Call) -> None:
-    api.writes.submit(call, c.LeaseRevoke(_id(call, "lease")), _revoked)
-
-
-def _revoked(call: Call, outcome: Outcome) -> None:
-    answer_outcome(call, {"revoked": True, "deleted": outcome.value, "revision": outcome.revision}, outcome)
+    _end(api, call, c.LeaseRevoke, _id(call, "lease"), "revoked")
 
 
 def one_lease(api: StateContext, call: Call) -> None:
@@ -69,14 +86,14 @@ def _lease(machine: Machine, call: Call) -> None:
     lease = machine.leases.table.get(_id(call, "lease"))
     if lease is None:
         raise ApiError(404, "lease_not_found", "the lease does not exist or has expired", revision=machine.revision)
-    keys = sorted(machine.kv.leased.get(lease.id, ()))
-    document = _told(machine, lease)
+    keys = sorted(attached_keys(machine, lease.id))
+    document = _lease_json(machine, lease)
     document["keys"] = [octets_json("key", key) for key in keys[:KEYS_MAX]]
     document["more"] = len(keys) > KEYS_MAX
     call.answer(document, machine.revision)
 
 
-def _told(machine: Machine, lease: Lease) -> dict[str, Any]:
+def _lease_json(machine: Machine, lease: Lease) -> dict[str, Any]:
     left_ms = lease.expires_ms - machine.time_ms
     return {"lease": lease.id, "ttl_s": lease.ttl_ms / 1000, "left_s": left_ms / 1000}
 
@@ -88,9 +105,9 @@ def all_leases(api: StateContext, call: Call) -> None:
 def _leases(machine: Machine, call: Call) -> None:
     after = call.plan.number("after", 0)
     table = machine.leases.table
-    # The table is in the order of the numbers, which only ever rise.
+    # IDs only increase, so the table is sorted.
     ids = list(islice((id for id in table if id > after), LEASES_MAX + 1))
-    document: dict[str, Any] = {"leases": [_told(machine, table[id]) for id in ids[:LEASES_MAX]], "more": len(ids) > LEASES_MAX}
+    document: dict[str, Any] = {"leases": [_lease_json(machine, table[id]) for id in ids[:LEASES_MAX]], "more": len(ids) > LEASES_MAX}
     call.answer(document, machine.revision)
 
 
@@ -102,11 +119,7 @@ def open_session(api: StateContext, call: Call) -> None:
     ttl_ms = ttl_of(SESSION_TTL if body.ttl is None else body.ttl)
     if body.window < 1:
         raise bad("window", body.window, "1 or more requests")
-
-    def done(call: Call, outcome: Outcome) -> None:
-        answer_outcome(call, {"session": outcome.value, "ttl_s": ttl_ms / 1000, "window": body.window}, outcome, 201)
-
-    api.writes.submit(call, c.SessionOpen(ttl_ms, body.window), done)
+    _create(api, call, c.SessionOpen(ttl_ms, body.window), "session", {"ttl_s": ttl_ms / 1000, "window": body.window})
 
 
 def keep_session(api: StateContext, call: Call) -> None:
@@ -114,11 +127,7 @@ def keep_session(api: StateContext, call: Call) -> None:
 
 
 def end_session(api: StateContext, call: Call) -> None:
-    api.writes.submit(call, c.SessionEnd(_id(call, "session")), _ended)
-
-
-def _ended(call: Call, outcome: Outcome) -> None:
-    answer_outcome(call, {"ended": True, "deleted": outcome.value, "revision": outcome.revision}, outcome)
+    _end(api, call, c.SessionEnd, _id(call, "session"), "ended")
 
 
 def one_session(api: StateContext, call: Call) -> None:

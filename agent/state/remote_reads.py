@@ -13,6 +13,7 @@ from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import Plan, Sender
 from agent.state.errors import of_reason
+from agent.state.lease_owners import LEASE_INFO
 from agent.state.service import Service
 
 if TYPE_CHECKING:
@@ -71,6 +72,7 @@ class RemoteReads:
     def __init__(self, service: Service, router: "Router") -> None:
         self._service = service
         self._routes = {route.label: route for methods in router.routes.values() for route in methods.values() if route.label in ASKED}
+        self._routes[LEASE_INFO.label] = LEASE_INFO
 
     def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, heard: Heard) -> None:
         """Ask; `heard` is called once, later, with why there is no answer or with it."""

@@ -4,14 +4,14 @@ from collections.abc import Callable
 from typing import Final
 
 from aiohttp import web
-from aiohttp.typedefs import Handler, Middleware
+from aiohttp.typedefs import Handler
 
 from agent.admin.api import RequestError
-from agent.coordinator.access_control import ANYBODY
+from agent.coordinator.access_control import ANYBODY, CALLER, Caller
 from agent.features.access.audit import AuditLog
 from agent.features.access.policy import Need, Policy
-from agent.framework.exposure import is_loopback
 from agent.runtime.api.errors import ApiError
+from agent.runtime.local_caller import is_local_caller
 
 PUBLIC: Final = {"/healthz", "/readyz", "/readyz/outbound", "/", "/ui/{name}"}
 VIEWS: Final = {
@@ -25,36 +25,36 @@ REPORTS: Final = {"/load", "/route"}
 OPERATIONS: Final = {"/cache/purge", "/reload", "/withdraw", "/drain", "/cluster/ping", "/consensus/transfer", "/consensus/snapshot"}
 
 
-def _need(method: str, path: str, peer: str) -> Need:
+def _need(method: str, path: str) -> Need:
     if method == "GET" and path in VIEWS:
         return Need("admin", "read", path.encode(), role="viewer")
-    if method == "POST" and path == "/withdraw" and (not peer or is_loopback(peer)):
-        return Need(None, role="anyone")  # the pod's preStop hook has no credentials
     if method == "POST" and (path in REPORTS or path in OPERATIONS):
         return Need("admin", "write", path.encode(), role="agent" if path in REPORTS else "operator")
     return Need(None)
 
 
-def admin_guard(policy: Callable[[], Policy], audit: AuditLog) -> Middleware:
+class AdminGuard:
+    def __init__(self, policy: Callable[[], Policy], audit: AuditLog) -> None:
+        self._policy = policy
+        self._audit = audit
+        self._reading: dict[int, tuple[web.Request, Need]] = {}
+
     @web.middleware
-    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
-        resource = request.match_info.route.resource
-        path = resource.canonical if resource is not None else ""
+    async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         method = "GET" if request.method == "HEAD" else request.method
-        if method == "GET" and path in PUBLIC:
+        resource = request.match_info.route.resource
+        if method == "GET" and resource is not None and resource.canonical in PUBLIC:
             return await handler(request)
-        caller, action = ANYBODY, f"{request.method} {request.path[:200]}"
-        peer = "unknown" if request.remote is None else request.remote  # empty on a Unix socket
-        need = _need(method, path, peer)
+        need = _need(method, request.path)
+        if method == "POST" and request.path == "/withdraw" and await is_local_caller(request):
+            need = Need(None, role="anyone")  # the pod's preStop hook has no credentials
         try:
-            caller = policy().identify(request.headers.get("Authorization"), request.transport)
-            policy().require(caller, need)
+            caller = request[CALLER] = self._check(request, need)
         except ApiError as error:
-            audit.denied(caller, peer, action, error)
             headers = {"WWW-Authenticate": "Bearer"} if error.status == 401 else None
             return web.json_response({"error": error.detail}, status=error.status, headers=headers)
-        if need.role in ("viewer", "agent"):
-            return await handler(request)
+        if method == "GET":
+            self._reading[id(request)] = request, need
         status = None
         try:
             response = await handler(request)
@@ -64,6 +64,28 @@ def admin_guard(policy: Callable[[], Policy], audit: AuditLog) -> Middleware:
             status = error.status
             raise
         finally:
-            audit.allowed(caller, peer, action, status)
+            self._reading.pop(id(request), None)
+            if need.role not in ("viewer", "agent"):
+                self._audit.allowed(caller, request.remote or "", _action(request), status)
 
-    return guard
+    def close_revoked_streams(self) -> None:
+        for request, need in self._reading.values():
+            if request.transport is not None:
+                try:
+                    self._check(request, need)
+                except ApiError:
+                    request.transport.abort()
+
+    def _check(self, request: web.Request, need: Need) -> Caller:
+        caller = ANYBODY
+        try:
+            caller = self._policy().identify(request.headers.get("Authorization"), request.transport)
+            self._policy().require(caller, need)
+        except ApiError as error:
+            self._audit.denied(caller, request.remote or "", _action(request), error)
+            raise
+        return caller
+
+
+def _action(request: web.Request) -> str:
+    return f"{request.method} {request.path[:200]}"

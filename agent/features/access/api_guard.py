@@ -1,19 +1,34 @@
 """Authorizes application API requests against the `access` section."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Final, cast
 
-from agent.coordinator.access_control import ANYBODY
+from agent.coordinator.access_control import ANYBODY, Caller
+from agent.core.machine.outcome import Outcome
 from agent.features.access.api_rules import RULES
 from agent.features.access.audit import AuditLog
+from agent.features.access.lease_rules import leases_in, look_up, require_lease
 from agent.features.access.policy import Need, Policy
+from agent.features.access.state_rules import operation_of
 from agent.features.access.system_guard import SystemGuard, peer_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import NO, ApiError
+from agent.state.context import StateContext
+from agent.state.errors import of_outcome, of_reason
+from agent.state.lease_owners import LeaseInfo
 
 AUDITED: Final = {"DELETE /v1/kv", "GET /v1/subjects/{name}", "DELETE /v1/subjects/{name}"}
 """In addition to the routes that need the admin role."""
+COORDINATOR: Final = "\0coordinator"
+"""Owns the local coordinator's leases. The NUL keeps it apart from token names."""
+
+
+def _needs(call: Call) -> Iterator[Need]:
+    """A generator, so that credentials are checked before the request is parsed."""
+    rule = RULES.get(call.plan.route.label)
+    yield from rule(call) if rule is not None else [Need(None)]
 
 
 class ApiGuard(SystemGuard):
@@ -21,22 +36,72 @@ class ApiGuard(SystemGuard):
         super().__init__(audit, [system_token])
         self._policy = policy
 
-    def admit(self, call: Call) -> None:
-        if not self._is_coordinator(call):
-            rule = RULES.get(call.plan.route.label)
-            self._check(call, rule(call) if rule is not None else [Need(None)])
+    def admit(self, call: Call) -> bool:
+        if self._is_coordinator(call):
+            return True
+        caller, state = self._check(call, _needs(call)), call.plan.route.owner
+        if isinstance(state, StateContext) and (unknown := {lease for lease in leases_in(call) if state.owners.get(lease) != caller.name}):
+            look_up(state, unknown, call.plan.timeout_s, partial(self._resume, state, call, caller))
+            return False
+        self._audit_allowed(call, caller)
+        return True
 
-    def _check(self, call: Call, needs: Iterable[Need]) -> None:
-        policy, caller, label = self._policy(), ANYBODY, call.plan.route.label
+    def check_again(self, call: Call) -> None:
+        if not self._is_coordinator(call):
+            self._check(call, _needs(call))
+
+    def owner(self, call: Call) -> str:
+        return COORDINATOR if self._is_coordinator(call) else self._identify(call).name
+
+    def _identify(self, call: Call) -> Caller:
         header = call.plan.sender.head.get(b"authorization")
+        authorization = None if header is None else header.decode(errors="surrogateescape")
+        return self._policy().identify(authorization, cast(ApiConnection, call.connection).transport)
+
+    def _check(self, call: Call, needs: Iterable[Need]) -> Caller:
+        caller = ANYBODY
         try:
-            authorization = None if header is None else header.decode(errors="surrogateescape")
-            caller = policy.identify(authorization, cast(ApiConnection, call.connection).transport)
+            caller = self._identify(call)
             for need in needs:
-                policy.require(caller, need)
+                self._policy().require(caller, need)
         except ApiError as error:
             if error.status in (401, 403):
-                self._audit.denied(caller, peer_of(call), label, error)
+                self._audit.denied(caller, peer_of(call), call.plan.route.label, error)
             raise
+        return caller
+
+    def _resume(self, state: StateContext, call: Call, caller: Caller, failure: str, leases: dict[int, LeaseInfo]) -> None:
+        if call.answered:
+            return
+        try:
+            if failure:
+                cause = of_reason(failure, False)
+                raise ApiError(cause.status, cause.code, cause.detail, NO)
+            for lease, info in leases.items():
+                if info.owner:
+                    state.owners.remember(lease, info.owner)
+                self._check_lease(call, caller, lease, info)
+            self._check(call, _needs(call))  # the policy may have changed meanwhile
+            self._audit_allowed(call, caller)
+            assert call.plan.route.handler is not None
+            call.plan.route.handler(state, call)
+        except ApiError as error:
+            call.fail(error)
+
+    def _check_lease(self, call: Call, caller: Caller, lease: int, info: LeaseInfo) -> None:
+        """Another caller's session is reported as missing, so that a client whose identity changed opens a new one."""
+        label = call.plan.route.label
+        as_session = lease == call.plan.sender.session or "/sessions/" in label
+        missing = of_outcome(Outcome("session_not_found" if as_session else "lease_not_found", info.revision))
+        if not info.issued:  # another caller could get this ID before the command is applied
+            raise missing
+        try:
+            require_lease(self._policy(), caller, operation_of(call), lease, info)
+        except ApiError as error:
+            self._audit.denied(caller, peer_of(call), label, error)
+            raise (missing if as_session else error) from None
+
+    def _audit_allowed(self, call: Call, caller: Caller) -> None:
+        label = call.plan.route.label
         if label in AUDITED or label not in RULES:
             self._audit.allowed(caller, peer_of(call), label)

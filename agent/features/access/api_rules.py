@@ -45,6 +45,7 @@ def _persona(call: Call) -> Iterator[Need]:
 def _room_token(call: Call) -> Iterator[Need]:
     from agent.rooms.api import TokenRequest  # loads the Yjs library, which only agents with rooms need
 
+    yield Need("rooms")
     request = call.read_body(Decoder(TokenRequest))
     yield Need("rooms", request.access, request.room.encode())
 

@@ -9,7 +9,7 @@ from typing import cast
 
 from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
 from agent.coordinator.tls import ApiTls
-from agent.features.access.admin_guard import admin_guard
+from agent.features.access.admin_guard import AdminGuard
 from agent.features.access.audit import AuditLog
 from agent.features.access.policy import Policy
 from agent.features.access.spec import SYSTEM_TOKEN
@@ -28,11 +28,12 @@ class AccessFeature(Feature):
 
     def setup(self, settings: Settings) -> None:
         self._audit = AuditLog(self.agent.log)
+        self._admin_guard = AdminGuard(lambda: self._policy, self._audit)
         self._token = self.agent.provide(SYSTEM_TOKEN, secrets.token_urlsafe(32))
         self._listener: asyncio.Server | None = None
         self._checked_on: date | None = None
         if settings.access is not None:
-            self.agent.admin_middlewares.append(admin_guard(lambda: self._policy, self._audit))
+            self.agent.admin_middlewares.append(self._admin_guard.middleware)
 
     def reconfigure(self, settings: Settings) -> None:
         if settings.access is not None:
@@ -82,6 +83,7 @@ class AccessFeature(Feature):
             self._close_revoked_streams()
 
     def _close_revoked_streams(self) -> None:
+        self._admin_guard.close_revoked_streams()
         server = self.agent.get(API)
         if server is None or server.guard is None:
             return
@@ -89,7 +91,7 @@ class AccessFeature(Feature):
             try:
                 for call in connection.calls:
                     if call.plan.route.endless or call.on_gone is not None:
-                        server.guard.admit(call)
+                        server.guard.check_again(call)
             except ApiError:
                 connection.transport.abort()
 

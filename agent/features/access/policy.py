@@ -58,14 +58,18 @@ class Policy:
         certificate = transport.get_extra_info("peercert") if transport is not None else None
         return self._identities.by_certificate(certificate) if certificate else self._anonymous
 
-    def require(self, caller: Caller, need: Need) -> None:
-        """Raises ApiError (401, 403). No role covers the system's keys: changing them would bypass the coordinator's audit log."""
+    def allows(self, caller: Caller, need: Need) -> bool:
+        """No role covers the system's keys: changing them would bypass the coordinator's audit log."""
         if any(need.covered_by(grant) for grant in self._grants.get(caller.name, ())):
+            return True
+        return need.resource != "system" and may(caller.role, need.role)
+
+    def require(self, caller: Caller, need: Need) -> None:
+        """Raises ApiError (401, 403)."""
+        if self.allows(caller, need):
             return
         if need.resource == "system":
             raise reserved()
-        if may(caller.role, need.role):
-            return
         if not caller.by:
             hint = "send a bearer token ($PILOTFISH_ACCESS_TOKEN in the SDK and CLI) or a client certificate"
             raise ApiError(401, "unauthenticated", f"this request needs {need}: {hint}", NO)

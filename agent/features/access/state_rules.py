@@ -1,7 +1,7 @@
 """What each route of the state API needs. Rules parse requests with the handlers' own parsers, so both see the same keys."""
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
@@ -15,11 +15,12 @@ from agent.state import system_keys
 from agent.state.bodies import CasBody, CompareBody, KeyOp, PutOp, TxnBody
 from agent.state.context import StateContext
 from agent.state.kv import bounds
+from agent.state.lease_owners import attached_keys
 from agent.state.txn import range_of
 from agent.state.watches import watched
 from agent.state.websocket import WatchSocket
 
-Rule = Callable[[Call], Iterable[Need]]
+T = TypeVar("T")
 _CAS: Final = Decoder(CasBody)
 _TXN: Final = Decoder(TxnBody)
 
@@ -38,6 +39,11 @@ def _key(operation: Operation, key: bytes) -> Need:
 
 def _body_key(operation: Operation, field: str, body: CasBody | CompareBody | KeyOp | PutOp) -> Need:
     return _key(operation, octets(field, body.key, body.key_base64))
+
+
+def _compare_and_set(call: Call) -> Iterator[Need]:
+    yield Need("state")
+    yield _body_key("write", "key", call.read_body(_CAS))
 
 
 def _transaction(call: Call) -> Iterator[Need]:
@@ -63,15 +69,14 @@ def _watch(call: Call) -> Iterator[Need]:
 
 
 def _lease(call: Call) -> Iterator[Need]:
-    """Reading a lease lists its keys, and ending a lease or session deletes them."""
-    yield Need("state")
+    """Reading a lease lists its keys, and ending a lease or session deletes them. With `access`, `lease_rules` applies instead."""
     state: StateContext = call.plan.route.owner
     if (machine := state.service.machine) is not None:
         lease = whole("session" if "sessions" in call.plan.route.label else "lease", call.plan.name, 1)
-        yield from (_key(operation_of(call), key) for key in machine.kv.leased.get(lease, ()))
+        yield from (_key(operation_of(call), key) for key in attached_keys(machine, lease))
 
 
-def routes(methods: str, paths: str, rule: Rule) -> dict[str, Rule]:
+def routes(methods: str, paths: str, rule: Callable[[Call], Iterable[T]]) -> dict[str, Callable[[Call], Iterable[T]]]:
     """A rule for every combination of the space-separated methods and paths, by route label."""
     return {f"{method} /v1/{path}": rule for method in methods.split() for path in paths.split()}
 
@@ -79,7 +84,7 @@ def routes(methods: str, paths: str, rule: Rule) -> dict[str, Rule]:
 SINGLE_KEY_RULES: Final = routes("GET PUT DELETE", "kv/{name}", lambda call: [_key(operation_of(call), call.plan.name)])
 MULTI_KEY_RULES: Final = {
     **routes("GET DELETE", "kv", lambda call: [range_need(operation_of(call), *bounds(call.plan))]),
-    **routes("POST", "cas", lambda call: [_body_key("write", "key", call.read_body(_CAS))]),
+    **routes("POST", "cas", _compare_and_set),
     **routes("POST", "txn", _transaction),
     **routes("GET", "watch", _watch),
     **routes("GET", "events", lambda call: [range_need("read", *watched(call.plan))]),
@@ -88,8 +93,9 @@ MULTI_KEY_RULES: Final = {
 STATE_RULES: Final = {
     **SINGLE_KEY_RULES,
     **MULTI_KEY_RULES,
-    **routes("DELETE", "leases/{name}", lambda call: [Need("state", "write"), *_lease(call)]),
-    **routes("POST", "sessions sessions/{name}/keepalive", lambda call: [Need("state")]),
+    **routes("DELETE", "leases/{name}", lambda call: [Need("state", "write")]),
+    **routes("GET", "leases/{name}", lambda call: [Need("state")]),
+    **routes("GET POST DELETE", "sessions sessions/{name} sessions/{name}/keepalive", lambda call: [Need("state")]),
     **routes("POST", "leases leases/{name}/keepalive", lambda call: [Need("state", "write")]),
     **routes("GET", "leases", lambda call: [Need("state", "read", b"")]),
     **routes("GET", "status", lambda call: [Need("state", role="viewer")]),

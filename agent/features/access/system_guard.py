@@ -4,7 +4,7 @@ import hmac
 from collections.abc import Iterable
 from typing import cast
 
-from agent.coordinator.access_control import ANYBODY
+from agent.coordinator.access_control import ANYBODY, Caller
 from agent.features.access.audit import AuditLog
 from agent.features.access.policy import Need, reserved
 from agent.features.access.state_rules import MULTI_KEY_RULES, SINGLE_KEY_RULES, range_need
@@ -25,13 +25,20 @@ class SystemGuard:
         self._audit = audit
         self._headers = [f"Bearer {token}".encode() for token in tokens]
 
-    def admit(self, call: Call) -> None:
+    def admit(self, call: Call) -> bool:
         plan = call.plan
         rule = MULTI_KEY_RULES.get(plan.route.label)
         if rule is None and plan.name.startswith(system_keys.START):
             rule = SINGLE_KEY_RULES.get(plan.route.label)
         if rule is not None and not self._is_coordinator(call):
             self._check(call, rule(call))
+        return True
+
+    def check_again(self, call: Call) -> None:
+        """The reservation never changes."""
+
+    def owner(self, call: Call) -> str:
+        return ""
 
     def admit_watch(self, call: Call, start: bytes, end: bytes) -> None:
         if not self._is_coordinator(call):
@@ -41,8 +48,9 @@ class SystemGuard:
         header = call.plan.sender.head.get(b"authorization")
         return header is not None and any(hmac.compare_digest(header, known) for known in self._headers)
 
-    def _check(self, call: Call, needs: Iterable[Need]) -> None:
+    def _check(self, call: Call, needs: Iterable[Need]) -> Caller:
         if any(need.resource == "system" for need in needs):
             error = reserved()
             self._audit.denied(ANYBODY, peer_of(call), call.plan.route.label, error)
             raise error
+        return ANYBODY

@@ -237,9 +237,8 @@ class ApiConnection(ResponseWriter):
         assert handler is not None
         try:
             guard = self.api.guard
-            if guard is not None:
-                guard.admit(call)
-            handler(route.owner, call)
+            if guard is None or guard.admit(call):
+                handler(route.owner, call)
         except ApiError as error:
             call.fail(error)
 

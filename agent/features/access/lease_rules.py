@@ -1,0 +1,92 @@
+"""Finds the leases and sessions that a request uses, and decides whether its caller may use them."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+from msgspec.json import Decoder
+
+from agent.coordinator.access_control import Caller
+from agent.features.access.policy import Need, Policy, reserved
+from agent.features.access.state_rules import routes
+from agent.framework.access_config import Operation
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.plan import NUMBER_MAX, whole
+from agent.state.bodies import BarrierBody, CasBody, HoldBody, TxnBody
+from agent.state.context import StateContext
+from agent.state.lease_owners import LEASE_INFO, LeaseInfo, describe
+from agent.state.remote_reads import ReadResponse
+
+LEASES_MAX: Final = 256
+"""In one request. Each can cost a query to another agent."""
+_CAS: Final = Decoder(CasBody)
+_TXN: Final = Decoder(TxnBody)
+_HOLD: Final = Decoder(HoldBody)
+_BARRIER: Final = Decoder(BarrierBody)
+_INFO: Final = Decoder(LeaseInfo)
+
+
+def _in_transaction(call: Call) -> list[int]:
+    body = call.read_body(_TXN)
+    return [step.put.lease for step in (*body.then, *body.otherwise) if step.put is not None]
+
+
+_FINDERS: Final[dict[str, Callable[[Call], Iterable[int]]]] = {
+    **routes("GET POST DELETE", "leases/{name} leases/{name}/keepalive", lambda call: [whole("lease", call.plan.name, 1)]),
+    **routes("GET POST DELETE", "sessions/{name} sessions/{name}/keepalive", lambda call: [whole("session", call.plan.name, 1)]),
+    **routes("POST", "locks/{name} elections/{name}", lambda call: [call.read_body(_HOLD).lease]),
+    "PUT /v1/kv/{name}": lambda call: [call.plan.number("lease", 0)],
+    "POST /v1/cas": lambda call: [call.read_body(_CAS).lease],
+    "POST /v1/txn": _in_transaction,
+    "POST /v1/barriers/{name}/enter": lambda call: [call.read_body(_BARRIER).lease],
+}
+"""Releasing, resigning, proclaiming and leaving are absent: they change only a name that the caller may write."""
+
+
+def leases_in(call: Call) -> set[int]:
+    """Raises ApiError. Invalid IDs are left for the handler to refuse."""
+    find = _FINDERS.get(call.plan.route.label)
+    leases = {lease for lease in (call.plan.sender.session, *(find(call) if find else ())) if 0 < lease <= NUMBER_MAX}
+    if len(leases) > LEASES_MAX:
+        raise ApiError(413, "too_large", f"the request uses more than {LEASES_MAX} leases", NO)
+    return leases
+
+
+def look_up(state: StateContext, leases: set[int], timeout_s: float, done: Callable[[str, dict[int, LeaseInfo]], None]) -> None:
+    """Read the leases linearizably. Calls `done` once, with the reason for a failure or an empty one."""
+    found: dict[int, LeaseInfo] = {}
+    failures: list[str] = []
+
+    def read_locally(reason: str, index: int) -> None:
+        if reason or (machine := state.service.machine) is None:
+            done(reason or "stopped", {})
+        else:
+            done("", {lease: describe(machine, lease) for lease in leases})
+
+    def receive(lease: int, reason: str, response: ReadResponse | None) -> None:
+        if response is not None and response.status == 200:
+            found[lease] = _INFO.decode(response.body)
+        else:
+            failures.append(reason if reason not in ("", "invalid") else "its replicas must be upgraded to report lease owners")
+        if len(found) + len(failures) == len(leases):
+            done(failures[0] if failures else "", found)
+
+    if state.service.client_only:
+        for lease in leases:
+            state.questions.say(LEASE_INFO.label, b"%d" % lease, {}, timeout_s, partial(receive, lease))
+    else:
+        state.service.read("linearizable", read_locally, timeout_s)
+
+
+def require_lease(policy: Policy, caller: Caller, operation: Operation, lease: int, info: LeaseInfo) -> None:
+    """Raises ApiError (403), which does not reveal what the lease holds."""
+    if info.owner == caller.name:
+        return
+    if info.holds_system_keys and not policy.allows(caller, Need("system", operation)):
+        raise reserved()
+    # A session that holds nothing may be an agent's own, and keeps other callers' responses.
+    private = info.owner or (info.session and not info.names)
+    needs = [Need(None)] if private else [Need("state", operation, name) for name in info.names]
+    if not all(policy.allows(caller, need) for need in needs):
+        raise ApiError(403, "forbidden", f"{'session' if info.session else 'lease'} {lease} belongs to another caller", NO)

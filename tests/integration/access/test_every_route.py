@@ -1,0 +1,75 @@
+"""Sends a request to every route that a running agent documents, a feature registers or an access rule names."""
+
+import json
+import re
+
+import pytest
+
+from agent.app.registry import FEATURES
+from agent.features.access.api_rules import RULES
+from tests.harness.access import STATE, send, token
+from tests.harness.agent import AgentProcess
+
+PUBLIC = {"GET /", "GET /ui/1", "GET /healthz", "GET /readyz", "GET /readyz/outbound", "GET /v1/openapi.json"}
+APPLICATION = {"POST /load", "POST /route"}
+RESOURCES = ("state", "objects", "documents", "rooms", "admin")
+BODIES = {
+    "POST /v1/cas": {"key": "1"},
+    "POST /v1/txn": {"then": [{"get": {"key": "1"}}]},
+    "POST /v1/objects/1": {"delete": ["1"]},
+    "POST /v1/room-tokens": {"room": "1", "access": "write"},
+}
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory):
+    access = {
+        "tokens": [token("viewer", "viewer"), token("nothing"), token("elsewhere"), token("reader")],
+        "grants": {
+            "elsewhere": [{"resource": resource, "prefix": "elsewhere/", "allow": "write"} for resource in RESOURCES],
+            "reader": [{"resource": resource} for resource in RESOURCES],
+        },
+    }
+    with AgentProcess({**STATE, "objects": {}, "documents": {"data": str(tmp_path_factory.mktemp("data"))}, "access": access}) as process:
+        yield process
+
+
+@pytest.fixture(scope="module")
+def routes(agent):
+    found = {route for spec in FEATURES for route in spec.routes}
+    ruled = {label.replace("{name}", "1") for label in RULES}
+    found |= {line for line in ruled if send(agent, "wrong", line)[0] != 405}
+    for document in ("/openapi.json", "/v1/openapi.json"):
+        for path, methods in json.loads(send(agent, "viewer", f"GET {document}")[1])["paths"].items():
+            found |= {f"{method.upper()} {re.sub('{.*?}', '1', path)}" for method in methods if method != "parameters"}
+    assert found >= {"GET /backup", "POST /drain", "GET /v1/rooms/1", "DELETE /v1/subjects/1", *BODIES}
+    return found - PUBLIC
+
+
+def admitted(agent, secret, routes):
+    """`Via` makes the caller a remote one."""
+    return {line for line in routes if send(agent, secret, line, BODIES.get(line), {"Via": "1.1 proxy"})[0] not in (401, 403)}
+
+
+@pytest.mark.parametrize("secret", ["", "wrong"])
+def test_every_route_needs_credentials(agent, routes, secret):
+    assert admitted(agent, secret, routes) == set()
+
+
+def test_an_application_needs_grants(agent, routes):
+    assert admitted(agent, "nothing", routes) == APPLICATION
+
+
+def test_a_grant_covers_only_its_prefix(agent, routes):
+    by_owner = {line for line in routes if re.search("/v1/(leases|sessions)", line)} - {"GET /v1/leases"}
+    assert admitted(agent, "elsewhere", routes) == APPLICATION | by_owner | {"GET /v1/status", "GET /v1/objects", "GET /v1/documents"}
+
+
+def test_a_read_grant_changes_nothing(agent, routes):
+    changes = {line for line in routes if not line.startswith(("GET", "HEAD")) and "/v1/sessions" not in line}
+    assert admitted(agent, "reader", changes) == APPLICATION | {"POST /v1/txn", "POST /v1/personas/1/recall"}
+
+
+def test_a_viewer_sees_no_stored_values(agent, routes):
+    others = {line for line in routes if "/v1/" in line or not line.startswith(("GET", "HEAD"))} | {"GET /backup"}
+    assert admitted(agent, "viewer", others) == {"GET /v1/status", "GET /v1/objects", "GET /v1/documents"}
