@@ -13,47 +13,49 @@ from agent.core.clocks.vector import Vector
 
 
 class Entry(Struct, frozen=True, array_like=True):
-    """What is known of one replica: events 1…count have been seen; the last `len(values)` of them, newest first, still hold."""
+    """One replica's events 1…count. `values` holds the latest ones that are not superseded, newest first."""
 
     count: int
     values: tuple[Any, ...] = ()
 
 
 class DottedSet(Struct, frozen=True, array_like=True):
-    """One object as one replica has it. Never changed in place."""
+    """One replica's immutable view of an object."""
 
     entries: dict[str, Entry] = {}
 
     @property
     def context(self) -> dict[str, int]:
-        """What a reader of this has seen; to be handed back with a write."""
+        """The causal context that a reader passes back with its next write."""
         return {replica: entry.count for replica, entry in self.entries.items()}
 
     @property
     def values(self) -> list[Any]:
-        """The values that no write has replaced; more than one: they are concurrent."""
+        """The values not yet superseded. Multiple values are concurrent siblings."""
         return [value for _, entry in sorted(self.entries.items()) for value in entry.values]
 
     def dots(self) -> dict[tuple[str, int], Any]:
-        """Each value by the event that wrote it."""
+        """Map each dot (replica, counter) to its value."""
         return {
             (replica, entry.count - index): value for replica, entry in self.entries.items() for index, value in enumerate(entry.values)
         }
 
 
 def event(clock: DottedSet, context: Vector, replica: str, value: Any) -> DottedSet:
-    """A write at `replica` by a client that had read `context`: replaces what it had read, and nothing else."""
+    """Apply a write at `replica`, replacing exactly the values that `context` covers."""
     return _append(discard(clock, context), replica, (value,))
 
 
 def erase(clock: DottedSet, context: Vector) -> DottedSet:
-    """A delete by a client that had read `context`. What was written concurrently stays. The context stays too: it is what keeps the
-    deleted from coming back; see `prune` for when it may go."""
+    """Delete the values that `context` covers, keeping concurrent writes.
+
+    The context remains as a tombstone that prevents resurrection. See `prune` for when it can be dropped.
+    """
     return discard(clock, context)
 
 
 def discard(clock: DottedSet, context: Vector) -> DottedSet:
-    """Without the values that `context` has seen, and knowing of all that it knows."""
+    """Drop the values that `context` covers, and merge in its counters."""
     entries: dict[str, Entry] = {}
     for replica, entry in clock.entries.items():
         seen = context.get(replica, 0)
@@ -65,7 +67,7 @@ def discard(clock: DottedSet, context: Vector) -> DottedSet:
 
 
 def sync(a: DottedSet, b: DottedSet) -> DottedSet:
-    """Both together: a value survives unless one side has seen its event and no longer holds it. Commutative, associative, idempotent."""
+    """Merge two sets. A value survives unless one side has superseded it. Commutative, associative and idempotent."""
     entries = dict(a.entries)
     for replica, theirs in b.entries.items():
         ours = entries.get(replica)
@@ -91,6 +93,6 @@ def _append(clock: DottedSet, replica: str, values: tuple[Any, ...]) -> DottedSe
 def _sync_entry(a: Entry, b: Entry) -> Entry:
     if a.count < b.count:
         a, b = b, a
-    # Of the events that both have seen, what both still hold; what only `a` has seen, as `a` has it.
+    # Keep a shared event's value only if both sides still hold it. Keep the values that only `a` has seen.
     oldest_held_by_b = b.count - len(b.values)
     return Entry(a.count, a.values[: max(a.count - max(oldest_held_by_b, a.count - len(a.values)), 0)])

@@ -11,11 +11,11 @@ COUNTER_MAX: Final = (1 << COUNTER_BITS) - 1
 STAMP_BYTES: Final = 8
 STAMP_MAX: Final = (1 << 64) - 1
 SKEW_MAX_MS: Final = 500
-"""How far ahead of our wall clock a peer's stamp may be. NTP keeps a LAN within some 10 ms; CockroachDB allows 500 ms too."""
+"""How far a peer's timestamp may be ahead of our wall clock. NTP keeps a LAN within about 10 ms; CockroachDB also allows 500 ms."""
 
 
 class ClockTooFarAheadError(ValueError):
-    """A peer's stamp is further ahead of our wall clock than the bound: its clock is wrong, or ours is."""
+    """A peer's timestamp exceeds the maximum skew, so either its clock or ours is wrong."""
 
     def __init__(self, source: str, ahead_ms: int, skew_max_ms: int) -> None:
         super().__init__(
@@ -27,56 +27,56 @@ class ClockTooFarAheadError(ValueError):
 
 
 def physical_ms(stamp: int) -> int:
-    """The part of a stamp that is near the wall's time: milliseconds since 1970."""
+    """Return the physical component, in Unix milliseconds."""
     return stamp >> COUNTER_BITS
 
 
 def counter(stamp: int) -> int:
-    """The part of a stamp that orders what happened within one millisecond."""
+    """Return the logical component, which orders events within a millisecond."""
     return stamp & COUNTER_MAX
 
 
 def make(milliseconds: int, count: int = 0) -> int:
-    """The stamp of a time and a counter."""
+    """Combine a physical time and a counter into a timestamp."""
     return (milliseconds << COUNTER_BITS) | count
 
 
 def encode(stamp: int) -> bytes:
-    """Eight octets that sort as the stamps do."""
+    """Encode a timestamp as 8 bytes that preserve its sort order."""
     return stamp.to_bytes(STAMP_BYTES, "big")
 
 
 def decode(data: bytes) -> int:
-    """The stamp that `encode` wrote. ValueError: not eight octets."""
+    """Decode a timestamp. Raises ValueError unless given exactly 8 bytes."""
     if len(data) != STAMP_BYTES:
         raise ValueError(f"a stamp has {STAMP_BYTES} bytes, not {len(data)}")
     return int.from_bytes(data, "big")
 
 
 class HybridClock:
-    """One agent's clock. wall_ms: the wall's time in milliseconds since 1970, at each call.
+    """One agent's clock. Each call takes the current Unix time as `wall_ms`.
 
-    A counter that is full carries into the milliseconds, so that order never depends on how many events a millisecond holds.
+    Counter overflow carries into the milliseconds, so ordering holds at any event rate.
     """
 
     def __init__(self, skew_max_ms: int = SKEW_MAX_MS) -> None:
         self.skew_max_ms = skew_max_ms
         self.last = 0
-        """The newest stamp that was handed out or seen."""
+        """The latest timestamp issued or observed."""
         self.rejected = 0
-        """Stamps refused for being too far ahead."""
+        """Timestamps rejected for being too far ahead."""
         self.skew_seen_ms = 0
-        """The furthest ahead that an accepted stamp has been."""
+        """The largest skew of any accepted timestamp."""
 
     def tick(self, wall_ms: int) -> int:
-        """A stamp for an event here or a message to be sent: greater than every stamp before."""
+        """Return a timestamp for a local event or outgoing message, greater than all earlier ones."""
         self.last = max(self.last + 1, make(wall_ms))
         return self.last
 
     def receive(self, stamp: int, wall_ms: int, source: str = "") -> int:
-        """A stamp for the arrival of a message: greater than the message's and than every stamp before.
+        """Return a timestamp for a received message, greater than the message's and all earlier ones.
 
-        ClockTooFarAheadError leaves the clock as it was: one wrong clock must not drag a cluster's along.
+        Raises ClockTooFarAheadError without advancing, so that one bad clock cannot drag the cluster forward.
         """
         ahead_ms = physical_ms(stamp) - wall_ms
         if ahead_ms > self.skew_max_ms:
@@ -87,6 +87,8 @@ class HybridClock:
         return self.last
 
     def ahead_ms(self, wall_ms: int) -> int:
-        """How far our stamps are ahead of our wall clock; more than the skew bound means that the wall clock jumped back, and
-        that peers refuse our stamps until it has caught up."""
+        """Return how far this clock is ahead of wall time.
+
+        Exceeding the skew limit means that the wall clock jumped back, and peers reject our timestamps until it catches up.
+        """
         return max(physical_ms(self.last) - wall_ms, 0)

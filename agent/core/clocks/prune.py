@@ -20,7 +20,7 @@ Idle = Mapping[str, Mapping[str, int]]
 
 
 def idle_entries(objects: Mapping[str, DottedSet], gone: Collection[str]) -> dict[str, dict[str, int]]:
-    """What a replica reports: the entries of departed replicas that hold nothing back but their values' return."""
+    """Return the departed replicas' entries that have no values and serve only as tombstones."""
     found: dict[str, dict[str, int]] = {}
     for name, clock in objects.items():
         idle = {replica: entry.count for replica, entry in clock.entries.items() if replica in gone and not entry.values}
@@ -30,7 +30,7 @@ def idle_entries(objects: Mapping[str, DottedSet], gone: Collection[str]) -> dic
 
 
 def drop(objects: Mapping[str, DottedSet], stable: Idle) -> dict[str, DottedSet]:
-    """The objects without the stable entries. One that has changed since (it should not have) is left as it is."""
+    """Return the objects without the stable entries. An entry that has unexpectedly changed is kept."""
     pruned = dict(objects)
     for name, idle in stable.items():
         clock = objects.get(name)
@@ -45,7 +45,7 @@ def drop(objects: Mapping[str, DottedSet], stable: Idle) -> dict[str, DottedSet]
 
 
 class Pruner:
-    """One replica's part of the agreement on what is stable. The host tags each message with `epoch` and asks `accepts` of each."""
+    """One replica's side of the pruning protocol. The host tags outgoing messages with `epoch` and filters incoming ones with `accepts`."""
 
     def __init__(self, replica: str, epoch: int = 0) -> None:
         self.replica = replica
@@ -54,32 +54,33 @@ class Pruner:
         self._reports: dict[str, Idle] = {}
 
     def accepts(self, sender: str, epoch: int) -> bool:
-        """Whether a message of that epoch may be used. A newer one moves this replica up: what is older is refused from here on,
-        and so is whatever a departed replica still has on its way."""
+        """Reject messages from departed replicas and older epochs. A newer epoch advances this replica's own."""
         if sender in self.gone:
             return False
         self._enter(epoch)
         return epoch == self.epoch
 
     def depart(self, replica: str, epoch: int) -> None:
-        """A replica is gone for good; its departure began that epoch, later than any that the caller knows of."""
+        """Record a permanent departure. It starts `epoch`, which must be later than any that the caller knows."""
         self.gone.add(replica)
         self._enter(epoch)
 
     def report(self, objects: Mapping[str, DottedSet]) -> tuple[int, Idle]:
-        """What to tell the other live replicas: the epoch and the idle entries."""
+        """Return the epoch and idle entries to send to the other live replicas."""
         idle = idle_entries(objects, self.gone)
         self._reports[self.replica] = idle
         return self.epoch, idle
 
     def on_report(self, replica: str, epoch: int, idle: Idle) -> None:
-        """Another replica's report; one of an older epoch says nothing."""
+        """Record another replica's report, unless it is from an older epoch."""
         if self.accepts(replica, epoch):
             self._reports[replica] = idle
 
     def stable(self, live: Collection[str]) -> dict[str, dict[str, int]]:
-        """What every live replica has reported in this epoch, in the same words; empty while a report is missing. The one that
-        finds something may begin the next epoch with it: `begin_prune`."""
+        """Return the entries that all live replicas reported identically in this epoch.
+
+        The result is empty while any report is missing. A replica with a non-empty result may call `begin_prune`.
+        """
         reports = [self._reports[replica] for replica in sorted(live) if replica in self._reports]
         if not reports or len(reports) < len(live):
             return {}
@@ -93,7 +94,7 @@ class Pruner:
         return found
 
     def begin_prune(self, objects: Mapping[str, DottedSet], live: Collection[str]) -> dict[str, DottedSet]:
-        """Enter the next epoch and drop what is stable; the objects unchanged where nothing is."""
+        """If any entries are stable, enter the next epoch and drop them. Otherwise return the objects unchanged."""
         stable = self.stable(live)
         if not stable:
             return dict(objects)

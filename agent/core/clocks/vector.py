@@ -21,7 +21,7 @@ def descends(a: Vector, b: Vector) -> bool:
 
 
 def compare(a: Vector, b: Vector) -> str:
-    """How `a` stands to `b`: before, after, equal or concurrent."""
+    """Return whether `a` is before, after, equal to or concurrent with `b`."""
     forward, backward = descends(a, b), descends(b, a)
     if forward:
         return EQUAL if backward else AFTER
@@ -34,7 +34,7 @@ def increment(vector: Vector, replica: str) -> dict[str, int]:
 
 
 def merge(*vectors: Vector) -> dict[str, int]:
-    """All that any of them has seen."""
+    """Return the pointwise maximum."""
     merged: dict[str, int] = {}
     for vector in vectors:
         for replica, count in vector.items():
@@ -44,7 +44,7 @@ def merge(*vectors: Vector) -> dict[str, int]:
 
 
 def meet(vectors: Iterable[Vector]) -> dict[str, int]:
-    """All that every one of them has seen: what is *stable* when they are the vectors of all who will ever speak again."""
+    """Return the pointwise minimum. Taken over all replicas that can still send, these are the stable events."""
     first, *others = list(vectors) or [{}]
     return {
         replica: least

@@ -16,13 +16,13 @@ KEYS_MAX: Final = 1_024
 BITS_LEAST: Final = 64
 
 
-def _two(key: bytes) -> tuple[int, int]:
+def _hash_pair(key: bytes) -> tuple[int, int]:
     digest = blake2b(key, digest_size=16).digest()
     return int.from_bytes(digest[:8], "big"), int.from_bytes(digest[8:], "big") | 1
 
 
 class Builder:
-    """A filter in the making, for that many keys at most."""
+    """Builds a filter sized for at most `keys` keys."""
 
     def __init__(self, keys: int) -> None:
         self._size = max((min(keys, KEYS_MAX) * BITS_A_KEY + 7) // 8 * 8, BITS_LEAST)
@@ -30,20 +30,20 @@ class Builder:
         self._count = 0
 
     def add(self, key: bytes) -> None:
-        first, second = _two(key)
+        first, second = _hash_pair(key)
         for number in range(HASHES):
-            place = (first + number * second) % self._size
-            self._bits[place >> 3] |= 1 << (place & 7)
+            bit = (first + number * second) % self._size
+            self._bits[bit >> 3] |= 1 << (bit & 7)
         self._count += 1
 
     @property
     def value(self) -> HotKeys:
-        """As it is now."""
+        """The current filter."""
         return HotKeys(bytes(self._bits), HASHES, self._count)
 
 
 def build(keys: Iterable[bytes]) -> HotKeys:
-    """The filter of up to KEYS_MAX keys, the hottest first; more are left out."""
+    """Build a filter from the first KEYS_MAX distinct keys. Pass the hottest first."""
     chosen = list(dict.fromkeys(keys))[:KEYS_MAX]
     builder = Builder(len(chosen))
     for key in chosen:
@@ -52,13 +52,13 @@ def build(keys: Iterable[bytes]) -> HotKeys:
 
 
 def may_hold(hot: HotKeys, key: bytes) -> bool:
-    """False: that agent had it not among its hot keys. True: it had, or (0.82 %) not."""
+    """Whether the key may be in the filter. The false positive rate is 0.82%."""
     size = len(hot.bits) * 8
     if size == 0:
         return False
-    first, second = _two(key)
+    first, second = _hash_pair(key)
     for number in range(hot.hashes):
-        place = (first + number * second) % size
-        if not hot.bits[place >> 3] & (1 << (place & 7)):
+        bit = (first + number * second) % size
+        if not hot.bits[bit >> 3] & (1 << (bit & 7)):
             return False
     return True

@@ -9,24 +9,24 @@ import msgspec
 from agent.core.gossip.messages import UNREADABLE, Stream
 
 CONTEXT_MAX: Final = 16
-"""Streams in a context: those that moved last. What is older has long been everywhere, or was given up."""
+"""A context holds only the most recently active streams. Older invalidations have long been delivered or declared lost."""
 CONTEXT_BYTES_MAX: Final = 500
 
 
 def context_bytes(context: Iterable[Stream]) -> int:
-    """An upper bound of what a context takes on the wire."""
+    """Return an upper bound on a context's encoded size."""
     return sum(20 + len(stream.origin.encode()) for stream in context)
 
 
 def encode_context(context: tuple[Stream, ...]) -> str:
-    """A context as a caller carries it: opaque, safe in a header field. Of too many streams those that moved first are left out."""
+    """Encode a context as an opaque, header-safe string. If it is too large, drop the least recently active streams."""
     while context_bytes(context) > CONTEXT_BYTES_MAX:
         context = context[:-1]
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(context)).decode().rstrip("=")
 
 
 def decode_context(text: str) -> tuple[Stream, ...]:
-    """ValueError: it is no context of ours."""
+    """Decode a context. Raises ValueError if it is malformed."""
     try:
         data = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
         return msgspec.msgpack.decode(data, type=tuple[Stream, ...])

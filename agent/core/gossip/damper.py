@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from agent.core.gossip.facts import Latency, Load
 
 CLUSTER_REPORTS_A_SECOND: Final = 20.0
-"""Reports of load that all members together make: each makes one in members / 20 seconds at most, and at least one second apart."""
+"""Cluster-wide load report budget. A member waits members / 20 seconds between reports, and at least one second."""
 JUMP_LEVELS: Final = 4
-"""A change by so many levels (2 times the cpu, 2 times the latency) does not wait for its turn."""
+"""A change of this many levels (a factor of 2) bypasses the budget."""
 HYSTERESIS: Final = 0.75
-"""A level is left only when the value is this share of a level beyond its border."""
+"""Fraction of a level by which a value must pass the boundary before the level changes."""
 STEPS_OF_TWO: Final = 4
-"""Levels from a value to its double: 19 % each, finer than load balancing can use."""
+"""Levels per doubling. Each is 19%, finer than load balancing needs."""
 LEAST: Final = {
     "cpu": 0.05,
     "memory": 0.05,
@@ -25,30 +25,30 @@ LEAST: Final = {
     "network": 0.05,
     "latency": 0.001,
 }
-"""Below these a value is zero."""
+"""Values below these thresholds count as zero."""
 
 
-def position_of(value: float, least: float) -> float:
-    """A value on a scale where levels are whole numbers; 0 is below the least."""
-    return 1.0 + STEPS_OF_TWO * log2(value / least) if value >= least else value / least
+def position_of(value: float, minimum: float) -> float:
+    """Map a value to the logarithmic level scale. Values below `minimum` fall in level 0."""
+    return 1.0 + STEPS_OF_TWO * log2(value / minimum) if value >= minimum else value / minimum
 
 
-def value_of(level: int, least: float) -> float:
-    """The middle of a level, as a value to publish."""
-    return float(least * 2.0 ** ((level - 0.5) / STEPS_OF_TWO)) if level > 0 else 0.0
+def value_of(level: int, minimum: float) -> float:
+    """Return the level's midpoint, which is the published value."""
+    return float(minimum * 2.0 ** ((level - 0.5) / STEPS_OF_TWO)) if level > 0 else 0.0
 
 
 class Level:
-    """One quantity: its present level, left only when the value is clearly out of it."""
+    """One quantized metric with hysteresis."""
 
     __slots__ = ("least", "level")
 
-    def __init__(self, least: float) -> None:
-        self.least = least
+    def __init__(self, minimum: float) -> None:
+        self.least = minimum
         self.level = 0
 
     def move(self, value: float) -> int:
-        """By how many levels a new value moves it."""
+        """Update the level and return how many levels it moved."""
         position = position_of(value, self.least)
         if self.level - HYSTERESIS < position < self.level + 1.0 + HYSTERESIS:
             return 0
@@ -58,7 +58,7 @@ class Level:
 
 
 class Damper:
-    """Decides when our load is worth a report. `report` gives it, quantised, or None."""
+    """Decides when a load change is worth reporting."""
 
     def __init__(self) -> None:
         self._levels: dict[str, Level] = {}
@@ -66,14 +66,14 @@ class Damper:
         self._reported_at = float("-inf")
 
     def report(self, now: float, load: Load, members: int) -> Load | None:
-        """load: as measured, at any rate. members: how many the cluster has."""
+        """Return the quantized load if a report is due, else None. It may be called at any rate. `members` is the cluster size."""
         moved = 0
         seen = set()
-        for name, least, value in _quantities(load):
+        for name, minimum, value in _quantities(load):
             seen.add(name)
             level = self._levels.get(name)
             if level is None:
-                level = self._levels[name] = Level(least)
+                level = self._levels[name] = Level(minimum)
             moved = max(moved, level.move(value))
         for name in self._levels.keys() - seen:
             del self._levels[name]

@@ -15,32 +15,32 @@ from agent.core.gossip.messages import NUMBER_MAX, NodeDelta, Position, item_byt
 from agent.core.gossip.state import NodeState
 
 COLD_BYTES = 300
-"""What a digest gives to nodes that have not changed of late: some ten of them. At 1,000 nodes each is named about every 50 s by each."""
+"""Digest space for about ten nodes without recent changes. At 1,000 nodes, every agent lists each one about every 50 s."""
 
 
 class Limits(Struct, frozen=True):
-    """Bounds of gossiped state. Seconds and octets."""
+    """Limits on gossiped state, in seconds and bytes."""
 
     nodes_max: int = 5_000
-    """Nodes that are held; further ones are refused and counted."""
+    """Tracked nodes. Further ones are refused and counted."""
     keys_max: int = 256
     """Keys of one node, tombstones included."""
     value_bytes_max: int = 4_096
     key_bytes_max: int = 200
     tombstone_grace: float = 600.0
-    """A deleted key is remembered so long. Who is away longer is refilled from the start of that node's state."""
+    """How long to keep tombstones. A peer that is away longer must refill that node's state from scratch."""
     node_grace: float = 120.0
-    """A node that is gone is forgotten after so long."""
+    """How long to keep a departed node."""
     hot: float = 6.0
     """A node that changed within this time is named in every digest."""
 
 
 NodeChange = tuple[str, str, bytes | None]
-"""Node, key, new value (None: gone)."""
+"""(node, key, new value or None if deleted)."""
 
 
 class Nodes:
-    """The table. The host's own node is in it like the others."""
+    """The state of all nodes, including the local one."""
 
     def __init__(self, name: str, generation: int, limits: Limits, now: float) -> None:
         self.name = name
@@ -48,33 +48,33 @@ class Nodes:
         self.own = NodeState(name, generation, now)
         self.by_name: dict[str, NodeState] = {name: self.own}
         self.refused = 0
-        """Deltas refused for a bound, and nodes beyond the table's."""
+        """Deltas and nodes refused for exceeding a limit."""
         self._live: set[str] = {name}
         self._forgotten: dict[str, tuple[int, float]] = {}
         self._cursor = ""
         self._by_change: dict[str, NodeState] = {name: self.own}
-        """In the order in which they changed, the newest last."""
+        """Ordered by last change, newest last."""
         self._names = [name]
         """Sorted, for the rotating slice."""
 
     # -- members
 
     def member_up(self, name: str) -> None:
-        """Membership says that it is there."""
+        """Mark a node as live."""
         self._live.add(name)
         state = self.by_name.get(name)
         if state is not None:
             state.absent_since = -1.0
 
     def member_gone(self, name: str, now: float) -> None:
-        """It left or died."""
+        """Mark a node as departed or failed."""
         self._live.discard(name)
         state = self.by_name.get(name)
         if state is not None and state.absent_since < 0.0 and state is not self.own:
             state.absent_since = now
 
     def housekeep(self, now: float) -> list[str]:
-        """Collect tombstones, forget nodes; the names of the forgotten."""
+        """Collect tombstones and remove expired nodes. Return the removed names."""
         forgotten: list[str] = []
         for name, state in sorted(self.by_name.items()):
             state.collect(now - self.limits.tombstone_grace)
@@ -102,7 +102,7 @@ class Nodes:
         self._by_change[state.name] = self._by_change.pop(state.name)
 
     def digest(self, now: float, budget: int) -> tuple[Position, ...]:
-        """The positions to open an exchange with: our own, what changed of late (newest first), then a slice of the others."""
+        """Return the positions that start an exchange: our own, recent changes (newest first), then a slice of the rest."""
         named = {self.name: self.own.position()}
         budget -= position_bytes(self.name)
         for state in self._newest_first(now):
@@ -126,7 +126,7 @@ class Nodes:
         return tuple(named.values())
 
     def unnamed(self, theirs: Iterable[Position], now: float, budget: int) -> tuple[Position, ...]:
-        """The positions of what changed of late and a digest does not name; newest first."""
+        """Return the positions of recently changed nodes that the peer's digest omits, newest first."""
         named = {position.node for position in theirs}
         positions: list[Position] = []
         for state in self._newest_first(now):
@@ -140,11 +140,11 @@ class Nodes:
         return tuple(positions)
 
     def positions(self, now: float) -> tuple[Position, ...]:
-        """All of them, for a stream."""
+        """Return all positions, for sending over a stream."""
         return tuple(state.position() for state in self._newest_first(now))
 
     def lacking(self, theirs: Iterable[Position], now: float) -> list[tuple[NodeState, Position | None]]:
-        """Of the nodes that a digest names, those of which we have more; newest first."""
+        """Return the digest's nodes on which the peer is behind, newest first."""
         found: list[tuple[NodeState, Position | None]] = []
         for position in theirs:
             state = self.by_name.get(position.node)
@@ -155,12 +155,12 @@ class Nodes:
         return found
 
     def unknown_to(self, theirs: Iterable[Position], now: float) -> list[tuple[NodeState, Position | None]]:
-        """The nodes that a digest of everything does not name; newest first."""
+        """Return the nodes missing from the peer's full digest, newest first."""
         named = {position.node for position in theirs}
         return [(state, None) for state in self._newest_first(now) if state.name not in named]
 
     def wanted(self, theirs: Iterable[Position]) -> tuple[Position, ...]:
-        """Of the nodes that a digest names, where we are, wherever that is less."""
+        """Return our positions for the digest's nodes on which we are behind."""
         wants: list[Position] = []
         for position in theirs:
             state = self.by_name.get(position.node)
@@ -174,7 +174,7 @@ class Nodes:
     # -- receiving
 
     def apply(self, delta: NodeDelta, now: float) -> list[NodeChange]:
-        """Take a delta within the bounds."""
+        """Apply a delta if it is within the limits, and return the changes."""
         if delta.node == self.own.name:
             self.meet_self(delta.generation, delta.have, now)
             return []
@@ -185,7 +185,7 @@ class Nodes:
         if state is None:
             if not self._may_add(delta.node, delta.generation):
                 return []
-            name = intern(delta.node)  # membership has it too, and its place in three tables here
+            name = intern(delta.node)  # shared with membership and three tables here
             state = self.by_name[name] = self._by_change[name] = NodeState(name, delta.generation, now)
             insort(self._names, name)
             if delta.node not in self._live:
@@ -197,14 +197,14 @@ class Nodes:
         return changes
 
     def put(self, key: str, value: bytes | None, now: float) -> bool:
-        """Set or delete a key of our own; False: it was so already."""
+        """Set or delete a local key, and return whether it changed."""
         if not self.own.put(key, value, now):
             return False
         self._touch(self.own)
         return True
 
     def meet_self(self, generation: int, floor: int, now: float) -> bool:
-        """Others know more of us than we do: we restarted and our generation did not rise. Take one that does."""
+        """Raise our generation if a peer is ahead of our own state, which means that a restart did not raise it."""
         if (generation, floor) <= (self.own.generation, self.own.floor) or generation >= NUMBER_MAX:
             return False
         self.own.reborn(generation + 1, now)
@@ -231,22 +231,22 @@ class Nodes:
 
 
 def position_bytes(name: str) -> int:
-    """An upper bound of what a position takes on the wire."""
+    """Return an upper bound on a position's encoded size."""
     return 20 + len(name.encode())
 
 
 def positions_bytes(positions: Iterable[Position]) -> int:
-    """The same, of several."""
+    """Return an upper bound on the positions' total encoded size."""
     return sum(position_bytes(position.node) for position in positions)
 
 
 def pack(found: list[tuple[NodeState, Position | None]], budget: int, packets_max: int) -> tuple[list[list[NodeDelta]], list[NodeState]]:
-    """Deltas in packets' worth, and the nodes that are left: too many, or with an item that fits no packet."""
+    """Group deltas into packets. Also return the nodes left over because of `packets_max` or an oversized item."""
     packets: list[list[NodeDelta]] = []
     left: list[NodeState] = []
-    room = 0
+    remaining = 0
     for state, position in found:
-        delta = state.delta_for(position, room) if packets else None
+        delta = state.delta_for(position, remaining) if packets else None
         if delta is None or delta.upto < state.floor:
             if len(packets) >= packets_max:
                 if delta is None:
@@ -259,13 +259,13 @@ def pack(found: list[tuple[NodeState, Position | None]], budget: int, packets_ma
                         left.append(state)
                     continue
                 packets.append([])
-                room = budget
+                remaining = budget
         if delta is not None:
             packets[-1].append(delta)
-            room -= delta_bytes(delta)
+            remaining -= delta_bytes(delta)
     return packets, left
 
 
 def delta_bytes(delta: NodeDelta) -> int:
-    """An upper bound of what a delta takes on the wire."""
+    """Return an upper bound on a delta's encoded size."""
     return 48 + len(delta.node.encode()) + sum(item_bytes(item) for item in delta.items)

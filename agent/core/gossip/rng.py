@@ -5,16 +5,16 @@ from typing import Protocol
 
 
 class Rng(Protocol):
-    """Where choices come from: seeded in the simulator, so that a run can be replayed."""
+    """A source of randomness. The simulator seeds it so that runs are reproducible."""
 
     def random(self) -> float: ...
 
 
-def pick(rng: Rng, among: Sequence[str], count: int) -> list[str]:
-    """Up to `count` different ones at random."""
-    if count >= len(among):
-        return list(among)
+def pick(rng: Rng, candidates: Sequence[str], count: int) -> list[str]:
+    """Return up to `count` distinct random items."""
+    if count >= len(candidates):
+        return list(candidates)
     chosen: dict[str, None] = {}
     while len(chosen) < count:
-        chosen[among[int(rng.random() * len(among))]] = None
+        chosen[candidates[int(rng.random() * len(candidates))]] = None
     return list(chosen)

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 
 def children(name: str, origin: str, others: Sequence[str], fanout: int) -> list[str] | None:
-    """Whom `name` tells. `others`: the live members but for `name`, sorted. None: the origin is none of them, and there is no tree."""
+    """Return the children of `name`, given the other live members in sorted order. Return None if the origin is not live."""
     own = bisect_left(others, name)
     root = own
     if origin != name:
@@ -20,5 +20,5 @@ def children(name: str, origin: str, others: Sequence[str], fanout: int) -> list
         root += root >= own
     size = len(others) + 1
     first = fanout * ((own - root) % size) + 1
-    places = ((root + rank) % size for rank in range(first, min(first + fanout, size)))
-    return [others[place - (place > own)] for place in places]
+    positions = ((root + rank) % size for rank in range(first, min(first + fanout, size)))
+    return [others[position - (position > own)] for position in positions]

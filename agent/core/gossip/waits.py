@@ -4,18 +4,18 @@ from agent.core.gossip.io import PurgeAnswer
 from agent.core.gossip.messages import Acknowledge, Invalidation
 
 WAITS_MAX = 256
-"""Purges that wait at the same time; a further one is answered at once with what is known."""
+"""Concurrent synchronous purges. Further ones return immediately with a partial result."""
 NAMED_MAX = 100
-"""Members that an answer names."""
+"""Member names listed in a result."""
 RESEND_FIRST_S = 0.3
-"""When rumour should have reached everyone; from then on those who have not acknowledged are told directly…"""
+"""When the rumour should have reached everyone. Members that have not acknowledged then get direct resends."""
 RESEND_EVERY_S = 0.6
-"""…this far apart. Where a third of all packets is lost, so is half of what is told and acknowledged: it takes many tries to reach all."""
+"""Resend interval. Losing a third of packets fails half of all round trips, so reaching every member takes many attempts."""
 RESEND_TO_MAX = 128
 
 
 class Wait:
-    """One purge. expected: the members that were live when it was issued and still are, ourselves among them."""
+    """One pending purge. `expected` holds the members, including this one, that have been live since it was issued."""
 
     __slots__ = ("acked", "deadline", "early", "expected", "invalidation", "request", "resend_at")
 
@@ -36,7 +36,7 @@ class Wait:
 
 
 class Waits:
-    """All of them, by sequence number of our own stream."""
+    """Pending purges, by local sequence number."""
 
     def __init__(self) -> None:
         self.by_sequence: dict[int, Wait] = {}
@@ -56,22 +56,22 @@ class Waits:
         return self._complete(ack.sequences)
 
     def on_gone(self, name: str) -> list[PurgeAnswer]:
-        """A member is no longer live: it is not waited for."""
+        """Stop waiting for a member that is no longer live."""
         for wait in self.by_sequence.values():
             wait.expected.discard(name)
         return self._complete(tuple(self.by_sequence))
 
     def due(self, now: float) -> tuple[list[PurgeAnswer], list[tuple[Invalidation, list[str]]]]:
-        """The answers whose time is up, and whom to tell again."""
-        answers: list[PurgeAnswer] = []
-        again: list[tuple[Invalidation, list[str]]] = []
+        """Return the results of timed-out purges, and the resends that are due."""
+        results: list[PurgeAnswer] = []
+        resends: list[tuple[Invalidation, list[str]]] = []
         for sequence, wait in list(self.by_sequence.items()):
             if now >= wait.deadline:
-                answers.append(self.by_sequence.pop(sequence).answer())
+                results.append(self.by_sequence.pop(sequence).answer())
             elif now >= wait.resend_at:
-                again.append((wait.invalidation, sorted(wait.expected - wait.acked - {wait.invalidation.origin})[:RESEND_TO_MAX]))
+                resends.append((wait.invalidation, sorted(wait.expected - wait.acked - {wait.invalidation.origin})[:RESEND_TO_MAX]))
                 wait.resend_at = now + RESEND_EVERY_S
-        return answers, again
+        return results, resends
 
     def next_at(self) -> float:
         return min((min(wait.deadline, wait.resend_at) for wait in self.by_sequence.values()), default=float("inf"))

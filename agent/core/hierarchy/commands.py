@@ -7,9 +7,11 @@ from agent.core.replica.log import Entry, HardState, Members, SnapshotMeta
 
 
 class Found(Struct, frozen=True, array_like=True, gc=False, tag="global.found", forbid_unknown_fields=True):
-    """This region is the global group's member `me`. `members`: of a group that begins with this region among others; none: it is to be
-    taken in. `group`: the global group's id. `home`: the id of the region's own group, whose log stands for the member: no other may.
-    Once; later ones change nothing, unless they say `anew`: then all that was kept is forgotten, and `me` must be an id that never was."""
+    """Makes this region member `me` of the global group `group`.
+
+    `members` is the initial membership, or empty if the region will be added later. `home` is the ID of the only regional group allowed to
+    act as this member. A repeat has no effect unless `anew` is set, which discards all global state and requires a never-used `me`.
+    """
 
     me: Count
     members: Members
@@ -19,9 +21,11 @@ class Found(Struct, frozen=True, array_like=True, gc=False, tag="global.found", 
 
 
 class Regroup(Struct, frozen=True, array_like=True, gc=False, tag="global.regroup", forbid_unknown_fields=True):
-    """The way out of a global group that has lost a majority of its regions for good; an operator's word. `me`: an id that never was.
-    `members`: this region alone, with which the global group `group` begins from the copy here; none: the copy is forgotten, and this
-    region is to be let into that group."""
+    """An operator's recovery from the permanent loss of a majority of regions.
+
+    `me` must be a never-used ID. If `members` holds just this region, the new `group` starts from the local copy. If it is empty, the copy
+    is discarded and the region waits to be added to that group.
+    """
 
     me: Count
     members: Members
@@ -37,8 +41,11 @@ class Recover(Struct, frozen=True, array_like=True, gc=False, tag="global.recove
 
 
 class Keep(Struct, frozen=True, array_like=True, gc=False, tag="global.keep", forbid_unknown_fields=True):
-    """What the global core wants durable, and how far it is committed. `life`: the region's term in which this was proposed; `serial`
-    counts such commands in it. Each of `batches` replaces whatever stands at its indices and after. `number`: of the last `Persist`."""
+    """Persists the global core's writes and commit index.
+
+    `life` is the regional term of the proposal, and `serial` counts commands within it. Each batch replaces existing entries from its first
+    index on. `number` identifies the last `Persist`.
+    """
 
     life: Count
     serial: Count
@@ -49,7 +56,7 @@ class Keep(Struct, frozen=True, array_like=True, gc=False, tag="global.keep", fo
 
 
 class Piece(Struct, frozen=True, array_like=True, gc=False, tag="global.piece", forbid_unknown_fields=True):
-    """A piece of a snapshot of the global state, from another region. They come in order; offset 0 begins anew."""
+    """A chunk of a global snapshot from another region. Chunks arrive in order, and offset 0 restarts the transfer."""
 
     life: Count
     serial: Count
@@ -60,5 +67,4 @@ class Piece(Struct, frozen=True, array_like=True, gc=False, tag="global.piece", 
 
 
 class Mark(Struct, frozen=True, array_like=True, gc=False, tag="global.mark", forbid_unknown_fields=True):
-    """A command of the global log that changes nothing: the index at which it stands. What was committed before it was asked stands
-    before it. As with every command, machine time goes on."""
+    """A global no-op that returns its own log index, which follows all earlier commits. Like any command, it advances machine time."""

@@ -16,8 +16,10 @@ BARRIERS: Final = "barriers"
 
 
 class Barrier:
-    """Fills until `parties` are inside, then it is open (generation: a token); it is gone when the last of them has left. `left`: some
-    have."""
+    """A barrier that opens once `parties` have entered and is deleted when the last one leaves.
+
+    `generation` is the token issued on opening. `left` is set once a participant has left the open barrier.
+    """
 
     __slots__ = ("generation", "inside", "left", "parties")
 
@@ -52,9 +54,9 @@ class Barriers(Part):
                 return Outcome("", shared.revision, (lease, barrier.generation))
             if barrier.generation:
                 return Outcome("conflict", shared.revision, (barrier.parties, len(barrier.inside)))
-        wrong = self._complaint(command, barrier)
-        if wrong is not None:
-            return wrong
+        rejection = self._validate(command, barrier)
+        if rejection is not None:
+            return rejection
         if command.ttl_ms:
             lease = shared.leases.grant(command.ttl_ms)
         if barrier is None:
@@ -66,12 +68,12 @@ class Barriers(Part):
         shared.touch(BARRIERS, name)
         return Outcome("", shared.revision, (lease, barrier.generation))
 
-    def _complaint(self, command: BarrierEnter, barrier: Barrier | None) -> Outcome | None:
+    def _validate(self, command: BarrierEnter, barrier: Barrier | None) -> Outcome | None:
         shared = self.shared
         limits = shared.limits
-        wrong = complaint_of(shared, command.name, command.owner)
-        if wrong is not None:
-            return wrong
+        rejection = complaint_of(shared, command.name, command.owner)
+        if rejection is not None:
+            return rejection
         if not 1 <= command.parties <= limits.parties:
             return Outcome("invalid", shared.revision, f"parties {command.parties}: expected 1 to {limits.parties}")
         if command.lease and command.ttl_ms:
@@ -81,20 +83,20 @@ class Barriers(Part):
         if barrier is None and len(self.table) >= limits.barriers:
             return Outcome("full", shared.revision, f"barriers: at most {limits.barriers}")
         if command.ttl_ms:
-            error, why = shared.leases.complaint(command.ttl_ms)
+            error, detail = shared.leases.complaint(command.ttl_ms)
             if error:
-                return Outcome(error, shared.revision, why)
+                return Outcome(error, shared.revision, detail)
         return None
 
     def on_leave(self, command: BarrierLeave) -> Outcome:
         barrier = self.table.get(command.name)
         if barrier is None:
             return Outcome("not_found", self.shared.revision)
-        who = (command.lease, command.owner)
-        if who not in barrier.inside:
+        participant = (command.lease, command.owner)
+        if participant not in barrier.inside:
             return Outcome("not_owner", self.shared.revision)
         generation = barrier.generation
-        self._out(command.name, barrier, who)
+        self._remove_participant(command.name, barrier, participant)
         if not any(lease == command.lease for lease, _ in barrier.inside):
             names = self.by_lease[command.lease]
             names.discard(command.name)
@@ -102,7 +104,7 @@ class Barriers(Part):
                 del self.by_lease[command.lease]
         return Outcome("", self.shared.revision, (generation, len(barrier.inside)))
 
-    def _out(self, name: bytes, barrier: Barrier, who: Owner) -> None:
+    def _remove_participant(self, name: bytes, barrier: Barrier, who: Owner) -> None:
         del barrier.inside[who]
         barrier.left = barrier.generation > 0
         if not barrier.inside:
@@ -114,11 +116,11 @@ class Barriers(Part):
     def lease_ended(self, lease: int, expired: bool) -> None:
         for name in sorted(self.by_lease.pop(lease, ())):
             barrier = self.table[name]
-            for who in [who for who in barrier.inside if who[0] == lease]:
-                self._out(name, barrier, who)
+            for participant in [participant for participant in barrier.inside if participant[0] == lease]:
+                self._remove_participant(name, barrier, participant)
 
     def freeze(self) -> Iterator[Any]:
-        rows = [(name, one.parties, list(one.inside), one.generation, one.left) for name, one in self.table.items()]
+        rows = [(name, barrier.parties, list(barrier.inside), barrier.generation, barrier.left) for name, barrier in self.table.items()]
         rows.sort()
         return iter(rows)
 

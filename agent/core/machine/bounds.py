@@ -18,7 +18,7 @@ class Bounds(Part):
         return Outcome("", self.shared.revision)
 
     def on_limits(self, command: SetLimits) -> Outcome:
-        """What is there already stays, even beyond a new bound."""
+        """Update the limits. Existing state is kept even if it exceeds them."""
         limits = self.shared.limits
         for name in sorted(command.bounds):
             if name not in Limits.__struct_fields__:

@@ -14,7 +14,7 @@ from agent.core.machine.shared import Shared
 VERSION: Final = 1
 COUNTERS: Final = "counters"
 _HALF: Final = 1 << 63
-_WHOLE: Final = 1 << 64
+_MODULUS: Final = 1 << 64
 
 
 class Counters(Part):
@@ -27,13 +27,13 @@ class Counters(Part):
         shared = self.shared
         before = self.table.get(name)
         if before is None:
-            wrong = complaint_of(shared, name)
-            if wrong is not None:
-                return wrong
+            rejection = complaint_of(shared, name)
+            if rejection is not None:
+                return rejection
             if len(self.table) >= shared.limits.counters:
                 return Outcome("full", shared.revision, f"counters: at most {shared.limits.counters}")
             before = 0
-        value = (before + command.delta + _HALF) % _WHOLE - _HALF
+        value = (before + command.delta + _HALF) % _MODULUS - _HALF
         self.table[name] = value
         shared.touch(COUNTERS, name)
         return Outcome("", shared.revision, value if command.read else None)
@@ -58,11 +58,11 @@ class Counters(Part):
             self.table[name] = value
 
 
-def _of(command: CounterAdd | CounterDelete) -> Footprint:
+def _footprint(command: CounterAdd | CounterDelete) -> Footprint:
     return frozenset((b"counter/" + command.name,))
 
 
-def _unread(command: CounterAdd) -> bool:
+def _is_write_only(command: CounterAdd) -> bool:
     return not command.read
 
 
@@ -71,7 +71,7 @@ COUNTERS_PART: Final = PartType(
     VERSION,
     Counters,
     (
-        CommandType(CounterAdd, Counters.on_add, keys=_of, commutes=_unread),
-        CommandType(CounterDelete, Counters.on_delete, keys=_of),
+        CommandType(CounterAdd, Counters.on_add, keys=_footprint, commutes=_is_write_only),
+        CommandType(CounterDelete, Counters.on_delete, keys=_footprint),
     ),
 )

@@ -9,11 +9,11 @@ from agent.core.machine.registry import Registry
 from agent.core.raft.fast.keys import Keys, keys_of
 
 COMMUTING: Final = 1
-"""The kind of all commands that commute on their keys: their kinds have no keys in common."""
+"""The kind shared by all commutative commands. One is enough because different command types use disjoint keys."""
 
 
 def keys_in(registry: Registry, command: bytes) -> Keys | None:
-    """What the command touches; None: perhaps everything."""
+    """Return the keys that the command touches, or None if it may touch any."""
     try:
         return _keys(registry, registry.decode(command))
     except UNREADABLE:
@@ -21,20 +21,23 @@ def keys_in(registry: Registry, command: bytes) -> Keys | None:
 
 
 def blind_keys_in(registry: Registry, limits: Limits, command: bytes) -> Keys | None:
-    """The same of a *blind* command, one that is answered alike whatever the state is; None for others, and for what would be refused."""
+    """Return the keys of a blind write, whose response does not depend on the state.
+
+    Return None for other commands and for those that would be rejected.
+    """
     try:
-        made = registry.decode(command)
+        decoded = registry.decode(command)
     except UNREADABLE:
         return None
-    if isinstance(made, Put):
-        blind = not made.checks and 0 < len(made.key) <= limits.key_bytes and len(made.value) <= limits.value_bytes
+    if isinstance(decoded, Put):
+        blind = not decoded.checks and 0 < len(decoded.key) <= limits.key_bytes and len(decoded.value) <= limits.value_bytes
     else:
-        blind = isinstance(made, CounterAdd) and not made.read and 0 < len(made.name) <= limits.key_bytes
-    return _keys(registry, made) if blind else None
+        blind = isinstance(decoded, CounterAdd) and not decoded.read and 0 < len(decoded.name) <= limits.key_bytes
+    return _keys(registry, decoded) if blind else None
 
 
-def _keys(registry: Registry, made: Any) -> Keys | None:
-    footprint = registry.footprint_of(made)
+def _keys(registry: Registry, decoded: Any) -> Keys | None:
+    footprint = registry.footprint_of(decoded)
     if footprint is None:
         return None
-    return keys_of(footprint, COMMUTING if registry.by_structure[type(made)].commutes(made) else 0)
+    return keys_of(footprint, COMMUTING if registry.by_structure[type(decoded)].commutes(decoded) else 0)

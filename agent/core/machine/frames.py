@@ -10,7 +10,7 @@ FORMAT: Final = 1
 
 
 class Header(Struct, frozen=True, array_like=True):
-    """parts: (name, version) in the order in which their rows follow."""
+    """Snapshot metadata. `parts` lists (name, version) in the order of the rows that follow."""
 
     format: int
     index: Count

@@ -7,11 +7,14 @@ from typing import Final
 from agent.core.machine.records import Event
 
 EVENT_BYTES: Final = 96
-"""What an event costs beside its key and value, about."""
+"""Approximate overhead per event, excluding its key and value."""
 
 
 class Compacted(Exception):
-    """The events asked for are no longer kept: read anew, then watch from there. `oldest`: the first revision after which one can watch."""
+    """The requested events were compacted.
+
+    The client must read again, then watch from that revision. `oldest` is the earliest revision that a watch can resume after.
+    """
 
     def __init__(self, oldest: int) -> None:
         super().__init__(f"events up to revision {oldest} are no longer kept")
@@ -19,15 +22,15 @@ class Compacted(Exception):
 
 
 class History:
-    """Events by revision, ascending; several of one revision in the order in which they happened."""
+    """Events in revision order, and within a revision in the order they occurred."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
         self.begin = 0
-        """Where in `events` the kept ones begin."""
+        """Index of the first retained event in `events`."""
         self.bytes = 0
         self.compacted = 0
-        """Events of revisions up to this one are gone (some of them or all)."""
+        """The highest revision that has lost at least one event."""
 
     def __len__(self) -> int:
         return len(self.events) - self.begin
@@ -46,7 +49,7 @@ class History:
             event = events[begin]
             self.bytes -= _size(event)
             self.compacted = event.revision
-            events[begin] = _GONE  # what it held may be large
+            events[begin] = _GONE  # release the value, which may be large
             begin += 1
         self.begin = begin
         if begin > 1_024 and begin > len(events) // 2:
@@ -54,7 +57,7 @@ class History:
             self.begin = 0
 
     def after(self, revision: int, limit: int) -> list[Event]:
-        """Up to about `limit` events of revisions beyond `revision`, whole revisions. Raises Compacted."""
+        """Return about `limit` events after `revision`, without splitting a revision. Raises Compacted."""
         if revision < self.compacted:
             raise Compacted(self.compacted)
         events = self.events

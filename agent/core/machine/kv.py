@@ -19,7 +19,7 @@ NO_BOUND: Final = 1 << 62
 
 
 class Store(Part):
-    """`records` is to be read by everybody and written by nobody else."""
+    """The key-value state. Other components may read `records` but must not modify it."""
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
@@ -27,15 +27,15 @@ class Store(Part):
         self.order = SortedKeys()
         self.history = History()
         self.bytes = 0
-        """Keys and values together."""
+        """Total size of keys and values."""
         self.leased: dict[int, set[bytes]] = {}
         self._frozen: list[KvSnapshot] = []
-        """Snapshots that have not told all keys yet."""
+        """Snapshots that are still iterating over the keys."""
 
     # -- reading
 
     def page(self, start: bytes, end: bytes, limit: int, bytes_max: int) -> tuple[list[tuple[bytes, Record]], bool]:
-        """Records from `start` to before `end` (empty: no end), ascending, and whether there are more."""
+        """Return the records in [start, end) in key order, and whether more remain. An empty `end` is unbounded."""
         found: list[tuple[bytes, Record]] = []
         size = 0
         records = self.records
@@ -48,18 +48,18 @@ class Store(Part):
         return found, False
 
     def events_after(self, revision: int, limit: int) -> list[Event]:
-        """`History.after`; after 0 is all that this group has seen. Raises Compacted."""
+        """Like `History.after`, but revision 0 means the group's initial revision. Raises Compacted."""
         return self.history.after(revision or self.shared.origin, limit)
 
-    # -- numbers
+    # -- sequence numbers
 
     def begin(self, floor: int) -> None:
-        """Number what this new group numbers (revisions, tokens, leases, sessions) beyond `floor`."""
+        """Start a new group's revisions, tokens, lease IDs and session IDs above `floor`."""
         self.rise(floor)
         self.shared.origin = self.shared.revision
 
     def rise(self, floor: int) -> None:
-        """Go on beyond this number with everything. Who watched from an earlier revision has to read anew."""
+        """Advance all sequence numbers to at least `floor` and clear the history, which forces older watchers to read again."""
         shared = self.shared
         shared.revision = max(shared.revision, floor)
         shared.fence = max(shared.fence, floor)
@@ -79,20 +79,20 @@ class Store(Part):
             for check in command.checks:
                 if not holds(check, old):
                     return Outcome("compare_failed", shared.revision, item_of(key, old) if old is not None else None)
-        wrong = self._complaint(key, value, old)
-        if wrong is not None:
-            return wrong
+        rejection = self._validate_put(key, value, old)
+        if rejection is not None:
+            return rejection
         if lease or ttl_ms:
             if lease and ttl_ms:
                 return Outcome("invalid", shared.revision, "both lease and ttl")
             if lease and not shared.leases.alive(lease):
                 return Outcome("lease_not_found", shared.revision)
-            if lease and (old is None or old.lease != lease) and self._many(lease, 1):
+            if lease and (old is None or old.lease != lease) and self._exceeds_lease_keys(lease, 1):
                 return Outcome("full", shared.revision, f"lease_keys: at most {shared.limits.lease_keys} keys of one lease")
             if ttl_ms:
-                error, why = shared.leases.complaint(ttl_ms)
+                error, detail = shared.leases.complaint(ttl_ms)
                 if error:
-                    return Outcome(error, shared.revision, why)
+                    return Outcome(error, shared.revision, detail)
                 lease = shared.leases.grant(ttl_ms, True)
         revision = shared.revision + 1
         shared.revision = revision
@@ -112,8 +112,8 @@ class Store(Part):
         return Outcome("", self.shared.revision, 1)
 
     def on_delete_range(self, command: c.DeleteRange) -> Outcome:
-        most = self.shared.limits.range_items
-        found, more = self.page(command.start, command.end, min(command.limit or most, most), NO_BOUND)
+        limit = self.shared.limits.range_items
+        found, more = self.page(command.start, command.end, min(command.limit or limit, limit), NO_BOUND)
         if found:
             self.shared.revision += 1
             for key, record in found:
@@ -122,26 +122,29 @@ class Store(Part):
 
     def on_txn(self, command: c.Txn) -> Outcome:
         shared = self.shared
-        most = shared.limits.txn_operations
-        if max(len(command.compares), len(command.then), len(command.otherwise)) > most:
-            return Outcome("too_large", shared.revision, f"more than {most} compares or operations")
+        limit = shared.limits.txn_operations
+        if max(len(command.compares), len(command.then), len(command.otherwise)) > limit:
+            return Outcome("too_large", shared.revision, f"more than {limit} compares or operations")
         records = self.records
         succeeded = all(holds(compare.check, records.get(compare.key)) for compare in command.compares)
         operations = command.then if succeeded else command.otherwise
-        wrong = self._cannot(operations)
-        if wrong is not None:
-            return wrong
+        rejection = self._validate_txn(operations)
+        if rejection is not None:
+            return rejection
         revision = shared.revision + 1
         results: list[object] = []
-        room = shared.limits.range_bytes
+        budget = shared.limits.range_bytes
         for operation in operations:
-            result, size = self._run(operation, revision, room)
-            room = max(room - size, 0)
+            result, size = self._run(operation, revision, budget)
+            budget = max(budget - size, 0)
             results.append(result)
         return Outcome("", shared.revision, (succeeded, results))
 
     def _run(self, operation: c.Op, revision: int, room: int) -> tuple[object, int]:
-        """One operation of a transaction that becomes `revision`; the octets of values that it answers with, of at most about `room`."""
+        """Run one transaction operation at `revision`.
+
+        Return its result and the size of the returned values, which `room` roughly limits.
+        """
         key = operation.start if isinstance(operation, c.OpRange) else operation.key
         old = self.records.get(key)
         if isinstance(operation, c.OpPut):
@@ -155,36 +158,36 @@ class Store(Part):
             return 1, 0
         if isinstance(operation, c.OpGet):
             return (item_of(key, old), len(old.value)) if old is not None else (None, 0)
-        most = self.shared.limits.range_items
-        found, more = self.page(key, operation.end, min(operation.limit or most, most), room)
+        limit = self.shared.limits.range_items
+        found, more = self.page(key, operation.end, min(operation.limit or limit, limit), room)
         items: list[Item] = [item_of(key, record) for key, record in found]
         return (items, more), sum(len(item[1]) for item in items)
 
-    def _cannot(self, operations: tuple[c.Op, ...]) -> Outcome | None:
-        """Why these cannot all be done: a transaction is whole or nothing."""
-        fresh = 0
-        more = 0
-        answered = 0
+    def _validate_txn(self, operations: tuple[c.Op, ...]) -> Outcome | None:
+        """Return an error if any operation would fail, so that the transaction applies atomically."""
+        new_keys = 0
+        added_bytes = 0
+        response_bytes = 0
         for operation in operations:
             if isinstance(operation, c.OpPut):
-                wrong = self._complaint(operation.key, operation.value, None)
-                if wrong is not None:
-                    return wrong
+                rejection = self._validate_put(operation.key, operation.value, None)
+                if rejection is not None:
+                    return rejection
                 if operation.lease and not self.shared.leases.alive(operation.lease):
                     return Outcome("lease_not_found", self.shared.revision)
-                if operation.lease and self._many(operation.lease, len(operations)):
+                if operation.lease and self._exceeds_lease_keys(operation.lease, len(operations)):
                     return Outcome("full", self.shared.revision, f"lease_keys: at most {self.shared.limits.lease_keys} keys of one lease")
-                fresh += 1
-                more += len(operation.key) + len(operation.value)
+                new_keys += 1
+                added_bytes += len(operation.key) + len(operation.value)
             elif isinstance(operation, c.OpGet):
                 record = self.records.get(operation.key)
-                answered += len(record.value) if record is not None else 0
+                response_bytes += len(record.value) if record is not None else 0
         limits = self.shared.limits
-        if answered > limits.range_bytes + limits.value_bytes:
+        if response_bytes > limits.range_bytes + limits.value_bytes:
             return Outcome("too_large", self.shared.revision, f"values of more than {limits.range_bytes} octets to answer with")
-        return self._no_room(fresh, more)
+        return self._no_room(new_keys, added_bytes)
 
-    def _complaint(self, key: bytes, value: bytes, old: Record | None) -> Outcome | None:
+    def _validate_put(self, key: bytes, value: bytes, old: Record | None) -> Outcome | None:
         limits = self.shared.limits
         if not key:
             return Outcome("invalid", self.shared.revision, "an empty key")
@@ -196,8 +199,8 @@ class Store(Part):
             return self._no_room(1, len(key) + len(value))
         return self._no_room(0, len(value) - len(old.value))
 
-    def _many(self, lease: int, more: int) -> bool:
-        """Whether so many more keys may be too many for the lease."""
+    def _exceeds_lease_keys(self, lease: int, more: int) -> bool:
+        """Whether `more` additional keys would exceed the per-lease limit."""
         keys = self.leased.get(lease)
         return (len(keys) if keys is not None else 0) + more > self.shared.limits.lease_keys
 
@@ -209,7 +212,7 @@ class Store(Part):
             return Outcome("full", self.shared.revision, f"store_bytes: at most {limits.store_bytes} octets of keys and values")
         return None
 
-    # -- changing
+    # -- mutation
 
     def _write(self, key: bytes, value: bytes, lease: int, revision: int, old: Record | None) -> Record:
         if self._frozen:
@@ -278,14 +281,14 @@ class Store(Part):
         return len(self.records) * 8 <= limits.keys * 7 and self.bytes * 2 <= limits.store_bytes
 
     def freeze(self) -> Iterator[Any]:
-        """Copies the pointers of the history; keys are told as they were while they change (`kv_snapshot.py`)."""
+        """Take a shallow copy of the history and a copy-on-write view of the keys (see `kv_snapshot.py`)."""
         frozen = KvSnapshot(len(self.records))
-        rows = rows_of(frozen, self.order, self.records, self.history.compacted, self.history.kept(), self._thaw)
+        rows = rows_of(frozen, self.order, self.records, self.history.compacted, self.history.kept(), self._release_snapshot)
         next(rows)
         self._frozen.append(frozen)
         return rows
 
-    def _thaw(self, frozen: KvSnapshot) -> None:
+    def _release_snapshot(self, frozen: KvSnapshot) -> None:
         if frozen in self._frozen:
             self._frozen.remove(frozen)
 
@@ -302,7 +305,7 @@ class Store(Part):
         if any(order[at - 1] >= order[at] for at in range(1, len(order))):
             raise msgspec.ValidationError("keys that are not in order")
         self.order.fill(order)
-        # A record that is still current is told once more by the event that made it: one object for both.
+        # A current record also appears in the event that wrote it. Share one object between the two.
         self.history.load(compacted, [self._shared_event(msgspec.convert(row, Event)) for row in rows])
 
     def _shared_event(self, event: Event) -> Event:
@@ -313,27 +316,27 @@ class Store(Part):
 
 
 def holds(check: c.Check, record: Record | None) -> bool:
-    """Whether it is as the check says; a key that is not there has 0 for all numbers, and no value."""
-    what = check.what
+    """Evaluate a check. A missing key has no value and 0 for all numeric fields."""
+    target = check.what
     op = check.op
-    if what == c.VALUE:
+    if target == c.VALUE:
         if record is None:
             return op == c.UNEQUAL
-        return _compared(op, (record.value > check.octets) - (record.value < check.octets))
+        return _compare(op, (record.value > check.octets) - (record.value < check.octets))
     number = 0
     if record is not None:
-        if what == c.VERSION:
+        if target == c.VERSION:
             number = record.version
-        elif what == c.MOD_REVISION:
+        elif target == c.MOD_REVISION:
             number = record.mod
-        elif what == c.CREATE_REVISION:
+        elif target == c.CREATE_REVISION:
             number = record.create
         else:
             number = record.lease
-    return _compared(op, number - check.number)
+    return _compare(op, number - check.number)
 
 
-def _compared(op: int, difference: int) -> bool:
+def _compare(op: int, difference: int) -> bool:
     if op == c.EQUAL:
         return difference == 0
     if op == c.UNEQUAL:

@@ -7,12 +7,12 @@ from agent.core.machine.kv import VERSION, Store
 from agent.core.machine.registry import CommandType, Footprint, PartType
 
 
-def _of_put(command: Put) -> Footprint:
-    # A lease's own id comes from one counter, and a given lease may end: both in the log's order only.
+def _put_footprint(command: Put) -> Footprint:
+    # Lease IDs come from a shared counter and an existing lease may expire, so leased puts must run in log order.
     return None if command.lease or command.ttl_ms else frozenset((b"kv/" + command.key,))
 
 
-def _of_delete(command: Delete) -> Footprint:
+def _delete_footprint(command: Delete) -> Footprint:
     return frozenset((b"kv/" + command.key,))
 
 
@@ -21,8 +21,8 @@ KV: Final = PartType(
     VERSION,
     Store,
     (
-        CommandType(Put, Store.on_put, keys=_of_put),
-        CommandType(Delete, Store.on_delete, keys=_of_delete),
+        CommandType(Put, Store.on_put, keys=_put_footprint),
+        CommandType(Delete, Store.on_delete, keys=_delete_footprint),
         CommandType(DeleteRange, Store.on_delete_range),
         CommandType(Txn, Store.on_txn),
     ),

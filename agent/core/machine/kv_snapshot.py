@@ -11,27 +11,27 @@ from agent.core.machine.records import Event, Record
 from agent.core.machine.sorted_keys import SortedKeys
 
 BATCH: Final = 256
-"""Keys looked up in one go."""
+"""Keys read per batch."""
 
 
 class KvSnapshot:
-    """count: of keys at that moment. saved: what keys not told yet were before they changed; None: not there."""
+    """A view of `count` keys. `saved` holds the old records of keys that changed before being visited, or None if they did not exist."""
 
     def __init__(self, count: int) -> None:
         self.count = count
         self.saved: dict[bytes, Record | None] = {}
         self.cursor: bytes | None = None
-        """Every key up to this one has been told."""
+        """The last key visited."""
         self._order = SortedKeys()
 
     def keep(self, key: bytes, old: Record | None) -> None:
-        """The key is about to change."""
+        """Save the old record, if still needed, before a key changes."""
         if (self.cursor is None or key > self.cursor) and key not in self.saved:
             self.saved[key] = old
             self._order.add(key)
 
     def take(self, order: SortedKeys, records: dict[bytes, Record]) -> tuple[list[tuple[bytes, Record]], bool]:
-        """The next keys as they were, and whether there may be more."""
+        """Return the next batch of records as of the snapshot, and whether more may remain."""
         start = b"" if self.cursor is None else self.cursor + b"\0"
         live = list(islice(order.between(start, b""), BATCH))
         last = live[-1] if len(live) == BATCH else None
@@ -56,8 +56,10 @@ def rows_of(
     events: list[Event],
     done: Callable[[KvSnapshot], None],
 ) -> Iterator[Any]:
-    """Rows of a snapshot. The first thing yielded is no row: whoever makes this takes it at once, so that `done` is called however
-    it ends."""
+    """Yield the snapshot's rows after an initial None.
+
+    The caller must consume the None immediately, so that `done` runs even if the generator is abandoned.
+    """
     try:
         yield None
         yield compacted, frozen.count

@@ -16,13 +16,13 @@ from agent.core.machine.shared import NEVER_MS, Shared
 
 VERSION: Final = 1
 HEAP_SLACK: Final = 1_024
-"""The heap of ends may have so many outdated entries, beside as many as there are leases, before it is made anew."""
+"""The expiry heap is rebuilt when its stale entries outnumber the live leases by this many."""
 EXPIRE_MAX: Final = 4_096
-"""Leases and keys that one command's time may end; the rest ends with the next. After a time without a leader a great many may be due."""
+"""Leases and keys expired per command. The rest wait for the next command, since many can be due after a leaderless period."""
 
 
 class Lease:
-    """own: it belongs to one key, and goes when that key goes or gets another."""
+    """A lease. If `own`, it belongs to a single key and is dropped when that key is deleted or changes lease."""
 
     __slots__ = ("expires_ms", "id", "own", "ttl_ms")
 
@@ -38,9 +38,9 @@ class Leases(Part):
         super().__init__(shared)
         self.table: dict[int, Lease] = {}
         self.last = 0
-        """The latest id given; none is given twice."""
+        """The last ID issued. IDs are never reused."""
         self.holders: list[Part] = []
-        """Who is told when a lease ends, in order."""
+        """Parts to notify, in order, when a lease ends."""
         self._heap: list[tuple[int, int]] = []
         shared.leases = self
 
@@ -77,13 +77,13 @@ class Leases(Part):
             del self.table[lease]
 
     def renew(self, lease: int) -> None:
-        """A sign of life."""
+        """Restart the lease's TTL, if it exists."""
         found = self.table.get(lease)
         if found is not None:
             found.expires_ms = self.shared.time_ms + found.ttl_ms
 
     def end(self, lease: int, expired: bool) -> int:
-        """End a lease that there is; how many keys went with it."""
+        """End an existing lease and return the number of keys deleted with it."""
         del self.table[lease]
         self.shared.keys_gone = 0
         for part in self.holders:
@@ -91,16 +91,16 @@ class Leases(Part):
         return self.shared.keys_gone
 
     def expire(self) -> int:
-        """End what is due, in the order of its time and id, and no more than a command has time for; when to look again."""
+        """Expire due leases in (time, ID) order, within the `EXPIRE_MAX` budget. Return the next time to check."""
         heap = self._heap
         now = self.shared.time_ms
         left = EXPIRE_MAX
         while heap and heap[0][0] <= now and left > 0:
-            at, id = heappop(heap)
+            expires_ms, id = heappop(heap)
             lease = self.table.get(id)
             if lease is None:
                 continue
-            if lease.expires_ms != at:
+            if lease.expires_ms != expires_ms:
                 heappush(heap, (lease.expires_ms, id))
             else:
                 left -= 1 + self.end(id, True)
@@ -113,9 +113,9 @@ class Leases(Part):
     # -- commands
 
     def on_grant(self, command: LeaseGrant) -> Outcome:
-        error, why = self.complaint(command.ttl_ms)
+        error, detail = self.complaint(command.ttl_ms)
         if error:
-            return Outcome(error, self.shared.revision, why)
+            return Outcome(error, self.shared.revision, detail)
         return Outcome("", self.shared.revision, self.grant(command.ttl_ms))
 
     def on_keep(self, command: LeaseKeep) -> Outcome:
@@ -128,8 +128,8 @@ class Leases(Part):
     def on_revoke(self, command: LeaseRevoke) -> Outcome:
         if command.lease not in self.table:
             return Outcome("lease_not_found", self.shared.revision)
-        gone = self.end(command.lease, False)
-        return Outcome("", self.shared.revision, gone)
+        deleted = self.end(command.lease, False)
+        return Outcome("", self.shared.revision, deleted)
 
     # -- Part
 

@@ -19,11 +19,11 @@ LOCKS: Final = "locks"
 ELECTIONS: Final = "elections"
 
 Owner = tuple[int, str]
-"""A lease, and a word by which several owners under one lease differ."""
+"""A lease ID and a name that distinguishes owners sharing that lease."""
 
 
 class LockState:
-    """token 0: nobody holds it (and then nobody waits, and it does not stay in the table)."""
+    """One lock or election. Token 0 means no holder, in which case it has no waiters and is not kept in the table."""
 
     __slots__ = ("holder", "token", "value", "waiting")
 
@@ -32,72 +32,72 @@ class LockState:
         self.token = 0
         self.value = b""
         self.waiting: dict[Owner, bytes] = {}
-        """Owners and their values, in the order in which they came."""
+        """Waiters and their values, in arrival order."""
 
 
 class LockTable(Part):
-    """What locks and elections share. kind: how they are called in `touched`."""
+    """Base class of locks and elections. `kind` identifies the table in `Shared.touched`."""
 
     def __init__(self, shared: Shared, kind: str) -> None:
         super().__init__(shared)
         self.kind = kind
         self.table: dict[bytes, LockState] = {}
         self.by_lease: dict[int, set[bytes]] = {}
-        """Seats that owners under this lease hold or wait for."""
+        """Names of the locks that each lease holds or waits for."""
 
     def take(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, wait: bool) -> Outcome:
-        """Hold the seat or wait for it. Asking again changes nothing but the value."""
+        """Acquire the lock or queue for it. A repeated call only updates a waiter's value."""
         shared = self.shared
         lock = self.table.get(name)
-        who = (lease, owner)
+        claimant = (lease, owner)
         if lock is not None:
-            if lock.holder == who:
+            if lock.holder == claimant:
                 return Outcome("", shared.revision, (lease, lock.token, 0))
-            if who in lock.waiting:
-                lock.waiting[who] = value
-                return Outcome("", shared.revision, (lease, 0, list(lock.waiting).index(who) + 1))
+            if claimant in lock.waiting:
+                lock.waiting[claimant] = value
+                return Outcome("", shared.revision, (lease, 0, list(lock.waiting).index(claimant) + 1))
             if not wait:
                 return Outcome("locked", shared.revision, (*lock.holder, lock.token, lock.value))
-        wrong = self._complaint(name, lease, owner, value, ttl_ms, lock)
-        if wrong is not None:
-            return wrong
+        rejection = self._validate(name, lease, owner, value, ttl_ms, lock)
+        if rejection is not None:
+            return rejection
         if ttl_ms:
             lease = shared.leases.grant(ttl_ms)
-            who = (lease, owner)
+            claimant = (lease, owner)
         self.by_lease.setdefault(lease, set()).add(name)
         shared.touch(self.kind, name)
         if lock is None:
             self.table[name] = lock = LockState()
-            self._lock(lock, who, value)
+            self._lock(lock, claimant, value)
             return Outcome("", shared.revision, (lease, lock.token, 0))
-        lock.waiting[who] = value
+        lock.waiting[claimant] = value
         return Outcome("", shared.revision, (lease, 0, len(lock.waiting)))
 
     def leave(self, name: bytes, lease: int, owner: str, token: int) -> Outcome:
-        """Give the seat up, or the wait for it. token: who holds it with this one, whatever its name."""
+        """Release the lock or cancel a wait. Without a lease, `token` alone identifies the holder."""
         lock = self.table.get(name)
         if lock is None:
             return Outcome("not_found", self.shared.revision)
         if not lease and token and lock.token == token:
             lease, owner = lock.holder
-        who = (lease, owner)
-        if who == lock.holder and token in (0, lock.token):
-            self._pass_on(name, lock)
-            self._forget(lease, name)
+        claimant = (lease, owner)
+        if claimant == lock.holder and token in (0, lock.token):
+            self._grant_next(name, lock)
+            self._unindex(lease, name)
             return Outcome("", self.shared.revision, True)
-        if who in lock.waiting:
-            del lock.waiting[who]
-            self._forget(lease, name)
+        if claimant in lock.waiting:
+            del lock.waiting[claimant]
+            self._unindex(lease, name)
             self.shared.touch(self.kind, name)
             return Outcome("", self.shared.revision, False)
         return Outcome("not_owner", self.shared.revision, (*lock.holder, lock.token, lock.value))
 
-    def _complaint(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, lock: LockState | None) -> Outcome | None:
+    def _validate(self, name: bytes, lease: int, owner: str, value: bytes, ttl_ms: int, lock: LockState | None) -> Outcome | None:
         shared = self.shared
         limits = shared.limits
-        wrong = complaint_of(shared, name, owner)
-        if wrong is not None:
-            return wrong
+        rejection = complaint_of(shared, name, owner)
+        if rejection is not None:
+            return rejection
         if len(value) > limits.value_bytes:
             return Outcome("too_large", shared.revision, f"value of {len(value)} octets; at most {limits.value_bytes}")
         if lease and ttl_ms:
@@ -111,28 +111,28 @@ class LockTable(Part):
         if lease and len(self.by_lease.get(lease, ())) >= limits.lease_seats:
             return Outcome("full", shared.revision, f"lease_seats: at most {limits.lease_seats} {self.kind} of one lease")
         if ttl_ms:
-            error, why = shared.leases.complaint(ttl_ms)
+            error, detail = shared.leases.complaint(ttl_ms)
             if error:
-                return Outcome(error, shared.revision, why)
+                return Outcome(error, shared.revision, detail)
         return None
 
-    def _lock(self, lock: LockState, who: Owner, value: bytes) -> None:
-        lock.holder = who
+    def _lock(self, lock: LockState, claimant: Owner, value: bytes) -> None:
+        lock.holder = claimant
         lock.value = value
         lock.token = self.shared.next_token()
 
-    def _pass_on(self, name: bytes, lock: LockState) -> None:
+    def _grant_next(self, name: bytes, lock: LockState) -> None:
         self.shared.touch(self.kind, name)
-        for who, value in lock.waiting.items():
-            del lock.waiting[who]
-            self._lock(lock, who, value)
+        for claimant, value in lock.waiting.items():
+            del lock.waiting[claimant]
+            self._lock(lock, claimant, value)
             return
         del self.table[name]
 
-    def _forget(self, lease: int, name: bytes) -> None:
-        """Take the name from the lease's, unless another owner under the lease is still there."""
+    def _unindex(self, lease: int, name: bytes) -> None:
+        """Remove the lock from `by_lease`, unless another owner with the same lease still holds or waits for it."""
         lock = self.table.get(name)
-        if lock is not None and (lock.holder[0] == lease or any(who[0] == lease for who in lock.waiting)):
+        if lock is not None and (lock.holder[0] == lease or any(claimant[0] == lease for claimant in lock.waiting)):
             return
         names = self.by_lease.get(lease)
         if names is not None:
@@ -145,16 +145,16 @@ class LockTable(Part):
     def lease_ended(self, lease: int, expired: bool) -> None:
         for name in sorted(self.by_lease.pop(lease, ())):
             lock = self.table[name]
-            for who in [who for who in lock.waiting if who[0] == lease]:
-                del lock.waiting[who]
+            for claimant in [claimant for claimant in lock.waiting if claimant[0] == lease]:
+                del lock.waiting[claimant]
             if lock.holder[0] == lease:
-                self._pass_on(name, lock)
+                self._grant_next(name, lock)
             else:
                 self.shared.touch(self.kind, name)
 
     def freeze(self) -> Iterator[Any]:
         rows = [
-            (name, lock.holder, lock.token, lock.value, [(*who, value) for who, value in lock.waiting.items()])
+            (name, lock.holder, lock.token, lock.value, [(*claimant, value) for claimant, value in lock.waiting.items()])
             for name, lock in self.table.items()
         ]
         rows.sort()
@@ -207,7 +207,7 @@ class Elections(LockTable):
 
 
 def complaint_of(shared: Shared, name: bytes, owner: str = "") -> Outcome | None:
-    """What is wrong with a name or an owner."""
+    """Return an error outcome if the name or owner is invalid."""
     limits = shared.limits
     if not name:
         return Outcome("invalid", shared.revision, "an empty name")

@@ -7,9 +7,13 @@ from msgspec import Struct
 
 
 class Outcome(Struct, frozen=True, array_like=True, gc=False):
-    """error: empty, or one of `ERRORS`. revision: the store's after the command; 0 where it is not known yet (an outcome of the fast
-    path, given before the command's place in the log is). value: what msgpack knows, by command (see `commands.py`). replayed: taken
-    from the table of outcomes, not executed again."""
+    """A command's result.
+
+    - `error`: empty, or one of `ERRORS`.
+    - `revision`: the store's revision after the command. 0 on the fast path, which responds before the log position is known.
+    - `value`: a msgpack-serializable result (see `commands.py`).
+    - `replayed`: whether this is the stored outcome of an earlier execution.
+    """
 
     error: str = ""
     revision: int = 0
@@ -34,9 +38,14 @@ ERRORS: Final = frozenset(
         "invalid",
     )
 )
-"""malformed: octets that are no command. full: a bound of `Limits`, named by `value`. locked: held by another, named by `value`.
-invalid: a field's value makes no sense, `value` says which. request_too_old: its outcome is no longer kept, nor is it known whether
-there was one."""
+"""Error codes. The less obvious ones:
+
+- `malformed`: the bytes are not a command.
+- `full`: a limit was reached, and `value` names it.
+- `locked`: another owner holds the lock, and `value` identifies it.
+- `invalid`: a field is invalid, and `value` says which.
+- `request_too_old`: the outcome is no longer stored, and it is unknown whether the request ran.
+"""
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Outcome)

@@ -4,7 +4,7 @@ from msgspec import Struct
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
-    """A key's value. Never changed: a write makes another."""
+    """An immutable version of a key's value."""
 
     value: bytes
     create: int
@@ -14,7 +14,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Event(Struct, frozen=True, array_like=True, gc=False):
-    """A change of one key at a revision. `record` None: it is gone; `expired`: because its lease ended."""
+    """A change to one key. `record` is None for a deletion, and `expired` marks a deletion caused by lease expiry."""
 
     revision: int
     key: bytes
@@ -23,7 +23,7 @@ class Event(Struct, frozen=True, array_like=True, gc=False):
 
 
 Item = tuple[bytes, bytes, int, int, int, int]
-"""(key, value, create_revision, mod_revision, version, lease): how outcomes tell of a record."""
+"""A record as it appears in outcomes: (key, value, create_revision, mod_revision, version, lease)."""
 
 
 def item_of(key: bytes, record: Record) -> Item:

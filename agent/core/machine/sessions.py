@@ -21,7 +21,7 @@ OUTCOME_BYTES: Final = 64
 
 
 class Session:
-    """floor: outcomes of requests up to this one are no longer kept."""
+    """A client session. Outcomes of requests up to `floor` have been discarded."""
 
     __slots__ = ("bytes", "floor", "highest", "lease", "outcomes", "window")
 
@@ -32,10 +32,10 @@ class Session:
         self.highest = 0
         self.outcomes: dict[int, Outcome] = {}
         self.bytes = 0
-        """Of outcomes that hold more than a number."""
+        """Size of the stored outcome values, not counting integers and None."""
 
     def forget(self, floor: int) -> None:
-        """Keep nothing of requests up to this one."""
+        """Discard the outcomes of requests up to `floor`."""
         outcomes = self.outcomes
         if floor - self.floor > 2 * len(outcomes) + 16:
             for request in [request for request in outcomes if request <= floor]:
@@ -52,7 +52,7 @@ class Session:
             self.bytes -= size_of(value)
 
     def keep(self, request: int, outcome: Outcome, bytes_max: int) -> None:
-        """Keep the outcome of a request beyond the floor that has none yet."""
+        """Store the outcome of a new request above the floor."""
         self.outcomes[request] = outcome
         if request > self.highest:
             self.highest = request
@@ -67,7 +67,7 @@ class Session:
 
 
 def size_of(value: object) -> int:
-    """About how many octets an outcome's value takes. Depends on the value alone, not on whether it is a list or a tuple."""
+    """Estimate the size of an outcome value in bytes. Lists and tuples count the same, so the result depends only on the content."""
     if isinstance(value, (bytes, str)):
         return OUTCOME_BYTES + len(value)
     if isinstance(value, (tuple, list)):
@@ -85,17 +85,17 @@ class Sessions(Part):
     def on_open(self, command: SessionOpen) -> Outcome:
         shared = self.shared
         limits = shared.limits
-        error, why = self._leases.complaint(command.ttl_ms)
+        error, detail = self._leases.complaint(command.ttl_ms)
         if not error and command.ttl_ms > limits.session_ttl_ms_max:
-            error, why = "invalid", f"ttl {command.ttl_ms} ms: a session's is at most {limits.session_ttl_ms_max} ms"
+            error, detail = "invalid", f"ttl {command.ttl_ms} ms: a session's is at most {limits.session_ttl_ms_max} ms"
         if not error and not 1 <= command.window <= limits.session_window_max:
-            error, why = "invalid", f"window {command.window}: expected 1 to {limits.session_window_max} requests"
+            error, detail = "invalid", f"window {command.window}: expected 1 to {limits.session_window_max} requests"
         if not error and len(self.table) >= limits.sessions:
-            error, why = "full", f"sessions: at most {limits.sessions}"
+            error, detail = "full", f"sessions: at most {limits.sessions}"
         if not error and self.windows + command.window > limits.windows:
-            error, why = "full", f"windows: at most {limits.windows} requests of all sessions together"
+            error, detail = "full", f"windows: at most {limits.windows} requests of all sessions together"
         if error:
-            return Outcome(error, shared.revision, why)
+            return Outcome(error, shared.revision, detail)
         id = self._leases.grant(command.ttl_ms)
         self.table[id] = Session(self._leases.table[id], command.window)
         self.windows += command.window
@@ -114,8 +114,8 @@ class Sessions(Part):
     def on_end(self, command: SessionEnd) -> Outcome:
         if command.session not in self.table:
             return Outcome("session_not_found", self.shared.revision)
-        gone = self._leases.end(command.session, False)
-        return Outcome("", self.shared.revision, gone)
+        deleted = self._leases.end(command.session, False)
+        return Outcome("", self.shared.revision, deleted)
 
     # -- Part
 
@@ -125,8 +125,8 @@ class Sessions(Part):
             self.windows -= session.window
 
     def freeze(self) -> Iterator[Any]:
-        """Copies the tables of outcomes: about 1 µs for a session with a hundred of them."""
-        rows = [(id, one.window, one.floor, one.highest, one.outcomes.copy()) for id, one in self.table.items()]
+        """Copy the outcome tables, which takes about 1 µs per session with 100 outcomes."""
+        rows = [(id, session.window, session.floor, session.highest, session.outcomes.copy()) for id, session in self.table.items()]
         return _rows(rows)
 
     def load(self, version: int, rows: Iterator[Any]) -> None:
@@ -139,7 +139,9 @@ class Sessions(Part):
             session.floor, session.highest = floor, highest
             session.outcomes = dict(outcomes)
             session.bytes = sum(
-                size_of(one.value) for one in session.outcomes.values() if one.value is not None and type(one.value) is not int
+                size_of(outcome.value)
+                for outcome in session.outcomes.values()
+                if outcome.value is not None and type(outcome.value) is not int
             )
             self.table[id] = session
             self.windows += window

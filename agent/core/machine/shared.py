@@ -8,52 +8,52 @@ NEVER_MS: Final = 9_007_199_254_740_991
 
 
 class LeaseBook(Protocol):
-    """What the parts ask of the leases."""
+    """The lease operations available to other parts."""
 
     last: int
-    """The latest id given; none is given twice."""
+    """The last ID issued. IDs are never reused."""
 
     def complaint(self, ttl_ms: int) -> tuple[str, object]:
-        """Why no lease can be granted, an error and its value; or an empty text."""
+        """Return (error, detail) if such a lease cannot be granted. Otherwise the error is empty."""
 
     def grant(self, ttl_ms: int, own: bool = False) -> int:
-        """A new lease's id, where there is no complaint. `own`: of one key, whose end is its end."""
+        """Grant a lease and return its ID. Check `complaint` first. `own` ties the lease to a single key."""
 
     def rise(self, last: int) -> None:
-        """Give ids beyond this one from now on."""
+        """Issue only IDs above `last` from now on."""
 
     def alive(self, lease: int) -> bool:
-        """Whether there is such a lease."""
+        """Whether the lease exists."""
 
     def drop(self, lease: int) -> None:
-        """Forget a lease of a key's own, whose key is gone or has another."""
+        """Remove a single-key lease after its key was deleted or changed lease."""
 
 
 class Shared:
-    """One for a machine. Times are machine time in ms."""
+    """Per-machine shared state. Times are machine time in ms."""
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.index = 0
         self.time_ms = 0
         self.revision = 0
-        """Of the key-value store: one more with each command that changed a key."""
+        """Key-value revision, incremented by each command that changes a key."""
         self.origin = 0
         """The revision that the group began with (`Store.begin`)."""
         self.fence = 0
-        """The latest token given; tokens of all locks and elections come from here, so they only ever rise."""
+        """The last fencing token issued. All locks and elections share this counter, so tokens always increase."""
         self.due_ms = NEVER_MS
-        """When something ends by itself, or earlier."""
+        """A lower bound on the next expiry time."""
         self.leases: LeaseBook
         self.keys_gone = 0
-        """How many keys the lease that ended last took along."""
+        """Number of keys deleted with the most recently ended lease."""
         self.watched = False
-        """Somebody takes `touched` away from time to time."""
+        """Whether a consumer drains `touched` regularly."""
         self.touched: set[tuple[str, bytes]] = set()
         """(part, name) of locks, elections, counters and barriers that have changed."""
 
     def until(self, at_ms: int) -> None:
-        """Something ends by itself at that time."""
+        """Schedule an expiry check no later than `at_ms`."""
         if at_ms < self.due_ms:
             self.due_ms = at_ms
 

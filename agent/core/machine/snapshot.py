@@ -19,13 +19,13 @@ from agent.core.machine.shared import Shared
 
 CHUNK_BYTES: Final = 262_144
 FRAME_BYTES: Final = 65_536
-"""Rows are gathered to about so much."""
+"""Target frame size."""
 FRAME_BYTES_MAX: Final = 1 << 28
-"""More than any row can have; what says more is no snapshot."""
+"""Larger than any valid row. A greater frame length indicates corruption."""
 END: Final = -1
 ROWS_MAX: Final = 64
-"""After so many rows there is a piece, if only an empty one: who takes them can let others have their turn."""
-_WAY_OUT: Final = "install the version that wrote it"
+"""Yield a chunk, even an empty one, after this many rows, so that the consumer can yield to other tasks."""
+_REMEDY: Final = "install the version that wrote it"
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _headers: Final = msgspec.msgpack.Decoder(Header)
@@ -33,17 +33,19 @@ _frames: Final = msgspec.msgpack.Decoder(tuple[int, list[Any]])
 
 
 class Snapshot:
-    """The state at the moment when this was made, as an iterator of chunks of at most `CHUNK_BYTES`, to be taken between commands. Some are
-    empty, so that each is made in a fraction of a millisecond."""
+    """A point-in-time snapshot, iterated between commands in chunks of at most `CHUNK_BYTES`.
+
+    Some chunks are empty, which keeps each step well under a millisecond.
+    """
 
     def __init__(self, registry: Registry, shared: Shared, parts: dict[str, Part]) -> None:
         versions = [(name, kind.version) for name, kind in registry.parts.items()]
         self.index = shared.index
         header: tuple[Any, ...] = (FORMAT, shared.index, shared.time_ms, shared.revision, shared.fence, versions)
-        if shared.origin:  # the octets of a state without it are older than it is
+        if shared.origin:  # omitted when 0 to keep the encoding that predates this field
             header = (*header, shared.origin)
-        # No generator holds this object: one that is given up ends at once, and with it what its parts put aside for it.
-        self._chunks = _cut(header, [parts[name].freeze() for name in registry.parts])
+        # The generator must not reference self, so that an abandoned snapshot and its saved records are freed immediately.
+        self._chunks = _encode_chunks(header, [parts[name].freeze() for name in registry.parts])
 
     def __iter__(self) -> Iterator[bytes]:
         return self._chunks
@@ -52,40 +54,40 @@ class Snapshot:
         return next(self._chunks)
 
 
-def _cut(header: tuple[Any, ...], frozen: list[Iterator[Any]]) -> Iterator[bytes]:
-    held = bytearray()
-    for frame in _framed(header, frozen):
+def _encode_chunks(header: tuple[Any, ...], frozen: list[Iterator[Any]]) -> Iterator[bytes]:
+    buffer = bytearray()
+    for frame in _encode_frames(header, frozen):
         if not frame:
             yield b""
             continue
-        held += len(frame).to_bytes(4, "big")
-        held += frame
-        while len(held) >= CHUNK_BYTES:
-            yield bytes(held[:CHUNK_BYTES])
-            del held[:CHUNK_BYTES]
-    if held:
-        yield bytes(held)
+        buffer += len(frame).to_bytes(4, "big")
+        buffer += frame
+        while len(buffer) >= CHUNK_BYTES:
+            yield bytes(buffer[:CHUNK_BYTES])
+            del buffer[:CHUNK_BYTES]
+    if buffer:
+        yield bytes(buffer)
 
 
-def _framed(header: tuple[Any, ...], frozen: list[Iterator[Any]]) -> Iterator[bytes]:
+def _encode_frames(header: tuple[Any, ...], frozen: list[Iterator[Any]]) -> Iterator[bytes]:
     yield _encoder.encode(header)
     total = 0
     for number, rows in enumerate(frozen):
-        gathered: list[Raw] = []
+        batch: list[Raw] = []
         size = 0
         for row in rows:
             data = _encoder.encode(row)
-            gathered.append(Raw(data))
+            batch.append(Raw(data))
             size += len(data)
             total += 1
             if total % ROWS_MAX == 0:
                 yield b""
             if size >= FRAME_BYTES:
-                yield _encoder.encode((number, gathered))
-                gathered = []
+                yield _encoder.encode((number, batch))
+                batch = []
                 size = 0
-        if gathered:
-            yield _encoder.encode((number, gathered))
+        if batch:
+            yield _encoder.encode((number, batch))
     yield _encoder.encode((END, [total]))
 
 
@@ -98,7 +100,7 @@ class Restored:
 
 
 def read_snapshot(registry: Registry, chunks: Iterable[bytes]) -> Restored:
-    """The state that a snapshot holds; touches no machine, so it may run on another thread. Raises SnapshotError."""
+    """Decode a snapshot. It touches no machine, so it may run on another thread. Raises SnapshotError."""
     frames = _split(chunks)
     try:
         header = _headers.decode(next(frames))
@@ -126,11 +128,11 @@ def read_snapshot(registry: Registry, chunks: Iterable[bytes]) -> Restored:
 
 def _check(header: Header, registry: Registry) -> None:
     if header.format != FORMAT:
-        raise SnapshotError(f"format {header.format}; this build reads {FORMAT}: {_WAY_OUT}")
+        raise SnapshotError(f"format {header.format}; this build reads {FORMAT}: {_REMEDY}")
     for name, version in header.parts:
         kind = registry.parts.get(name)
         if kind is None:
-            raise SnapshotError(f"part {name} (version {version}) is unknown to this build: {_WAY_OUT}")
+            raise SnapshotError(f"part {name} (version {version}) is unknown to this build: {_REMEDY}")
         if version > kind.version:
             raise SnapshotError(
                 f"part {name} has version {version}; this build reads up to {kind.version}: install the version that wrote it"
@@ -138,7 +140,7 @@ def _check(header: Header, registry: Registry) -> None:
 
 
 class _Reader:
-    """Rows of one part after the other."""
+    """Reads the rows of each part in turn."""
 
     def __init__(self, frames: Iterator[bytes]) -> None:
         self._frames = frames
@@ -170,25 +172,25 @@ class _Reader:
 
 
 def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    held = bytearray()
+    buffer = bytearray()
     for chunk in chunks:
-        held += chunk
-        at = 0
-        while len(held) - at >= 4:
-            size = int.from_bytes(held[at : at + 4], "big")
+        buffer += chunk
+        offset = 0
+        while len(buffer) - offset >= 4:
+            size = int.from_bytes(buffer[offset : offset + 4], "big")
             if size > FRAME_BYTES_MAX:
                 raise SnapshotError(f"a frame of {size} octets")
-            if len(held) - at - 4 < size:
+            if len(buffer) - offset - 4 < size:
                 break
-            yield bytes(held[at + 4 : at + 4 + size])
-            at += 4 + size
-        del held[:at]
-    if held:
+            yield bytes(buffer[offset + 4 : offset + 4 + size])
+            offset += 4 + size
+        del buffer[:offset]
+    if buffer:
         raise SnapshotError("it ends within a frame")
 
 
 def digest_of(chunks: Iterable[bytes]) -> bytes:
-    """SHA-256 of a snapshot's octets: what replicas compare."""
+    """Return the snapshot's SHA-256, which replicas compare."""
     hashed = hashlib.sha256()
     for chunk in chunks:
         hashed.update(chunk)

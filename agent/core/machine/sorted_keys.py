@@ -5,19 +5,19 @@ from collections.abc import Iterator
 from typing import Final
 
 CHUNK_MAX: Final = 1_024
-"""An insertion moves at most so many pointers (8 KiB), and 1,000,000 keys make about 1,400 lists."""
+"""An insertion moves at most this many pointers (8 KiB). 1,000,000 keys need about 1,400 lists."""
 
 
 class SortedKeys:
-    """Members ascending by octets. Adding, removing and finding take a search in two short lists."""
+    """Keys in byte order. Insertion, removal and lookup each search two short lists."""
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
         self._lasts: list[bytes] = []
-        """The greatest of each chunk."""
+        """The largest key of each chunk."""
 
     def add(self, key: bytes) -> None:
-        """Add what is not there yet."""
+        """Add a key, which must not be present."""
         lasts = self._lasts
         if not lasts:
             self._chunks.append([key])
@@ -37,7 +37,7 @@ class SortedKeys:
             lasts[at : at + 1] = [chunk[half - 1], chunk[-1]]
 
     def remove(self, key: bytes) -> None:
-        """Remove what is there."""
+        """Remove a key, which must be present."""
         at = bisect_left(self._lasts, key)
         chunk = self._chunks[at]
         del chunk[bisect_left(chunk, key)]
@@ -47,13 +47,13 @@ class SortedKeys:
             self._lasts[at] = chunk[-1]
 
     def fill(self, keys: list[bytes]) -> None:
-        """Take over keys that are sorted already."""
+        """Replace the contents with already sorted keys."""
         step = CHUNK_MAX * 3 // 4
         self._chunks = [keys[at : at + step] for at in range(0, len(keys), step)]
         self._lasts = [chunk[-1] for chunk in self._chunks]
 
     def between(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """From `start` to before `end`, empty: to the last. Nothing may be added or removed meanwhile."""
+        """Yield the keys in [start, end). An empty `end` is unbounded. The set must not change during iteration."""
         at = bisect_left(self._lasts, start)
         for index in range(at, len(self._chunks)):
             chunk = self._chunks[index]
@@ -65,7 +65,7 @@ class SortedKeys:
                 return
 
     def count(self, start: bytes, end: bytes) -> int:
-        """How many are in between."""
+        """Count the keys in [start, end)."""
         total = 0
         at = bisect_left(self._lasts, start)
         for index in range(at, len(self._chunks)):
@@ -78,7 +78,7 @@ class SortedKeys:
 
 
 def end_of_prefix(prefix: bytes) -> bytes:
-    """The first key after all that begin with `prefix`; empty where there is none."""
+    """Return the exclusive upper bound of the keys with `prefix`, or empty bytes if there is none."""
     for at in range(len(prefix) - 1, -1, -1):
         if prefix[at] != 255:
             return prefix[:at] + bytes((prefix[at] + 1,))

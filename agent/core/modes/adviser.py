@@ -15,20 +15,20 @@ from agent.core.modes.forest import Forest, problem_with
 
 FEATURES: Final = ("log_rtt", "loss", "conflicts", "fast", "log_timeout")
 TIMEOUTS_MS: Final = (150, 300, 600, 1200)
-"""What is chosen among."""
+"""Candidate election timeouts."""
 RTT_S_MIN: Final = 0.0002
 GAIN: Final = 0.1
-"""A choice must be expected to take off so much of a command's time to be worth an election and a snapshot."""
+"""Minimum predicted fractional latency reduction that justifies an election and a snapshot."""
 AGREE_WINDOWS: Final = 3
 REST_WINDOWS: Final = 30
 
 
 class ModelError(Exception):
-    """What is there is no model of this kind; the text says why."""
+    """The data is not a valid tuning model."""
 
 
 class Advice(msgspec.Struct, frozen=True):
-    """gain: the share of a command's time that it is expected to take off."""
+    """A recommendation. `gain` is the predicted fractional reduction in command latency."""
 
     mode: int
     tuning: Tuning
@@ -54,47 +54,47 @@ def row(rtt_s: float, loss: float, conflicts: float, mode: int, election_ms: int
 
 
 def choose(forest: Forest, stats: GroupStats, modes: tuple[int, ...]) -> tuple[int, int, float]:
-    """The mode, the election timeout in ms, and the logarithm of the time."""
+    """Return the best (mode, election timeout in ms, predicted log latency)."""
     return min(
         (
             (mode, timeout_ms, forest.predict(row(stats.rtt_s, stats.loss, stats.conflicts, mode, timeout_ms)))
             for mode in modes
             for timeout_ms in TIMEOUTS_MS
         ),
-        key=lambda one: one[2],
+        key=lambda choice: choice[2],
     )
 
 
 class Adviser:
-    """`look` once a window at who leads. election_ms: as configured."""
+    """Runs on the leader, which calls `look` once per window. `election_ms` is the configured timeout."""
 
     def __init__(self, forest: Forest, election_ms: int) -> None:
         self.forest = forest
         self.advice: Advice | None = None
-        """Of the last window, whether it is followed or not; for people."""
+        """The last window's advice, shown to operators whether or not it was followed."""
         self._election_ms = election_ms
-        self._since = 0
+        self._windows_elapsed = 0
         self._agreed = 0
-        self._before: tuple[int, int] | None = None
+        self._previous_choice: tuple[int, int] | None = None
 
     def entered(self) -> None:
-        """An epoch has begun, or this member leads."""
-        self._since = self._agreed = 0
-        self._before = self.advice = None
+        """Reset after an epoch starts or this member becomes leader."""
+        self._windows_elapsed = self._agreed = 0
+        self._previous_choice = self.advice = None
 
     def look(self, mode: int, tuning: Tuning, stats: GroupStats, *, may_switch: bool) -> Advice | None:
-        """What is to be brought about now; None: nothing other than what is. may_switch: the mode is not anybody else's to choose."""
-        self._since += 1
+        """Return the advice to apply now, or None for no change. Without `may_switch`, only the timeout is tuned."""
+        self._windows_elapsed += 1
         if mode not in (ORDERED, FAST) or not stats.rtt_s:
             return None
         best = choose(self.forest, stats, (ORDERED, FAST) if may_switch else (mode,))
-        present_ms = tuning.election_ms or self._election_ms
-        present = self.forest.predict(row(stats.rtt_s, stats.loss, stats.conflicts, mode, present_ms))
-        gain = 1.0 - exp(min(best[2] - present, 0.0))
+        current_ms = tuning.election_ms or self._election_ms
+        current = self.forest.predict(row(stats.rtt_s, stats.loss, stats.conflicts, mode, current_ms))
+        gain = 1.0 - exp(min(best[2] - current, 0.0))
         self.advice = Advice(best[0], Tuning(tuning.batch_bytes, best[1]).bounded(), round(gain, 4))
         if gain < GAIN:
-            self._before, self._agreed = None, 0
+            self._previous_choice, self._agreed = None, 0
             return None
-        self._agreed = self._agreed + 1 if self._before == best[:2] else 1
-        self._before = best[:2]
-        return self.advice if self._agreed >= AGREE_WINDOWS and self._since >= REST_WINDOWS else None
+        self._agreed = self._agreed + 1 if self._previous_choice == best[:2] else 1
+        self._previous_choice = best[:2]
+        return self.advice if self._agreed >= AGREE_WINDOWS and self._windows_elapsed >= REST_WINDOWS else None

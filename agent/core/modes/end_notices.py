@@ -9,42 +9,42 @@ from agent.core.modes.epoch import EpochState, decode_epoch, next_state, wrong_w
 from agent.core.replica.log import Entry, Members
 
 TELL_S: Final = 0.2
-"""A member is told no more often than this that its epoch is over, and asked no more often for another's."""
+"""Minimum interval between `Ended` or `Ask` messages to one member."""
 TOLD_MAX: Final = 1024
 
 
 class EndNotices:
-    """Of one epoch, whose state is `state` and whose members are `members` now."""
+    """End notices for the current epoch. Methods take that epoch's `state` and current `members`."""
 
     def __init__(self) -> None:
-        self._words: dict[int, EpochState] = {}
-        """What voters say of a later epoch."""
-        self._told: dict[int, float] = {}
+        self._reports: dict[int, EpochState] = {}
+        """The later epoch that each voter has reported."""
+        self._notified_at: dict[int, float] = {}
 
     def clear(self) -> None:
-        self._words.clear()
+        self._reports.clear()
 
     def may_tell(self, now: float, to: int) -> bool:
-        """Is this member to be told, or asked, now that it knows less, or more?"""
-        if now - self._told.get(to, -inf) < TELL_S:
+        """Rate-limit notices: return whether one may be sent to this member now."""
+        if now - self._notified_at.get(to, -inf) < TELL_S:
             return False
-        if len(self._told) > TOLD_MAX:
-            self._told.clear()
-        self._told[to] = now
+        if len(self._notified_at) > TOLD_MAX:
+            self._notified_at.clear()
+        self._notified_at[to] = now
         return True
 
     def in_proof(self, state: EpochState, members: Members, entry: Entry | None, proof: bytes) -> EpochState | None:
-        """The next epoch, by an entry that is proved to be the last of this one."""
+        """Return the next epoch, given an entry proven to be the last of this one."""
         epoch = None if entry is None else decode_epoch(entry.data)
         if entry is None or epoch is None or wrong_with(epoch, state, members):
             return None
         return replace(next_state(epoch, members, entry.index, entry.term), proof=proof)
 
-    def in_words(self, state: EpochState, sender: int, said: EpochState) -> EpochState | None:
-        """A later epoch of which f + 1 voters say the same: one of them is correct."""
+    def in_words(self, state: EpochState, sender: int, reported: EpochState) -> EpochState | None:
+        """Return a later epoch once f + 1 voters report it identically, since one of them must be correct."""
         voters = state.members.voters
         if sender not in voters:
             return None
-        self._words[sender] = replace(said, proof=b"")
-        same = [one for one in self._words.values() if one == self._words[sender]]
-        return said if len(same) > (len(voters) - 1) // 3 else None
+        self._reports[sender] = replace(reported, proof=b"")
+        matching = [report for report in self._reports.values() if report == self._reports[sender]]
+        return reported if len(matching) > (len(voters) - 1) // 3 else None

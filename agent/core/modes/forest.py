@@ -4,8 +4,11 @@ from msgspec import Struct
 
 
 class Forest(Struct, frozen=True, array_like=True, omit_defaults=True):
-    """The trees' nodes one after the other. From node i on to `left[i]` where feature `feature[i]` is at most `threshold[i]`, else to
-    `right[i]`. What is below 0 is a leaf: ~it in `values`. `roots`: where each tree begins. A missing feature is NaN."""
+    """The nodes of all trees in flat arrays, with each tree starting at one of `roots`.
+
+    Node i leads to `left[i]` if feature `feature[i]` is at most `threshold[i]`, else to `right[i]`. A negative index n is the leaf
+    `values[~n]`. A missing feature is NaN.
+    """
 
     features: int
     roots: tuple[int, ...]
@@ -18,30 +21,30 @@ class Forest(Struct, frozen=True, array_like=True, omit_defaults=True):
     """Whether each node sends NaN to the left. If empty, NaN always goes right."""
 
     def predict(self, row: tuple[float, ...]) -> float:
-        """The sum over the trees. Raises ValueError for a row of another length."""
+        """Return the sum over all trees. Raises ValueError if the row has the wrong length."""
         if len(row) != self.features:
             raise ValueError(f"a row of {len(row)} features, expected {self.features}")
         total = 0.0
         feature, threshold, left, right = self.feature, self.threshold, self.left, self.right
-        for at in self.roots:
-            while at >= 0:
-                value = row[feature[at]]
-                goes_left = value <= threshold[at] or (value != value and len(self.missing_left) > 0 and self.missing_left[at])
-                at = left[at] if goes_left else right[at]
-            total += self.values[~at]
+        for node in self.roots:
+            while node >= 0:
+                value = row[feature[node]]
+                goes_left = value <= threshold[node] or (value != value and len(self.missing_left) > 0 and self.missing_left[node])
+                node = left[node] if goes_left else right[node]
+            total += self.values[~node]
         return total
 
 
 def problem_with(forest: Forest) -> str:
-    """What is wrong with one that came from elsewhere; empty: it ends for any row, and reads nothing beyond its arrays."""
+    """Validate an untrusted forest. An empty result means that prediction always terminates and stays within the arrays."""
     nodes, leaves = len(forest.feature), len(forest.values)
     if not len(forest.threshold) == len(forest.left) == len(forest.right) == nodes or len(forest.missing_left) not in (0, nodes):
         return "arrays of different lengths"
-    if any(not 0 <= one < forest.features for one in forest.feature):
+    if any(not 0 <= index < forest.features for index in forest.feature):
         return "a feature that is none"
-    for at in range(nodes):
-        for child in (forest.left[at], forest.right[at]):
-            if not (at < child < nodes or -leaves <= child < 0):
+    for node in range(nodes):
+        for child in (forest.left[node], forest.right[node]):
+            if not (node < child < nodes or -leaves <= child < 0):
                 return "a child that does not come later, or a leaf outside"
     if any(not -leaves <= root < nodes for root in forest.roots):
         return "a root outside"

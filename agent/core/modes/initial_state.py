@@ -16,13 +16,17 @@ RESTARTED: Final = 0
 SWITCHED: Final = 1
 LED: Final = 2
 Make = Callable[[EpochState, Recovered, float, bool, int], Replica]
-"""(epoch, recovered, now, blank, how): its core. `blank`: the state is to be fetched. `how`: after a start of the process; in the same life
-as the epoch before; and as the member that led it."""
+"""Creates a core from (epoch, recovered, now, blank, how). `blank` means that the state must be fetched. `how` is RESTARTED at process
+start, SWITCHED after a mode switch, or LED if this member also led the previous epoch.
+"""
 
 
 class InitialState(Struct, frozen=True):
-    """`recovered`: for the core. `first`: entries of the epochs before that the state machine is to be given again. `rest`: what the log
-    has of this one. `snapshot_due`: there is no snapshot of the epoch's beginning, or none that says what it is."""
+    """The recovered state, split at the start of the epoch.
+
+    `recovered` goes to the core. `first` holds earlier epochs' entries to reapply, and `rest` this epoch's. `snapshot_due` means that no
+    snapshot records the epoch's start with the right metadata.
+    """
 
     recovered: Recovered
     first: tuple[Entry, ...] = ()
@@ -31,7 +35,7 @@ class InitialState(Struct, frozen=True):
 
 
 def opened(epoch_storage: EpochStorage, recovered: Recovered) -> InitialState:
-    """After a start of the process. Raises ValueError for a log that does not reach its epoch's beginning."""
+    """Return the initial state at process start. Raises ValueError if the log ends before its epoch begins."""
     state, snapshot, hard = epoch_storage.state, recovered.snapshot, epoch_storage.hard
     if epoch_storage.blank and snapshot.index < state.index:
         return InitialState(Recovered(hard, beginning(state, blank=True)))
@@ -48,32 +52,37 @@ def opened(epoch_storage: EpochStorage, recovered: Recovered) -> InitialState:
 
 
 def following(state: EpochState, blank: bool) -> Recovered:
-    """In the life in which the epoch before ended."""
+    """Return the initial state after a mode switch in a running process."""
     return Recovered(HardState(first_term(state), 0, 0 if blank else state.index, b""), beginning(state, blank=blank))
 
 
 def beginning(state: EpochState, *, blank: bool = False) -> SnapshotMeta:
-    """The state that the epoch began with, as a snapshot of which only the place is known: a size, so that it is not taken for an
-    empty state, and no digest, so that nothing is it."""
+    """Return placeholder metadata for the epoch's initial snapshot.
+
+    Its size is nonzero so that it does not count as empty, and it has no digest so that no data matches it.
+    """
     if blank and state.mode != BYZANTINE:
         return SnapshotMeta()
     return SnapshotMeta(state.index, state.term, state.members, state.number, size=1)
 
 
 def first_view(state: EpochState, me: int, leader: int) -> Changed:
-    """A Byzantine epoch's first view begins with it, and is no change that its core would tell."""
+    """Return the `Changed` for a Byzantine epoch's first view, which the core does not report itself."""
     members = state.members
     role = "leader" if leader == me else "follower" if me in members.voters else "learner"
     return Changed(role, first_term(state) + 1, leader, members, "an epoch begins")
 
 
 def in_terms(state: EpochState, changed: Changed) -> Changed:
-    """What a Byzantine core says of its views, as terms of the group's."""
+    """Convert a PBFT view number to the group's term."""
     return replace(changed, term=first_term(state) + 1 + changed.term)
 
 
 def unwritten(core: Replica, index: int, *, again: bool) -> tuple[Entry, ...]:
-    """What Raft's log has up to this index and its disk had no room for; at least the last of it, `again`, where there is more after."""
+    """Return the Raft entries up to `index` that a full disk left unwritten.
+
+    With `again`, always include the entry at `index` if later entries exist.
+    """
     log: RaftLog | None = getattr(core, "log", None)
     if log is None or index <= log.offset:
         return ()
@@ -81,10 +90,10 @@ def unwritten(core: Replica, index: int, *, again: bool) -> tuple[Entry, ...]:
     return log.between(max(first - 1, log.offset), index)
 
 
-def up_to_end(core: Replica, delivered: int, said: EpochState) -> tuple[Entry, ...]:
-    """What Raft's log has from there up to the very entry that another member says has ended the epoch; nothing where it has not that."""
+def up_to_end(core: Replica, delivered: int, reported: EpochState) -> tuple[Entry, ...]:
+    """Return the undelivered Raft entries up to the reported end of the epoch, or nothing if the log lacks that exact entry."""
     log: RaftLog = core.log  # type: ignore[attr-defined]
-    if not delivered < said.index <= log.last:
+    if not delivered < reported.index <= log.last:
         return ()
-    entries = log.between(delivered, said.index)
-    return entries if entries[-1].kind == EPOCH and entries[-1].term == said.term else ()
+    entries = log.between(delivered, reported.index)
+    return entries if entries[-1].kind == EPOCH and entries[-1].term == reported.term else ()

@@ -17,28 +17,28 @@ Verify = Callable[[int, bytes, bytes], bool]
 S = TypeVar("S", bound=Signed)
 
 HELD_MAX: Final = 100_000
-"""Messages that wait for the disk: each is bound to a slot of the window, so this is never reached; it is the assertion of it."""
+"""Sanity limit on messages awaiting persistence. Each belongs to a slot in the window, so it is never reached."""
 
 
 def faults(voters: int) -> int:
-    """f: how many of so many voters may be Byzantine (1)."""
+    """Return f, the number of Byzantine voters tolerated (section 1)."""
     return (voters - 1) // 3
 
 
 def quorum(voters: int) -> int:
-    """2f + 1 of 3f + 1; in between, as many as make any two of them share f + 1 (4)."""
+    """Return the smallest size at which any two quorums share f + 1 voters: 2f + 1 out of 3f + 1 (section 4)."""
     return (voters + faults(voters)) // 2 + 1
 
 
 class PbftContext:
-    """`held`: messages to all (`to` 0) or to one that must not be said before the `Persist` of that number is durable."""
+    """`held` queues (persist number, recipient or 0 for all, message) until that `Persist` is durable."""
 
     def __init__(self, me: int, voters: tuple[int, ...], learners: tuple[int, ...], config: PbftConfig, sign: Sign, verify: Verify) -> None:
         self.me = me
         self.voters = voters
         self.voting = me in voters
         self.everyone = tuple(sorted({*voters, *learners}))
-        self.others = tuple(one for one in self.everyone if one != me)
+        self.others = tuple(member for member in self.everyone if member != me)
         self.config = config
         self.n = len(voters)
         self.f = faults(self.n)
@@ -47,9 +47,9 @@ class PbftContext:
         self.out: list[Effect] = []
         self.held: deque[tuple[int, int, Message]] = deque()
         self.dirty = False
-        """Something is to be persisted at the end of this step."""
+        """Whether state must be persisted at the end of this step."""
         self.number = 0
-        """Of the last `Persist`."""
+        """Number of the last `Persist`."""
         self.now = 0.0
         self._sign = sign
         self._verify = verify
@@ -61,12 +61,12 @@ class PbftContext:
     def signed(self, message: S) -> S:
         return replace(message, sig=self._sign(statement(self.config.context, message.said())))
 
-    def proves(self, who: int, message: Signed) -> bool:
-        """Did this member say it?"""
-        return self._verify(who, statement(self.config.context, message.said()), message.sig)
+    def proves(self, member: int, message: Signed) -> bool:
+        """Whether the message has this member's valid signature."""
+        return self._verify(member, statement(self.config.context, message.said()), message.sig)
 
-    def proves_said(self, who: int, said: tuple[object, ...], sig: bytes) -> bool:
-        return self._verify(who, statement(self.config.context, said), sig)
+    def proves_said(self, member: int, content: tuple[object, ...], sig: bytes) -> bool:
+        return self._verify(member, statement(self.config.context, content), sig)
 
     def send(self, to: int, message: Message) -> None:
         if to != self.me:
@@ -77,20 +77,20 @@ class PbftContext:
             self.out.append(Send(other, message))
 
     def hold(self, message: Message, to: int = 0) -> None:
-        """Say it when what this step persists is durable; `to` 0: to all, oneself included."""
+        """Send a message once this step's state is durable. A `to` of 0 means all members, including this one."""
         assert len(self.held) < HELD_MAX
         self.dirty = True
         self.held.append((self.number + 1, to, message))
 
-    def blame(self, who: int, kind: str, first: Any = None, second: Any = None) -> None:
-        self.suspicions.note(Evidence(who, kind, first, second))
+    def blame(self, member: int, kind: str, first: Any = None, second: Any = None) -> None:
+        self.suspicions.note(Evidence(member, kind, first, second))
 
-    def equivocation(self, one: Proposal, other: Proposal) -> bool:
-        """Two proposals of one primary for one place in one view: it is a liar, provably."""
-        if (one.view, one.seq) != (other.view, other.seq) or one.digest == other.digest:
+    def equivocation(self, first: Proposal, second: Proposal) -> bool:
+        """Detect and record proof that a primary signed two different proposals for one view and sequence number."""
+        if (first.view, first.seq) != (second.view, second.seq) or first.digest == second.digest:
             return False
-        who = self.primary(one.view)
-        if not (self.proves(who, one) and self.proves(who, other)):
+        member = self.primary(first.view)
+        if not (self.proves(member, first) and self.proves(member, second)):
             return False
-        self.blame(who, "equivocation", one, other)
+        self.blame(member, "equivocation", first, second)
         return True

@@ -19,7 +19,7 @@ VERSION = 1
 
 
 class Mark(Struct, frozen=True, array_like=True):
-    """A `State`."""
+    """A serialized `State`."""
 
     seq: int
     index: int
@@ -30,7 +30,7 @@ class Mark(Struct, frozen=True, array_like=True):
 
 
 GONE: Final = -1
-"""The kind of a request whose batch is no longer here: only that it was executed is."""
+"""The kind of a request that was executed but whose batch is no longer stored."""
 
 
 class Piece(Struct, frozen=True, array_like=True):
@@ -43,8 +43,11 @@ class Piece(Struct, frozen=True, array_like=True):
 
 
 class Record(Struct, frozen=True, array_like=True):
-    """A slot. `placed`: whether it had its place in the log; `index`, `term`, `chain` are those after it then. `kept`, `kept_cert`: the
-    batches that its entries do not give back."""
+    """A serialized slot.
+
+    If `placed`, it has a log position, and `index`, `term` and `chain` describe the state after it. `kept` and `kept_cert` hold the batches
+    that cannot be rebuilt from log entries.
+    """
 
     seq: int
     proposal: Proposal | None
@@ -90,10 +93,10 @@ def record_of(slot: Slot) -> Record:
     batch = slot.batch
     after = slot.after
     pieces: tuple[Piece, ...] = ()
-    whole = True
+    rebuildable = True
     if batch is not None:
-        pieces = tuple(Piece(one.origin, one.number, one.kind, len(one.items)) for one in batch.requests)
-        whole = after is not None and len(slot.placed) == len(batch.requests)
+        pieces = tuple(Piece(request.origin, request.number, request.kind, len(request.items)) for request in batch.requests)
+        rebuildable = after is not None and len(slot.placed) == len(batch.requests)
     elif after is not None:
         ends = [first for _, _, first in slot.placed[1:]] + [after.index + 1]
         pieces = tuple(Piece(origin, number, GONE, end - first) for (origin, number, first), end in zip(slot.placed, ends, strict=True))
@@ -111,7 +114,7 @@ def record_of(slot: Slot) -> Record:
         after is not None and after.ended,
         slot.decided,
         slot.cert,
-        None if whole else batch,
+        None if rebuildable else batch,
         slot.cert_batch if other else None,
     )
 
@@ -134,7 +137,7 @@ def encode_extra(replica_state: ReplicaState) -> bytes:
 
 
 def decode_extra(data: bytes) -> Extra:
-    """Raises ValueError for what no version of this program wrote."""
+    """Decode the persisted state. Raises ValueError if it is malformed or of an unknown version."""
     try:
         extra = _decoder.decode(data)
     except msgspec.MsgspecError as error:
@@ -145,7 +148,7 @@ def decode_extra(data: bytes) -> Extra:
 
 
 def restore(replica_state: ReplicaState, extra: Extra, recovered: Recovered) -> None:
-    """Bring a new board to where the old one was. Raises ValueError where log and state do not belong together."""
+    """Load the persisted state into a new `ReplicaState`. Raises ValueError if it does not match the log."""
     replica_state.view, replica_state.active, replica_state.reserved = extra.view, extra.active, extra.reserved
     replica_state.proof = extra.proof
     replica_state.marks = tuple(map(state_of, extra.marks))
@@ -172,7 +175,7 @@ def restore(replica_state: ReplicaState, extra: Extra, recovered: Recovered) -> 
         if slot.cert is not None and slot.cert_batch is None and slot.cert.digest == slot.digest:
             slot.cert_batch = slot.batch
     if snapshot > replica_state.executed.index:
-        _take_snapshot(replica_state, extra, snapshot)
+        _adopt_snapshot(replica_state, extra, snapshot)
     replica_state.accepted = max(replica_state.accepted, replica_state.executed.seq)
     replica_state.next_seq = replica_state.accepted + 1
     _restore_history(replica_state, recovered)
@@ -188,7 +191,7 @@ def _restore_history(replica_state: ReplicaState, recovered: Recovered) -> None:
 
 
 def _restore_slot(replica_state: ReplicaState, slot: Slot, record: Record, state: State, by_index: dict[int, Entry]) -> None:
-    """Give it its place again: a batch that was executed in part gives other entries than its requests, and stands whole in the record."""
+    """Restore a slot's log position. A partly executed batch cannot be rebuilt from its entries, so the record holds it whole."""
     if record.kept is not None:
         slot.entries, slot.after, slot.placed = render(state, record.seq, record.kept, replica_state.ends)
         return
@@ -207,12 +210,12 @@ def _restore_slot(replica_state: ReplicaState, slot: Slot, record: Record, state
     slot.after = State(record.seq, record.index, record.term, record.chain, table, record.ended)
 
 
-def _take_snapshot(replica_state: ReplicaState, extra: Extra, snapshot: int) -> None:
-    """The newest snapshot is beyond what the records reach: it was fetched, or taken just before the crash."""
+def _adopt_snapshot(replica_state: ReplicaState, extra: Extra, snapshot: int) -> None:
+    """Adopt a snapshot that is ahead of the records, because it was fetched or taken just before a crash."""
     known = [*replica_state.marks, *([state_of(extra.incoming)] if extra.incoming is not None else [])]
-    state = next((one for one in known if one.index == snapshot), None)
+    state = next((candidate for candidate in known if candidate.index == snapshot), None)
     if state is None:
-        # Nobody told what it is: promises hold, and the state is fetched anew.
+        # No record describes this snapshot. Keep the earlier votes and fetch the state again.
         replica_state.blank = True
         return
     replica_state.executed = state

@@ -18,12 +18,12 @@ KINDS: Final = {
     "malformed": "what is no message, or not from who may send it",
 }
 PROOFS: Final = frozenset({"signature", "equivocation", "proposal", "view_change", "new_view", "checkpoint", "state", "malformed"})
-"""Kinds that a correct member does not give cause for: silence and numbers beyond the watermarks can be the network's fault."""
+"""Kinds that a correct member never causes. Silence and out-of-window numbers can be the network's fault."""
 KEPT: Final = 32
 
 
 class Evidence(Struct, frozen=True):
-    """`first`, `second`: the messages, where there are some."""
+    """One observed fault. `first` and `second` are the offending messages, if any."""
 
     member: int
     kind: str
@@ -34,7 +34,7 @@ class Evidence(Struct, frozen=True):
 class Suspicions:
     def __init__(self) -> None:
         self.counts: Counter[tuple[int, str]] = Counter()
-        """By member and kind. Bounded: who is no member is counted as member 0."""
+        """Counts by (member, kind). Non-members count as member 0, which bounds the table."""
         self.kept: deque[Evidence] = deque(maxlen=KEPT)
 
     def note(self, evidence: Evidence) -> None:
@@ -43,7 +43,7 @@ class Suspicions:
         self.kept.append(evidence)
 
     def wrong(self) -> int:
-        """How often something was wrong that no correct member and no network does."""
+        """Count the faults that neither a correct member nor the network could have caused."""
         return sum(count for (_, kind), count in self.counts.items() if kind in PROOFS)
 
     def liars(self) -> tuple[int, ...]:

@@ -11,12 +11,15 @@ from agent.core.replica.log import EPOCH, Entry
 
 
 class Diverged(RuntimeError):
-    """A quorum says that the state is another than ours: more than f members lie, or this one is broken. The replica must stop."""
+    """A quorum's state differs from ours, so more than f members are faulty or this one is. The replica must stop."""
 
 
 class ReplicaState:
-    """`accepted`: every number up to it has its proposal accepted in this view, or is executed. `offers`: what the new view proposes by
-    itself (O), by number. `next_seq`: what a primary proposes next."""
+    """State shared by the protocol phases.
+
+    Every sequence number up to `accepted` is accepted in this view or executed. `offers` holds the new view's own proposals (O) by number.
+    `next_seq` is the primary's next sequence number.
+    """
 
     def __init__(self, context: PbftContext, stable: State, ends: Ends = never) -> None:
         config = context.config
@@ -31,9 +34,9 @@ class ReplicaState:
         self.proof: tuple[Checkpoint, ...] = ()
         self.executed = stable
         self.blank = False
-        """Nothing is known of the state that is here: only a snapshot helps, and nothing is accepted before."""
+        """Whether the local state is unknown. Nothing is accepted until a snapshot arrives."""
         self.last_checkpoint = stable.index
-        """Index at the last multiple of K: the same for all."""
+        """Log index at the last multiple of K, which is the same on all replicas."""
         self.accepted = stable.seq
         self.next_seq = stable.seq + 1
         self.offers: dict[int, Proposal] = {}
@@ -47,17 +50,17 @@ class ReplicaState:
         self.incoming: State | None = None
         """The state of a snapshot that is being received."""
         self.reserved = 0
-        """Numbers of one's own requests up to here may have been used."""
+        """Local request numbers up to this one may have been used."""
         self.writes: list[Entry] = []
         self.wants: dict[int, tuple[bytes, float]] = {}
-        """Batches that are lacking: the digest, and when to ask again."""
+        """Missing batches: sequence number -> (digest, retry time)."""
 
     @property
     def is_primary(self) -> bool:
         return self.active and self.context.voting and self.context.primary(self.view) == self.context.me
 
     def write(self, entries: tuple[Entry, ...]) -> None:
-        """To the log at the end of this step, in the place of whatever stands there and after."""
+        """Queue entries for this step's write, replacing any from their first index on."""
         if entries:
             writes = self.writes
             while writes and writes[-1].index >= entries[0].index:
@@ -85,7 +88,7 @@ class ReplicaState:
         return slot.after if slot is not None and seq - 1 > self.executed.seq else None
 
     def note_end(self, before: bytes, entries: tuple[Entry, ...]) -> bool:
-        """Executed, after this chain: is the epoch over with the last of them?"""
+        """Record and return whether the last of these executed entries ends the epoch. `before` is the hash chain preceding them."""
         if not entries or entries[-1].kind != EPOCH or not self.ends(entries[-1].data):
             return False
         for entry in entries[:-1]:
@@ -94,18 +97,20 @@ class ReplicaState:
         return True
 
     def unplace_below(self, seq: int) -> None:
-        """What was executed elsewhere has no place of which anything is known here."""
+        """Clear the log positions of slots up to `seq` that state transfer skipped."""
         for slot in self.slots.in_order():
             if slot.seq <= seq and not (slot.decided and slot.after is not None):
                 slot.unplace()
 
     def best_proof(self) -> int:
-        """The number of the highest stable checkpoint that can be proved; 0 for the beginning."""
+        """Return the sequence number of the highest proven stable checkpoint, or 0."""
         return self.proof[0].seq if self.proof else 0
 
     def prepared_index(self) -> int | None:
-        """The highest index that certificates cover without a gap; None while one stands beyond a gap, or the view is open: what it
-        covers may be committed, and its index is not certain."""
+        """Return the highest index covered by contiguous certificates.
+
+        Return None during a view change or if a certificate follows a gap, since its batch may have committed at an unknown index.
+        """
         if not self.active or self.blank:
             return None
         index, seq = self.executed.index, self.executed.seq
@@ -113,14 +118,14 @@ class ReplicaState:
             if slot.seq <= self.executed.seq or slot.cert is None:
                 continue
             if slot.proposal is not None and slot.proposal.digest != slot.cert.digest:
-                # The view passed over it: it was committed nowhere.
+                # The new view replaced this batch, so it never committed.
                 continue
             if slot.seq != seq + 1 or slot.after is None or slot.digest != slot.cert.digest:
                 return None
             index, seq = slot.after.index, slot.seq
         return index
 
-    # -- batches that are lacking
+    # -- missing batches
 
     def want(self, seq: int, digest: bytes) -> None:
         known = self.wants.get(seq)

@@ -8,8 +8,11 @@ from agent.core.replica.log import Entry
 
 
 class Slot:
-    """`offered`: a proposal of this view that is right and waits for its turn or its batch. `proposal`: the one accepted. `batch`, with
-    this `digest`, `entries`, `after`: what stands here, accepted or decided. Of each member at most one prepare and one commit are kept."""
+    """The messages for one sequence number, with at most one prepare and one commit per member.
+
+    `offered` is a valid proposal of this view that awaits its turn or its batch, and `proposal` is the accepted one. `batch`, `digest`,
+    `entries` and `after` describe the accepted or decided content.
+    """
 
     __slots__ = (
         "after",
@@ -42,20 +45,20 @@ class Slot:
         self.prepares: dict[int, Prepare] = {}
         self.commits: dict[int, Commit] = {}
         self.cert: Prepared | None = None
-        """Of the highest view in which it was prepared here."""
+        """The certificate from the highest view in which this slot prepared locally."""
         self.cert_batch: Batch | None = None
         self.decided = b""
         """The digest that is committed."""
         self.decision: Decision | None = None
-        """What shows it to others; a restart forgets it."""
+        """The commit certificate, for sending to others. It is not persisted."""
 
     def new_view(self) -> None:
-        """Proposals and prepares are of one view; certificates and commits stay."""
+        """Drop the old view's proposals and prepares. Certificates and commits remain valid."""
         self.offered = self.offered_batch = self.proposal = None
         self.prepares.clear()
 
     def unplace(self) -> None:
-        """Its place in the log depends on what comes before it, which is open again."""
+        """Clear the slot's log position, because the preceding slots may change."""
         self.after = None
         self.entries = ()
         self.placed = ()
@@ -73,7 +76,7 @@ class Slot:
         return None
 
     def agreed(self, count: int) -> tuple[int, bytes] | None:
-        """The view and digest that so many members have committed to."""
+        """Return the (view, digest) that has `count` commits, if any."""
         votes: dict[tuple[int, bytes], int] = {}
         for commit in self.commits.values():
             vote = (commit.view, commit.digest)
@@ -84,7 +87,7 @@ class Slot:
 
 
 class Slots:
-    """h and H: `low` and `low + window`. A slot is made when something for it comes, and only between the watermarks."""
+    """Slots between the watermarks h = `low` and H = `low + window`, created on demand."""
 
     def __init__(self, window: int, low: int) -> None:
         self.window = window
@@ -119,47 +122,47 @@ class Slots:
 
 
 class Checkpoints:
-    """Of each voter the last few checkpoints it signed, and the last stable one's proof."""
+    """The last few checkpoints signed by each voter."""
 
     def __init__(self, kept: int) -> None:
         self._kept = kept
         self._by_sender: dict[int, dict[int, Checkpoint]] = {}
 
     def add(self, one: Checkpoint) -> Checkpoint | None:
-        """Returns another that the same member signed for the same number: it lies."""
-        mine = self._by_sender.setdefault(one.sender, {})
-        known = mine.get(one.seq)
+        """Store a checkpoint. Return a conflicting one from the same signer, if any, as proof of misbehaviour."""
+        by_seq = self._by_sender.setdefault(one.sender, {})
+        known = by_seq.get(one.seq)
         if known is not None:
             return known if known.body() != one.body() else None
-        mine[one.seq] = one
-        if len(mine) > self._kept:
-            # Its own lowest gives way: who claims high numbers loses only what it said itself.
-            del mine[min(mine)]
+        by_seq[one.seq] = one
+        if len(by_seq) > self._kept:
+            # Evict per sender, so that one claiming high numbers displaces only its own checkpoints.
+            del by_seq[min(by_seq)]
         return None
 
     def matching(self, seq: int) -> list[tuple[Checkpoint, ...]]:
-        """Those for this number, by what they say, most signers first."""
+        """Group the checkpoints for `seq` by content, largest group first."""
         groups: dict[tuple[int, int, int, bytes, bytes], list[Checkpoint]] = {}
         for sender in sorted(self._by_sender):
-            one = self._by_sender[sender].get(seq)
-            if one is not None:
-                groups.setdefault(one.body(), []).append(one)
+            checkpoint = self._by_sender[sender].get(seq)
+            if checkpoint is not None:
+                groups.setdefault(checkpoint.body(), []).append(checkpoint)
         return sorted((tuple(group) for group in groups.values()), key=len, reverse=True)
 
     def of(self, sender: int) -> list[Checkpoint]:
         return list(self._by_sender.get(sender, {}).values())
 
     def drop(self, below: int) -> None:
-        for mine in self._by_sender.values():
-            for seq in [seq for seq in mine if seq < below]:
-                del mine[seq]
+        for by_seq in self._by_sender.values():
+            for seq in [seq for seq in by_seq if seq < below]:
+                del by_seq[seq]
 
     def __len__(self) -> int:
         return sum(map(len, self._by_sender.values()))
 
 
 class History:
-    """Decided entries that are kept for those who lag, from `first` on."""
+    """Committed entries from index `first`, retained for lagging replicas."""
 
     def __init__(self, first: int, entries: tuple[Entry, ...] = ()) -> None:
         self.first = first
@@ -180,7 +183,7 @@ class History:
         self.first = max(self.first, index + 1)
 
     def between(self, first: int, last: int, size: int) -> tuple[Entry, ...]:
-        """Entries from `first` to at most `last`, about `size` octets of them and at least one."""
+        """Return about `size` bytes of entries from `first` to `last`, and at least one if any exist."""
         found = []
         for entry in self._entries[first - self.first : max(0, last - self.first + 1)]:
             found.append(entry)

@@ -15,7 +15,7 @@ from agent.core.pbft.wire import table_digest
 from agent.core.replica.log import EPOCH, Entry
 
 NUMBERS: Final = 256
-"""An origin's numbers that are told apart; what is older counts as executed. An origin has never more under way (`pending_max`)."""
+"""Deduplication window per origin. Older numbers count as executed. `pending_max` keeps fewer than this in flight."""
 MASK: Final = (1 << NUMBERS) - 1
 
 Table = dict[int, tuple[int, int]]
@@ -25,7 +25,7 @@ Placed = tuple[tuple[int, int, int], ...]
 
 
 class State(Struct, frozen=True, gc=False):
-    """After batch `seq`. `table` is never changed in place. `ended`: the epoch's last entry is executed; what comes after it is nothing."""
+    """The state after batch `seq`. `table` is never mutated. Once `ended`, the epoch is over and later batches produce no entries."""
 
     seq: int
     index: int
@@ -38,7 +38,7 @@ class State(Struct, frozen=True, gc=False):
         return tuple((origin, last, bits.to_bytes(NUMBERS // 8, "big")) for origin, (last, bits) in sorted(self.table.items()))
 
     def body(self) -> tuple[int, int, int, bytes, bytes]:
-        """What a checkpoint says of it."""
+        """Return the fields that a checkpoint signs."""
         return (self.seq, self.index, self.term, self.chain, table_digest(self.rows()))
 
 
@@ -47,7 +47,7 @@ def table_of(rows: tuple[Row, ...]) -> Table:
 
 
 def genesis(context: bytes, index: int, term: int) -> State:
-    """What an epoch begins with."""
+    """Return an epoch's initial state."""
     return State(0, index, term, sha256(b"genesis %d %d " % (index, term) + context).digest(), {})
 
 
@@ -69,7 +69,7 @@ def with_done(table: Table, origin: int, number: int) -> Table:
 
 
 def link(chain: bytes, entry: Entry) -> bytes:
-    """The chain with one more entry."""
+    """Extend the hash chain with an entry."""
     head = b"%d %d %d %d " % (entry.term, entry.index, entry.kind, len(entry.data))
     return sha256(chain + head + entry.data).digest()
 
@@ -79,10 +79,10 @@ def never(command: bytes) -> bool:
 
 
 def render(state: State, seq: int, batch: Batch, ends: Ends = never) -> tuple[tuple[Entry, ...], State, Placed]:
-    """A batch's entries after this state; `ends(command)`: does this command of kind EPOCH end the epoch?
+    """Convert a batch to the log entries that follow `state`. `ends(command)` tells whether an EPOCH command ends the epoch.
 
-    A pure function of the order, so that all correct replicas have the same entries: a request that was executed is left out, and terms
-    never fall though a batch of an earlier view may follow one of a later.
+    The function is pure, so all correct replicas get the same entries. Already executed requests are skipped. Terms never decrease, even
+    when a batch from an earlier view follows one from a later view.
     """
     term = max(state.term, batch.view)
     index, chain, table, ended = state.index, state.chain, state.table, state.ended

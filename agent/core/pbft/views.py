@@ -12,7 +12,7 @@ from agent.core.replica.log import Members
 
 
 class Views:
-    """`changes`: of each voter the view-change to the highest view, found right. At most one new view is kept."""
+    """`changes` holds each voter's highest validated view change. Only the latest new view is kept."""
 
     def __init__(
         self,
@@ -31,11 +31,11 @@ class Views:
         self.changes: dict[int, ViewChange] = {}
         self.new_view: NewView | None = None
         self.own: ViewChange | None = None
-        """What this replica said when it left its view, once the disk has it."""
+        """This replica's own view change, once durable."""
         self.tries = 0
-        """Views entered or tried since something was executed: each after the first doubles the timeout."""
+        """View changes since the last execution. Each after the first doubles the timeout."""
         self.deadline = inf
-        """By when the new view must have come; set once a quorum has asked for it."""
+        """Deadline for the new view, set once a quorum has requested it."""
 
     def timeout_s(self) -> float:
         config = self._replica_state.config
@@ -50,7 +50,7 @@ class Views:
         self.start(self._replica_state.view + 1, why)
 
     def start(self, view: int, why: str) -> None:
-        """Stop taking part in the view; say what is prepared here."""
+        """Leave the current view and broadcast the prepared certificates."""
         replica_state, context = self._replica_state, self._context
         if not context.voting or view <= replica_state.view:
             return
@@ -63,19 +63,19 @@ class Views:
         context.out.append(Changed("follower", view, 0, self._members, why))
 
     def ask(self) -> None:
-        """VIEW-CHANGE with n, C and P. C may prove a checkpoint that is still being fetched: it is stable all the same."""
+        """Send VIEW-CHANGE with n, C and P. C may prove a stable checkpoint that is still being fetched."""
         replica_state, context = self._replica_state, self._context
         stable = replica_state.best_proof()
         certificates = tuple(slot.cert for slot in replica_state.slots.in_order() if slot.cert is not None and slot.seq > stable)
         context.hold(context.signed(ViewChange(replica_state.view, stable, replica_state.proof, certificates, context.me)))
 
     def expire(self) -> None:
-        """Time has come: the next view, if this one does not begin (4.5.2)."""
+        """Move to the next view if this one did not start in time (4.5.2)."""
         if self._context.now >= self.deadline:
             self._context.blame(self._context.primary(self._replica_state.view), "silence")
             self.start(self._replica_state.view + 1, "no new view in time")
 
-    # -- asking
+    # -- collecting view changes
 
     def on_view_change(self, sender: int, message: ViewChange) -> None:
         replica_state, context = self._replica_state, self._context
@@ -87,8 +87,8 @@ class Views:
             known = self.changes.get(message.sender)
             if known is not None and known.view >= message.view:
                 return
-            wrong = wrong_with_view_change(context, message)
-            if wrong:
+            problem = wrong_with_view_change(context, message)
+            if problem:
                 is_own = message.sender in context.voters and context.proves(message.sender, message)
                 context.blame(message.sender if is_own else sender, "view_change" if is_own else "signature", message)
                 return
@@ -98,7 +98,7 @@ class Views:
         self.follow()
 
     def follow(self) -> None:
-        """f + 1 who want on take one along (4.5.2); so does a primary that gives up its own view."""
+        """Join a view change requested by f + 1 members (4.5.2) or by the current primary."""
         replica_state, context = self._replica_state, self._context
         above = sorted(
             (change.view for sender, change in self.changes.items() if sender != context.me and change.view > replica_state.view),
@@ -107,29 +107,29 @@ class Views:
         if len(above) > context.f:
             self.start(above[context.f], "f + 1 members want another view")
             return
-        given = self.changes.get(context.primary(replica_state.view))
-        if replica_state.active and given is not None and given.view > replica_state.view:
+        primary_change = self.changes.get(context.primary(replica_state.view))
+        if replica_state.active and primary_change is not None and primary_change.view > replica_state.view:
             self.start(replica_state.view + 1, "the primary gives way")
             return
         if replica_state.active:
             return
-        asked = [sender for sender in sorted(self.changes) if self.changes[sender].view >= replica_state.view]
-        if len(asked) >= context.quorum and self.deadline == inf:
+        requesters = [sender for sender in sorted(self.changes) if self.changes[sender].view >= replica_state.view]
+        if len(requesters) >= context.quorum and self.deadline == inf:
             self.deadline = context.now + self.timeout_s()
-        exact = tuple(self.changes[sender] for sender in asked if self.changes[sender].view == replica_state.view)
+        exact = tuple(self.changes[sender] for sender in requesters if self.changes[sender].view == replica_state.view)
         if context.voting and context.primary(replica_state.view) == context.me and len(exact) >= context.quorum and self.own is not None:
             self._begin(exact[: context.quorum])
 
     def _begin(self, changes: tuple[ViewChange, ...]) -> None:
-        """The new primary's part."""
+        """As the new primary, broadcast and enter the new view."""
         replica_state, context = self._replica_state, self._context
-        made = plan(changes)
+        view_plan = plan(changes)
         proposals = tuple(
-            context.signed(Proposal(replica_state.view, seq, digest)) for seq, digest in enumerate(made.digests, made.stable + 1)
+            context.signed(Proposal(replica_state.view, seq, digest)) for seq, digest in enumerate(view_plan.digests, view_plan.stable + 1)
         )
         new = context.signed(NewView(replica_state.view, changes, proposals))
         context.send_all(new)
-        self._enter(new, made)
+        self._enter(new, view_plan)
 
     # -- entering
 
@@ -137,22 +137,22 @@ class Views:
         replica_state, context = self._replica_state, self._context
         if message.view < replica_state.view or (message.view == replica_state.view and replica_state.active):
             return
-        wrong = self.wrong_with(message)
-        if not wrong:
+        problem = self.wrong_with(message)
+        if not problem:
             self._enter(message, plan(message.changes))
             return
         primary = context.primary(message.view)
         if context.proves(primary, message):
             context.blame(primary, "new_view", message)
             if message.view == replica_state.view:
-                self.start(replica_state.view + 1, f"the new view is wrong: {wrong}")
+                self.start(replica_state.view + 1, f"the new view is wrong: {problem}")
         else:
             context.blame(sender, "signature", message)
 
     def wrong_with(self, message: NewView) -> str:
         return wrong_with_new_view(self._context, message, self.changes)
 
-    def _enter(self, new: NewView, made: Plan) -> None:
+    def _enter(self, new: NewView, view_plan: Plan) -> None:
         replica_state, context = self._replica_state, self._context
         replica_state.view, replica_state.active = new.view, True
         self.new_view, self.own, self.deadline = new, None, inf
@@ -164,14 +164,14 @@ class Views:
                 slot.unplace()
         replica_state.wants.clear()
         replica_state.offers = {proposal.seq: proposal for proposal in new.proposals}
-        replica_state.next_seq = made.stable + len(made.digests) + 1
-        if made.stable > replica_state.stable.seq:
-            state = replica_state.state_at(made.stable)
+        replica_state.next_seq = view_plan.stable + len(view_plan.digests) + 1
+        if view_plan.stable > replica_state.stable.seq:
+            state = replica_state.state_at(view_plan.stable)
             if state is not None:
-                self._on_stable(state, made.proof)
+                self._on_stable(state, view_plan.proof)
             else:
-                self._on_proof(made.proof)
-        replica_state.accepted = max(made.stable, replica_state.stable.seq)
+                self._on_proof(view_plan.proof)
+        replica_state.accepted = max(view_plan.stable, replica_state.stable.seq)
         replica_state.next_seq = max(replica_state.next_seq, replica_state.accepted + 1)
         replica_state.pending.new_view(context.now)
         context.dirty = True

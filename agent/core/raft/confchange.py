@@ -19,11 +19,11 @@ Change = tuple[str, int]
 
 
 class ChangeError(ValueError):
-    """These changes cannot be made to those members; the text says why."""
+    """The changes are invalid for the current membership."""
 
 
 class _Draft:
-    """Members while changes are made to them."""
+    """A mutable copy of `Members`."""
 
     def __init__(self, members: Members) -> None:
         self.voters = set(members.voters)
@@ -40,7 +40,7 @@ class _Draft:
                 self.learners.discard(member)
                 self.learners_next.discard(member)
             elif kind == LEARNER:
-                self._learner(member)
+                self._make_learner(member)
             else:
                 assert kind == REMOVE, kind
                 for group in (self.voters, self.learners, self.learners_next):
@@ -48,29 +48,29 @@ class _Draft:
         if not self.voters:
             raise ChangeError("removed all voters")
 
-    def _learner(self, member: int) -> None:
+    def _make_learner(self, member: int) -> None:
         self.voters.discard(member)
-        # Who still votes in the outgoing part becomes a learner when that part ends: nobody is both.
+        # A member cannot be both, so an outgoing voter becomes a learner only when joint consensus ends.
         if member in self.outgoing:
             self.learners_next.add(member)
         else:
             self.learners.add(member)
 
-    def members(self, like: Members, auto_leave: bool) -> Members:
+    def members(self, base: Members, auto_leave: bool) -> Members:
         named = self.voters | self.outgoing | self.learners | self.learners_next
         return replace(
-            like,
+            base,
             voters=tuple(sorted(self.voters)),
             outgoing=tuple(sorted(self.outgoing)),
             learners=tuple(sorted(self.learners)),
             learners_next=tuple(sorted(self.learners_next)),
             auto_leave=auto_leave,
-            peers=tuple([peer for peer in like.peers if peer.id in named]),
+            peers=tuple([peer for peer in base.peers if peer.id in named]),
         )
 
 
 def simple(members: Members, changes: Sequence[Change]) -> Members:
-    """Changes of which at most one is to the voters: old and new majorities overlap, no joint part is needed (4.1)."""
+    """Apply changes that affect at most one voter. Old and new majorities overlap, so joint consensus is unnecessary (4.1)."""
     if members.outgoing:
         raise ChangeError("can't apply simple config change in joint config")
     draft = _Draft(members)
@@ -81,7 +81,7 @@ def simple(members: Members, changes: Sequence[Change]) -> Members:
 
 
 def enter_joint(members: Members, changes: Sequence[Change], auto_leave: bool) -> Members:
-    """The joint configuration: the voters as they are become the outgoing part."""
+    """Enter joint consensus, with the current voters as the outgoing set."""
     if members.outgoing:
         raise ChangeError("config is already joint")
     if not members.voters:
@@ -93,7 +93,7 @@ def enter_joint(members: Members, changes: Sequence[Change], auto_leave: bool) -
 
 
 def leave_joint(members: Members) -> Members:
-    """The incoming part alone."""
+    """Leave joint consensus by dropping the outgoing set."""
     if not members.outgoing:
         raise ChangeError("can't leave a non-joint config")
     draft = _Draft(members)

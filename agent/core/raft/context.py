@@ -23,40 +23,40 @@ ROLE_NAMES: Final = ("follower", "candidate", "candidate", "leader")
 
 
 class Rng(Protocol):
-    """Where random choices come from; `random.Random` fits."""
+    """A source of randomness, such as `random.Random`."""
 
     def random(self) -> float: ...
 
 
 class Counters:
-    """What happened since the start, for metrics."""
+    """Cumulative counters for metrics."""
 
     def __init__(self) -> None:
         self.elections = 0
-        """Times that this replica stood (pre-votes not counted)."""
+        """Elections started by this replica, excluding pre-votes."""
         self.wins = 0
         self.transfers = 0
         self.snapshots_sent = 0
         self.snapshots_received = 0
         self.rejected_appends = 0
         self.ignored = 0
-        """Messages that were old, or not for us."""
+        """Stale or irrelevant messages."""
         self.reads = 0
         self.lease_reads = 0
         self.fast_decided = 0
         self.fast_ordered = 0
-        """Submitted the fast way, and committed before it was decided, or in its place in the log."""
+        """Fast path submissions that completed through the ordered path instead."""
         self.fast_lost = 0
         self.fast_records = 0
-        """That came to this replica as the leader,"""
+        """Fast path commands received as leader."""
         self.fast_refused = 0
-        """and those of them that it could only order: they were in conflict, or there was no room."""
+        """Those of `fast_records` not accepted on the fast path, because of a conflict or lack of space."""
 
 
 ELECTION_S_MAX: Final = 10.0
-"""Nobody waits longer than this for votes, but where the configuration says so."""
+"""Cap on the extended election timeout, unless the configured timeout is higher."""
 PATIENT_S: Final = 60.0
-"""For so long after the last answer that was late, more time is given."""
+"""How long the election timeout stays extended after a late response."""
 
 
 class RaftContext:
@@ -66,31 +66,31 @@ class RaftContext:
         self.rng = rng
         self.now = now
         self.log = RaftLog(recovered)
-        # Entries and term are written in order, but a crash between two files may show the entries first.
+        # The term and entries are written in order, but a crash between two files can leave the entries ahead.
         self.term = max(recovered.hard.term, self.log.last_term)
         self.vote = recovered.hard.vote if recovered.hard.term == self.term else 0
         self.extra = recovered.hard.extra
         self.witness = Witness(config.max_held, config.max_held_bytes, self.extra, now)
         self.fast_index = 0
-        """A leader's: the last entry that was said to be as good as committed."""
+        """Leader only: the last entry accepted on the fast path, which reads must treat as committed."""
         self.fast_open = True
-        """A leader's: it accepts on the fast path."""
+        """Leader only: whether to accept commands on the fast path."""
         self.watched: Callable[[tuple[Entry, ...]], None] | None = None
-        """Told of entries before they are delivered."""
+        """Called with entries just before they are delivered."""
         self.to_self: list[Message] = []
-        """What we said to ourselves, durable now."""
+        """Messages to this replica whose state is now durable."""
         self.commit = max(self.log.offset, min(recovered.hard.commit, self.log.last))
         self.delivered = self.log.offset
         self.applied = self.log.offset
         self.role = FOLLOWER
         self.leader = 0
         self.heard_at = now
-        """When a leader was last heard. A start counts: before it, a promise may have been made to one."""
-        self._patience = 1.0
-        self._patient_until = -inf
+        """Time of the last leader contact. Startup counts, since a lease granted before the restart may still be valid."""
+        self._timeout_factor = 1.0
+        self._extended_until = -inf
         self.timeout_s = config.election_s
         self.deadline = inf
-        """When to stand for election."""
+        """When to start an election."""
         self.removed = False
         self.was_member = self.is_member
         self.writable = True
@@ -98,13 +98,13 @@ class RaftContext:
         self.out: list[Effect] = []
         self.counters = Counters()
         self.number = 0
-        """Of the latest `Persist`; `stored`: of the latest that is durable."""
+        """Number of the latest `Persist`. `stored` is the latest durable one."""
         self.stored = 0
         self.hard_dirty = self.term != recovered.hard.term
         self.commit_dirty = False
         self.commit_saved = self.commit
         self.resign = ""
-        """Why a leader is to step down at the end of this step; empty: it is not."""
+        """If non-empty, the reason for the leader to step down at the end of this step."""
         self.held: deque[tuple[int, int, Message]] = deque()
         self.why = ""
         self.announced = (-1, False, -1, 0)
@@ -113,15 +113,17 @@ class RaftContext:
 
     @property
     def election_s(self) -> float:
-        """What an election, and a new leader's first round, are given: the configured time, or more while answers came too late for it.
-        Leases, and the promises behind them, rest on the configured time alone."""
-        return self.config.election_s * (self._patience if self.now < self._patient_until else 1.0)
+        """The timeout for an election and a new leader's first round, extended after late responses.
+
+        Leases and leader stickiness always use the configured value.
+        """
+        return self.config.election_s * (self._timeout_factor if self.now < self._extended_until else 1.0)
 
     def came_late(self) -> None:
-        """A vote, or all of a majority's answers, came after we had given up: with this timeout the group might never have a leader."""
-        most = max(ELECTION_S_MAX / self.config.election_s, 1.0)
-        self._patience = min(2.0 * (self._patience if self.now < self._patient_until else 1.0), most)
-        self._patient_until = self.now + PATIENT_S
+        """Double the election timeout after a vote or quorum missed it. Otherwise a slow group might never elect a leader."""
+        limit = max(ELECTION_S_MAX / self.config.election_s, 1.0)
+        self._timeout_factor = min(2.0 * (self._timeout_factor if self.now < self._extended_until else 1.0), limit)
+        self._extended_until = self.now + PATIENT_S
 
     @property
     def members(self) -> Members:
@@ -134,7 +136,7 @@ class RaftContext:
 
     @property
     def is_leaving(self) -> bool:
-        """A voter by what is committed, and none by the log's latest members: until those are committed the group may need it (4.2.2)."""
+        """Whether an uncommitted change removes this voter. The group may need it until the change commits (4.2.2)."""
         log = self.log
         if self.is_voter or log.members_index <= self.commit or len(log.configs) < 2:
             return False
@@ -151,7 +153,10 @@ class RaftContext:
 
     @property
     def is_gone(self) -> bool:
-        """Told so, or seen to be committed. Who is not a member *yet* (an old snapshot does not name it) is a learner."""
+        """Whether this replica's removal was reported to it or has committed.
+
+        A replica that is not a member yet, as when an old snapshot omits it, counts as a learner instead.
+        """
         return self.removed or (self.was_member and not self.is_member and self.log.members_index <= self.commit)
 
     @property
@@ -170,7 +175,7 @@ class RaftContext:
         self.out.append(Send(to, message))
 
     def say_when_stored(self, to: int, message: Message) -> None:
-        """Send it when everything up to the end of this step is durable. Dropped if the term is another by then."""
+        """Send a message once all state up to the end of this step is durable. Drop it if the term changes first."""
         self.held.append((self.number + (1 if self.is_dirty else 0), to, message))
 
     def refuse(self, ticket: int, reason: str) -> None:
@@ -187,7 +192,7 @@ class RaftContext:
         self.hard_dirty = True
 
     def commit_to(self, index: int) -> bool:
-        """Everything up to `index` is committed: give it to the state machine. False: known already."""
+        """Advance the commit index and deliver the entries. Return whether it advanced."""
         if index <= self.commit:
             return False
         log = self.log
@@ -207,7 +212,7 @@ class RaftContext:
             self.delivered = self.commit
 
     def stored_up_to(self, number: int) -> None:
-        """A write is durable: let go of what waited for it."""
+        """Record a durable write and release the messages waiting for it."""
         assert number <= self.number, "stored what was not written"
         self.stored = max(self.stored, number)
         self.log.stored(number)
@@ -222,11 +227,11 @@ class RaftContext:
                 self.out.append(Send(to, message))
 
     def save_commit(self) -> None:
-        """Now and then, for a quicker start: nothing rests on it."""
+        """Persist the commit index. This only speeds up restarts and is not needed for safety."""
         self.commit_dirty = self.commit_saved < self.commit
 
     def finish(self) -> tuple[Effect, ...]:
-        """The effects of this step: what is to be written first. A disk that takes nothing leaves it for later."""
+        """Return this step's effects, with `Persist` first. The write is deferred while the disk is not writable."""
         out = self.out
         if (self.hard_dirty or self.log.unsaved <= self.log.last or self.commit_dirty) and self.writable:
             self._write()
@@ -234,9 +239,9 @@ class RaftContext:
         if members is not self.announced_members:
             self.member = self.is_member
             self.was_member = self.was_member or self.member
-        now_known = (self.role, (self.removed or not self.member) and self.is_gone, self.term, self.leader)
-        if now_known != self.announced or self.announced_members is not members:
-            self.announced, self.announced_members = now_known, members
+        current = (self.role, (self.removed or not self.member) and self.is_gone, self.term, self.leader)
+        if current != self.announced or self.announced_members is not members:
+            self.announced, self.announced_members = current, members
             out.append(Changed(self.role_name, self.term, self.leader, self.members, self.why))
             self.why = ""
         if not out:

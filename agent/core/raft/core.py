@@ -53,7 +53,7 @@ from agent.core.replica.log import Entry, Members, Recovered
 
 
 class Raft:
-    """`me`: our id in the group. `recovered`: what the log on disk said; without members, the replica waits to be let in."""
+    """The replica with ID `me`. If the `recovered` state has no members, it waits to be added to a group."""
 
     def __init__(self, me: int, config: RaftConfig, random: Rng, recovered: Recovered, now: float) -> None:
         context = RaftContext(me, config, random, recovered, now)
@@ -70,7 +70,7 @@ class Raft:
         self._submissions = Submissions(context)
         context.watched = self._on_delivering
         if context.members.voters == (me,):
-            # Nobody else can have been promised anything.
+            # A sole voter has no other leader's lease to wait out.
             context.deadline = now
         context.deliver()
 
@@ -84,18 +84,20 @@ class Raft:
             self._submissions.on_delivered(entries)
 
     def begin_epoch(self, lead: bool) -> None:
-        """This core goes on where another epoch's ended, in the same life (`core/modes`): no leader of this epoch was promised anything,
-        so who led before may stand at once (`lead`), and the others may vote."""
+        """Continue from a previous epoch within the same process (`core/modes`).
+
+        No lease exists in the new epoch, so the previous leader (`lead`) may campaign and the others may vote immediately.
+        """
         context = self._context
         context.heard_at = -inf
         if lead:
             context.deadline = context.now
 
     def open_fast(self, is_open: bool) -> None:
-        """Whether this member, if it leads, accepts on the fast path. Where not, it gives commands their place and no more."""
+        """Set whether this replica, as leader, accepts fast path commands. If not, it only appends them to the log."""
         self._context.fast_open = is_open
 
-    # -- what is known
+    # -- queries
 
     @property
     def me(self) -> int:
@@ -120,17 +122,17 @@ class Raft:
 
     @property
     def members(self) -> Members:
-        """In force: the last ones in the log, committed or not."""
+        """The effective membership: the latest in the log, committed or not."""
         return self._context.members
 
     @property
     def log(self) -> RaftLog:
-        """To be looked at only."""
+        """The log. Callers must not modify it."""
         return self._context.log
 
     @property
     def progress(self) -> dict[int, Progress]:
-        """What a leader knows of the others; empty for others. To be looked at only."""
+        """Replication progress by peer, empty unless leader. Callers must not modify it."""
         return self._replication.progress
 
     @property
@@ -139,7 +141,7 @@ class Raft:
 
     @property
     def lease_until(self) -> float:
-        """Until when reads by lease are answered without asking; minus infinity where they are not."""
+        """When the leader lease expires, or minus infinity if there is none."""
         return self._leader.lease_until if self._context.role == LEADER else -inf
 
     def next_wake(self) -> float:
@@ -180,37 +182,37 @@ class Raft:
         else:
             self._on_other(event)
         if context.held and context.held[0][0] <= context.stored:
-            # Said in this step, and durable already.
+            # Release messages queued in this step whose state is already durable.
             context.stored_up_to(context.stored)
-            self._hear_own_words()
+            self._receive_self_messages()
         if context.resign:
-            why, context.resign = context.resign, ""
+            reason, context.resign = context.resign, ""
             if context.role == LEADER:
-                self._elections.become_follower(context.term, 0, why)
+                self._elections.become_follower(context.term, 0, reason)
         return context.finish()
 
     def _on_stored(self, number: int) -> None:
         context = self._context
         context.stored_up_to(number)
-        # Whatever was slow is done; if the next write is slow too, the host says so again.
+        # The slow write has finished. The host reports again if the next one is slow.
         context.disk_s = 0.0
         self._elections.on_stored()
         if context.role == LEADER:
             self._leader.on_stored()
         else:
             self._follower.on_stored()
-        self._hear_own_words()
+        self._receive_self_messages()
 
-    def _hear_own_words(self) -> None:
+    def _receive_self_messages(self) -> None:
         context = self._context
         if context.to_self:
-            said, context.to_self = context.to_self, []
-            for message in said:
+            messages, context.to_self = context.to_self, []
+            for message in messages:
                 self._on_receive(context.me, message)
 
     def _on_fast_propose(self, event: FastPropose) -> None:
         if self._context.role == LEADER:
-            # A round trip to a majority is all that it takes from here.
+            # At the leader, the ordered path already takes only one round trip.
             items = tuple([(ticket, command) for ticket, command, _ in event.items])
             self._leader.on_propose(Propose(items, keys=tuple([keys for _, _, keys in event.items])))
             return
@@ -228,7 +230,7 @@ class Raft:
 
     def _on_other(self, event: Input) -> None:
         context = self._context
-        leads = context.role == LEADER
+        is_leader = context.role == LEADER
         if isinstance(event, Storage):
             self._on_storage(event)
         elif isinstance(event, SnapshotTaken):
@@ -236,32 +238,32 @@ class Raft:
         elif isinstance(event, SnapshotStored):
             self._follower.on_snapshot_stored(event)
         elif isinstance(event, Chunk):
-            if leads:
+            if is_leader:
                 self._replication.on_chunk(event)
         elif isinstance(event, Change):
-            if leads and self._handover.target:
+            if is_leader and self._handover.target:
                 context.refuse(event.ticket, "transferring")
-            elif leads:
+            elif is_leader:
                 self._leader.membership.on_change(event)
             else:
                 context.refuse(event.ticket, "not_leader")
         elif isinstance(event, Transfer):
-            if leads:
+            if is_leader:
                 self._handover.on_transfer(event)
             else:
                 context.refuse(event.ticket, "not_leader")
         elif isinstance(event, Unreachable):
-            if leads:
+            if is_leader:
                 self._replication.on_unreachable(event.peer)
         else:
             raise AssertionError(f"no input: {event!r}")
 
     def _on_storage(self, event: Storage) -> None:
         context = self._context
-        could_stand = self._elections.may_stand
+        could_campaign = self._elections.may_stand
         context.writable = event.writable
         context.disk_s = event.slow_s
-        if self._elections.may_stand and not could_stand and context.role == FOLLOWER:
+        if self._elections.may_stand and not could_campaign and context.role == FOLLOWER:
             self._elections.arm()
 
     def _on_snapshot_taken(self, event: SnapshotTaken) -> None:
@@ -270,14 +272,14 @@ class Raft:
         meta = event.meta
         known = log.snapshot
         if meta.index < known.index or (meta.index == known.index and (known.digest or not known.size)) or meta.index > context.commit:
-            # Old; or of the same place, unless of that only the place was known (`core/modes`: an epoch's beginning).
+            # Ignore old snapshots. One at the same index only replaces an epoch's placeholder metadata (`core/modes`).
             return
         log.snapshot = meta
         config = context.config
         point = log.compaction_point(meta.index, config.margin_entries, config.margin_bytes)
         if context.role == LEADER:
             point = self._replication.compaction_floor(point, meta.index)
-        # A disk that is behind must not be given entries that begin after a gap.
+        # Compacting past the durable index would leave a gap in the on-disk log.
         point = min(point, log.stable)
         if point > log.offset:
             log.compact(point)
@@ -288,7 +290,7 @@ class Raft:
     def _on_receive(self, sender: int, message: object) -> None:
         context = self._context
         if isinstance(message, Append | Heartbeat | SnapshotChunk):
-            self._on_leaders_message(sender, message)
+            self._on_leader_message(sender, message)
         elif isinstance(message, AppendReply | HeartbeatReply | SnapshotReply):
             self._on_reply(sender, message)
         elif isinstance(message, VoteRequest):
@@ -320,10 +322,10 @@ class Raft:
         else:
             raise AssertionError(f"no message: {message!r}")
 
-    def _on_leaders_message(self, sender: int, message: Append | Heartbeat | SnapshotChunk) -> None:
+    def _on_leader_message(self, sender: int, message: Append | Heartbeat | SnapshotChunk) -> None:
         context = self._context
         if message.term < context.term:
-            # A leader that was replaced, or one that cannot reach us while our term is higher: it learns the term and steps down.
+            # The sender was deposed, or our term is ahead of it. The reply carries our term, which makes it step down.
             context.send(sender, AppendReply(context.term, 0, False))
             return
         if message.term > context.term or context.leader != sender or context.role != FOLLOWER:

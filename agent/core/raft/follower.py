@@ -10,16 +10,16 @@ class Follower:
     def __init__(self, context: RaftContext) -> None:
         self._context = context
         self._verified = 0
-        """Our log is the leader's of this term up to here."""
+        """The log matches the current leader's up to this index."""
         self._owed = False
-        """The leader has not been told of all that is verified and durable."""
+        """Whether verified entries still need acknowledging once they are durable."""
         self._incoming: SnapshotMeta | None = None
         self._offset = 0
         self._installing = False
         self._compact: tuple[int, int] | None = None
 
     def on_leader_changed(self) -> None:
-        """What was verified was the other's."""
+        """Reset the match point, which applied to the previous leader."""
         self._verified = 0
         self._owed = False
 
@@ -50,7 +50,7 @@ class Follower:
         self._acknowledge(sender)
 
     def _overlap(self, message: Append) -> None:
-        """It begins before our commit index: what is committed is the same in every log that can be a leader's."""
+        """Handle an append that starts below the commit index. Committed entries match in every possible leader's log."""
         context = self._context
         entries = message.entries
         skip = context.commit - message.prev_index
@@ -62,20 +62,20 @@ class Follower:
             self._verified = max(self._verified, message.prev_index + len(entries))
 
     def _skip_known(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """Without those that are here already; where the logs differ, ours is cut."""
+        """Return the entries not yet in the log, truncating the log at the first conflict."""
         context = self._context
         log = context.log
-        for place, entry in enumerate(entries):
+        for offset, entry in enumerate(entries):
             if entry.index > log.last:
-                return entries[place:]
+                return entries[offset:]
             if log.term(entry.index) != entry.term:
                 assert entry.index > context.commit, "another entry where one is committed"
                 log.cut(entry.index - 1)
-                return entries[place:]
+                return entries[offset:]
         return ()
 
     def _acknowledge(self, leader: int) -> None:
-        """What is durable is acknowledged at once, the rest once it is."""
+        """Acknowledge now if all verified entries are durable. Otherwise `on_stored` does so."""
         context = self._context
         log = context.log
         self._owed = self._verified > log.stable
@@ -111,7 +111,7 @@ class Follower:
             return
         known = meta.index <= context.commit
         if not known and meta.index <= context.log.last and context.log.term(meta.index) == meta.term:
-            # All of it is here; the leader vouches that it is committed.
+            # The log already covers the snapshot, which proves that those entries are committed.
             self._verified = max(self._verified, meta.index)
             context.commit_to(meta.index)
             known = True

@@ -17,15 +17,15 @@ members_encoder = msgspec.msgpack.Encoder()
 members_decoder = msgspec.msgpack.Decoder(Members)
 
 FREED_MAX: Final = 512
-"""Entries that are freed at a time: 100,000 at once, as a snapshot covers, take 20 ms."""
+"""Entries freed per step. Freeing the 100,000 that a snapshot covers at once takes 20 ms."""
 
 
 class RaftLog:
-    """`offset`: the index before the first entry here, of `offset_term`; `last`: of the last one. `stable`: durable up to this index."""
+    """Holds the entries in (`offset`, `last`]. `offset_term` is the term at `offset`, and `stable` is the last durable index."""
 
     def __init__(self, recovered: Recovered) -> None:
         self.snapshot = recovered.snapshot
-        """The newest snapshot of the own state machine."""
+        """The newest local snapshot."""
         self.offset = recovered.snapshot.index
         self.offset_term = recovered.snapshot.term
         self.last = self.offset
@@ -33,13 +33,13 @@ class RaftLog:
         self.ends: list[int] = []
         self.dropped_bytes = 0
         self.forgotten: list[Entry] = []
-        """What `compact` has dropped, until each step of the core has freed some of it."""
+        """Entries dropped by `compact`, which the core frees a few per step."""
         self.configs: list[tuple[int, Members]] = [(self.offset, recovered.snapshot.members)]
         self.stable = self.offset
         self.unsaved = self.offset + 1
-        """The first index that no `Persist` has carried."""
+        """The first index not yet included in a `Persist`."""
         self.writing: deque[tuple[int, int]] = deque()
-        """Writes under way: number, and up to which index the log is as written once it is done."""
+        """In-flight writes, as (number, last index that the write makes durable)."""
         if recovered.entries:
             self.extend(recovered.entries)
         self.stable = self.last
@@ -51,7 +51,7 @@ class RaftLog:
 
     @property
     def members(self) -> Members:
-        """In force as soon as they are in the log (4.1)."""
+        """The latest membership, which takes effect as soon as it is appended (4.1)."""
         return self.configs[-1][1]
 
     @property
@@ -59,18 +59,18 @@ class RaftLog:
         return self.configs[-1][0]
 
     def term(self, index: int) -> int:
-        """The term of the entry at this index; 0 where there is none here (term 0 has no entries)."""
-        place = index - self.offset - 1
-        if 0 <= place < len(self.entries):
-            return self.entries[place].term
-        return self.offset_term if place == -1 else 0
+        """Return the term at `index`, or 0 if the entry is not held. No entry has term 0."""
+        position = index - self.offset - 1
+        if 0 <= position < len(self.entries):
+            return self.entries[position].term
+        return self.offset_term if position == -1 else 0
 
     def bytes_after(self, index: int) -> int:
-        """Octets of the commands behind this index."""
+        """Return the total size of the commands after `index`."""
         if not self.ends:
             return 0
-        place = index - self.offset
-        before = self.dropped_bytes if place <= 0 else self.ends[place - 1]
+        position = index - self.offset
+        before = self.dropped_bytes if position <= 0 else self.ends[position - 1]
         return self.ends[-1] - before
 
     def between(self, after: int, last: int) -> tuple[Entry, ...]:
@@ -78,25 +78,25 @@ class RaftLog:
         return tuple(self.entries[after - self.offset : last - self.offset])
 
     def batch(self, first: int, bytes_max: int) -> tuple[Entry, ...]:
-        """The entries from `first` on, as many as fit, and one in any case where there is one."""
-        place = first - self.offset - 1
-        assert place >= 0, "compacted"
-        if place >= len(self.entries):
+        """Return entries from `first` up to `bytes_max` in total, but at least one if any exist."""
+        position = first - self.offset - 1
+        assert position >= 0, "compacted"
+        if position >= len(self.entries):
             return ()
-        before = self.ends[place - 1] if place else self.dropped_bytes
+        before = self.ends[position - 1] if position else self.dropped_bytes
         if self.ends[-1] - before <= bytes_max:
-            return tuple(self.entries[place:])
-        stop = max(bisect_right(self.ends, before + bytes_max, place), place + 1)
-        return tuple(self.entries[place:stop])
+            return tuple(self.entries[position:])
+        stop = max(bisect_right(self.ends, before + bytes_max, position), position + 1)
+        return tuple(self.entries[position:stop])
 
     def batch_bytes(self, first: int, last: int) -> int:
-        """Octets of the commands from `first` to `last`."""
-        place = first - self.offset - 2
-        before = self.ends[place] if place >= 0 else self.dropped_bytes
+        """Return the total size of the commands from `first` to `last`, inclusive."""
+        position = first - self.offset - 2
+        before = self.ends[position] if position >= 0 else self.dropped_bytes
         return self.ends[last - self.offset - 1] - before
 
     def extend(self, entries: Sequence[Entry]) -> None:
-        """Entries that follow the last one."""
+        """Append entries, which must directly follow the last one."""
         total = self.ends[-1] if self.ends else self.dropped_bytes
         assert entries[0].index == self.last + 1, "a gap"
         self.entries.extend(entries)
@@ -109,7 +109,7 @@ class RaftLog:
                 self.configs.append((entry.index, members_decoder.decode(entry.data)))
 
     def cut(self, index: int) -> None:
-        """Forget everything behind this index: another leader's log has other entries there."""
+        """Truncate the entries after `index`, which conflict with the leader's log."""
         del self.entries[index - self.offset :]
         del self.ends[index - self.offset :]
         self.last = index
@@ -117,11 +117,11 @@ class RaftLog:
             self.configs.pop()
         self.stable = min(self.stable, index)
         self.unsaved = min(self.unsaved, index + 1)
-        # What is still being written behind the index will not be the log's: its end must not count as ours (the ABA problem).
+        # In-flight writes of truncated entries must not mark their replacements as durable (the ABA problem).
         self.writing = deque((number, min(last, index)) for number, last in self.writing)
 
     def saved(self, number: int) -> None:
-        """Everything up to now goes with this write."""
+        """Assign all unsaved entries to write `number`."""
         self.writing.append((number, self.last))
         self.unsaved = self.last + 1
 
@@ -130,7 +130,7 @@ class RaftLog:
             self.stable = max(self.stable, self.writing.popleft()[1])
 
     def compact(self, index: int) -> None:
-        """Forget everything up to this index, which a snapshot covers."""
+        """Drop the entries up to `index`, which a snapshot covers."""
         count = index - self.offset
         if count <= 0:
             return
@@ -145,7 +145,7 @@ class RaftLog:
             del self.configs[0]
 
     def restore(self, meta: SnapshotMeta) -> None:
-        """Begin anew behind a snapshot of another's."""
+        """Reset the log to start after a received snapshot."""
         self.snapshot = meta
         self.offset, self.offset_term = meta.index, meta.term
         self.last = meta.index
@@ -156,7 +156,7 @@ class RaftLog:
         self.writing = deque((number, meta.index) for number, _ in self.writing)
 
     def is_as_new(self, last_index: int, last_term: int) -> bool:
-        """Is a log that ends so at least as new as this one? (3.6.1)"""
+        """Whether a log with the given last entry is at least as up to date as this one (3.6.1)."""
         return last_term > self.last_term or (last_term == self.last_term and last_index >= self.last)
 
     def conflict(self, index: int, term: int) -> tuple[int, int]:
@@ -166,7 +166,7 @@ class RaftLog:
         return index, self.term(index) if index >= self.offset else 0
 
     def compaction_point(self, index: int, entries_max: int, bytes_max: int) -> int:
-        """Up to where to forget when a snapshot covers `index`, with these margins behind it."""
+        """Return the index to compact to for a snapshot at `index`, retaining the given margins."""
         floor = max(index - entries_max, self.offset)
         if self.offset < index:
             total = self.ends[index - self.offset - 1]

@@ -19,7 +19,7 @@ replace = msgspec.structs.replace
 
 
 class Membership:
-    """`append(kind, data)`: put an entry into the log, send it; its index."""
+    """Drives membership changes. `append(kind, data)` appends and replicates an entry, and returns its index."""
 
     def __init__(self, context: RaftContext, replication: Replication, append: Callable[[int, bytes], int]) -> None:
         self._context = context
@@ -32,27 +32,27 @@ class Membership:
 
     def on_change(self, event: Change) -> None:
         context = self._context
-        now = context.members
-        if now.outgoing or context.log.members_index > context.commit:
+        current = context.members
+        if current.outgoing or context.log.members_index > context.commit:
             context.refuse(event.ticket, "pending_change")
             return
-        following = plan(now, event.members)
-        if following is None:
+        planned = plan(current, event.members)
+        if planned is None:
             context.refuse(event.ticket, "invalid")
             return
         self._forget_rounds()
-        index = self._put(following)
+        index = self._put(planned)
         context.out.append(Proposed(event.ticket, index, context.term))
 
     def _put(self, members: Members) -> int:
         return self._append(MEMBERS, msgspec.msgpack.encode(members))
 
     def on_members(self) -> None:
-        """Others are in force."""
+        """Start catch-up rounds after the membership changed."""
         self._begin_rounds()
 
     def on_commit(self) -> None:
-        """Once the joint configuration is committed, the outgoing part may go."""
+        """Leave joint consensus once the joint configuration has committed."""
         context = self._context
         members = context.members
         if members.outgoing and context.log.members_index <= context.commit:
@@ -60,12 +60,12 @@ class Membership:
 
     # -- rounds of replication (4.2.1)
 
-    def _waited_for(self) -> list[int]:
+    def _pending_promotions(self) -> list[int]:
         members = self._context.members
         return [member for member in members.target if member in members.learners]
 
     def _begin_rounds(self) -> None:
-        for member in self._waited_for():
+        for member in self._pending_promotions():
             progress = self._replication.progress.get(member)
             if progress is not None and not progress.rounds:
                 progress.rounds = 1
@@ -77,13 +77,13 @@ class Membership:
             progress.rounds = 0
 
     def on_progress(self) -> None:
-        """Someone's log has grown: has everybody caught up whom we wait for?"""
+        """Enter joint consensus if all learners awaiting promotion have caught up."""
         context = self._context
         members = context.members
         if not members.target or members.outgoing or context.log.members_index > context.commit:
             return
         ready = True
-        for member in self._waited_for():
+        for member in self._pending_promotions():
             progress = self._replication.progress[member]
             if progress.match < progress.round_goal:
                 ready = False
@@ -94,8 +94,8 @@ class Membership:
                 progress.round_began = context.now
         if ready:
             changes = [(confchange.VOTER, member) for member in members.target]
-            going = [member for member in members.voters if member not in members.target]
-            changes += [(confchange.LEARNER if member in members.learners_next else confchange.REMOVE, member) for member in going]
+            leaving = [member for member in members.voters if member not in members.target]
+            changes += [(confchange.LEARNER if member in members.learners_next else confchange.REMOVE, member) for member in leaving]
             plain = replace(members, target=(), learners_next=())
             self._put(confchange.enter_joint(plain, changes, True))
 
@@ -106,7 +106,7 @@ class Membership:
         if not members.target or members.outgoing or context.log.members_index > context.commit:
             return
         config = context.config
-        for member in self._waited_for():
+        for member in self._pending_promotions():
             progress = self._replication.progress[member]
             if progress.rounds > config.promotion_rounds_max or context.now - progress.round_began >= config.promotion_timeout_s:
                 context.why = f"{member} does not catch up"
@@ -117,27 +117,27 @@ class Membership:
 
 
 def plan(now: Members, wanted: Members) -> Members | None:
-    """The first configuration on the way from `now` (not joint) to `wanted`; None: that is no group."""
-    if now.outgoing or not _is_group(wanted):
+    """Return the first configuration on the way from `now`, which must not be joint, to `wanted`. Return None if it is invalid."""
+    if now.outgoing or not _is_valid_group(wanted):
         return None
     known = {peer.id: peer for peer in now.peers}
     known.update({peer.id: peer for peer in wanted.peers})
     named = {*wanted.voters, *wanted.learners}
     if not named <= known.keys() or not any(known[voter].priority for voter in wanted.voters):
         return None
-    base = replace(now, target=(), learners_next=(), peers=_sorted([known[one] for one in sorted(named | set(now.voters))]))
-    going = [voter for voter in now.voters if voter not in wanted.voters]
-    coming = [voter for voter in wanted.voters if voter not in now.voters]
+    base = replace(now, target=(), learners_next=(), peers=_sorted([known[peer_id] for peer_id in sorted(named | set(now.voters))]))
+    leaving = [voter for voter in now.voters if voter not in wanted.voters]
+    joining = [voter for voter in wanted.voters if voter not in now.voters]
     changes = [(confchange.LEARNER, member) for member in wanted.learners if member not in now.voters]
-    changes += [(confchange.LEARNER, member) for member in coming]
+    changes += [(confchange.LEARNER, member) for member in joining]
     changes += [(confchange.REMOVE, member) for member in now.learners if member not in named]
-    demoted = tuple([voter for voter in going if voter in wanted.learners])
-    if coming:
+    demoted = tuple([voter for voter in leaving if voter in wanted.learners])
+    if joining:
         waiting = confchange.simple(base, changes)
         return replace(waiting, target=tuple(sorted(wanted.voters)), learners_next=tuple(sorted(demoted)), peers=base.peers)
-    if not going:
+    if not leaving:
         return replace(confchange.simple(base, changes), peers=base.peers)
-    changes += [(confchange.LEARNER if voter in demoted else confchange.REMOVE, voter) for voter in going]
+    changes += [(confchange.LEARNER if voter in demoted else confchange.REMOVE, voter) for voter in leaving]
     return replace(confchange.enter_joint(base, changes, True), peers=base.peers)
 
 
@@ -145,7 +145,7 @@ def _sorted(peers: list[Peer]) -> tuple[Peer, ...]:
     return tuple(sorted(peers, key=lambda peer: peer.id))
 
 
-def _is_group(wanted: Members) -> bool:
+def _is_valid_group(wanted: Members) -> bool:
     voters, learners = set(wanted.voters), set(wanted.learners)
     return (
         0 < len(voters) <= VOTERS_MAX

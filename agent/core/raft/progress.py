@@ -16,34 +16,34 @@ NAMES: Final = ("probe", "replicate", "snapshot")
 
 
 class Progress:
-    """`match`: known to be durable there. `next`: what to send next (while replicating, ahead of the answers)."""
+    """`match` is the follower's last known durable index. `next` is the next index to send, which runs ahead when pipelining."""
 
-    def __init__(self, following: int, now: float) -> None:
+    def __init__(self, next_index: int, now: float) -> None:
         self.match = 0
-        self.next = following
+        self.next = next_index
         self.state = PROBE
         self.paused = False
-        """A probe is on its way; or the pipeline is full."""
+        """A probe is in flight, or the pipeline is full."""
         self.inflight: deque[tuple[int, int]] = deque()
-        """Messages with entries on their way: their last index, their octets."""
+        """Unacknowledged appends, as (last index, size in bytes)."""
         self.inflight_bytes = 0
         self.commit_sent = 0
         self.heard_at = now
-        """When it last said anything in this term; at first, when the leadership began."""
+        """Time of the follower's last message in this term. Initially the start of the leadership."""
         self.heard = False
         self.acked_sent = -1.0
-        """The leader's clock at the latest heartbeat that it answered."""
+        """Send time of the latest acknowledged heartbeat, on the leader's clock."""
         self.rtt_s = 0.0
-        """The round trip of its heartbeats, smoothed; 0: none yet."""
+        """Smoothed heartbeat round-trip time, or 0 before the first sample."""
         self.disk_s = 0.0
         self.writable = True
         self.well_since = now
-        """Heard without a break, and its disk well, since."""
+        """Since when the follower has been continuously responsive with a healthy disk."""
         self.meta: SnapshotMeta | None = None
         self.offset = 0
         self.chunk_at = 0.0
         self.asked = -1
-        """From where on the host was last asked for a piece; -1: not since the snapshot was offered."""
+        """Offset of the last chunk requested from the host, or -1 if none since the offer."""
         self.round_goal = 0
         self.round_began = now
         self.rounds = 0
@@ -73,23 +73,23 @@ class Progress:
         self.offset = 0
         self.asked = -1
 
-    def note_round_trip(self, took_s: float) -> None:
-        """RFC 6298's weight for what is new."""
-        if took_s >= 0.0:
-            self.rtt_s += (took_s - self.rtt_s) / 8 if self.rtt_s else took_s
+    def note_round_trip(self, sample_s: float) -> None:
+        """Update the smoothed round-trip time with RFC 6298's gain of 1/8."""
+        if sample_s >= 0.0:
+            self.rtt_s += (sample_s - self.rtt_s) / 8 if self.rtt_s else sample_s
 
     def note_sent(self, last: int, size: int) -> None:
         self.inflight.append((last, size))
         self.inflight_bytes += size
 
     def free_up_to(self, index: int) -> None:
-        """Messages up to this index have arrived."""
+        """Release the in-flight appends acknowledged up to `index`."""
         inflight = self.inflight
         while inflight and inflight[0][0] <= index:
             self.inflight_bytes -= inflight.popleft()[1]
 
     def update(self, index: int) -> bool:
-        """It has everything up to `index`. False: known already."""
+        """Advance the match index and return whether it changed."""
         if index <= self.match:
             return False
         self.match = index
@@ -99,7 +99,7 @@ class Progress:
         return True
 
     def decrease(self, rejected: int, hint: int) -> bool:
-        """It refused entries behind `rejected`, and cannot match above `hint`. False: that answer is old."""
+        """Lower `next` after the follower rejected entries after `rejected` and cannot match above `hint`. Return False if stale."""
         if self.state == REPLICATE:
             if rejected <= self.match:
                 return False

@@ -10,21 +10,21 @@ WON: Final = 2
 Ordered = TypeVar("Ordered", int, float)
 
 
-def agreed(voters: Sequence[int], acked: Mapping[int, Ordered], nothing: Ordered, everything: Ordered) -> Ordered:
-    """The highest value that a majority has reached or passed: an index, or a time. Who is missing in `acked` stands at `nothing`."""
+def agreed(voters: Sequence[int], acked: Mapping[int, Ordered], default: Ordered, if_empty: Ordered) -> Ordered:
+    """Return the highest index or time that a majority has reached. Voters missing from `acked` count as `default`."""
     count = len(voters)
     if not count:
-        return everything
-    values = sorted([acked.get(voter, nothing) for voter in voters])
+        return if_empty
+    values = sorted([acked.get(voter, default) for voter in voters])
     return values[(count - 1) // 2]
 
 
-def jointly(voters: Sequence[int], outgoing: Sequence[int], acked: Mapping[int, Ordered], nothing: Ordered, everything: Ordered) -> Ordered:
-    """What both majorities have reached."""
-    first = agreed(voters, acked, nothing, everything)
+def jointly(voters: Sequence[int], outgoing: Sequence[int], acked: Mapping[int, Ordered], default: Ordered, if_empty: Ordered) -> Ordered:
+    """Return the highest value that both majorities have reached."""
+    first = agreed(voters, acked, default, if_empty)
     if not outgoing:
         return first
-    return min(first, agreed(outgoing, acked, nothing, everything))
+    return min(first, agreed(outgoing, acked, default, if_empty))
 
 
 def vote(voters: Sequence[int], votes: Mapping[int, bool]) -> int:
@@ -40,5 +40,5 @@ def vote(voters: Sequence[int], votes: Mapping[int, bool]) -> int:
 
 
 def joint_vote(voters: Sequence[int], outgoing: Sequence[int], votes: Mapping[int, bool]) -> int:
-    """Won where both won, lost where either lost."""
+    """A joint vote is won if both halves are won, and lost if either is lost."""
     return min(vote(voters, votes), vote(outgoing, votes)) if outgoing else vote(voters, votes)

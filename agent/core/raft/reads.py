@@ -12,46 +12,49 @@ from agent.core.raft.messages import ReadReply, ReadRequest
 from agent.core.replica.io import Read, ReadReady
 
 Asker = tuple[int, int, bool]
-"""Member (0: our own host), its number for the read, whether the lease is enough."""
+"""(member ID or 0 for the local host, its read number, whether a lease read is acceptable)."""
 
 
 class Reads:
     def __init__(self, context: RaftContext) -> None:
         self._context = context
         self._early: list[Asker] = []
-        self._gathering: list[Asker] = []
+        self._queued: list[Asker] = []
         self._open: deque[tuple[int, int, list[Asker]]] = deque()
-        """Rounds under way: round, the commit index when it began, who asked."""
-        self._asked: dict[int, tuple[int, bool, float, float]] = {}
-        """What we asked the leader: our number to the host's ticket, lease, when, and when to ask again."""
-        # Not from 0: an answer from before a crash must not fit a question from after it.
+        """In-flight rounds, as (round, read index at its start, requesters)."""
+        self._forwarded: dict[int, tuple[int, bool, float, float]] = {}
+        """Reads forwarded to the leader: number -> (host ticket, lease, start time, retry time)."""
+        # Start at a random number so that replies from before a restart cannot match.
         self._number = int(context.rng.random() * (1 << 48))
         self._unsynced: deque[tuple[int, Asker]] = deque()
-        """Right, but what they must see is not committed yet (the fast path answers before)."""
+        """Confirmed reads whose index has not committed yet, because the fast path acknowledged it early."""
         self.waiting = 0
 
     @property
     def wake_at(self) -> float:
-        return min([one[3] for one in self._asked.values()]) if self._asked else inf
+        return min([item[3] for item in self._forwarded.values()]) if self._forwarded else inf
 
-    # -- the leader's part
+    # -- leader
 
-    def ask(self, asker: Asker, own_term: bool, led: bool, lease: bool) -> bool:
-        """`own_term`: an entry of this term is committed. `led`: nobody else led when it asked. `lease`: the lease holds now. True: a
-        round is wanted."""
+    def ask(self, requester: Asker, own_term: bool, confirmed: bool, lease: bool) -> bool:
+        """Register a read and return whether it needs a heartbeat round.
+
+        `own_term` means an entry of this term has committed, `confirmed` that leadership is already confirmed for this read, and `lease`
+        that the lease is valid.
+        """
         if self.waiting >= self._context.config.max_reads:
-            self._refuse(asker, "busy")
+            self._refuse(requester, "busy")
         elif not own_term:
             self.waiting += 1
-            self._early.append(asker)
-        elif led or lease:
-            self._context.counters.reads += led
+            self._early.append(requester)
+        elif confirmed or lease:
+            self._context.counters.reads += confirmed
             self._context.counters.lease_reads += lease
             self.waiting += 1
-            self._settle(asker, self._index)
+            self._settle(requester, self._index)
         else:
             self.waiting += 1
-            self._gathering.append(asker)
+            self._queued.append(requester)
             return True
         return False
 
@@ -63,116 +66,116 @@ class Reads:
 
     @property
     def wants_round(self) -> bool:
-        return bool(self._gathering) and len(self._open) < self._context.config.max_read_rounds
+        return bool(self._queued) and len(self._open) < self._context.config.max_read_rounds
 
     def begin_round(self, number: int) -> None:
-        """The heartbeats of this round go out now: they answer for all reads that came before."""
-        if self._gathering:
-            self._open.append((number, self._index, self._gathering))
-            self._gathering = []
+        """Attach all queued reads to the heartbeat round being sent."""
+        if self._queued:
+            self._open.append((number, self._index, self._queued))
+            self._queued = []
 
     @property
     def under_way(self) -> bool:
-        """Whether a round of which reads wait is not answered."""
+        """Whether any reads are waiting on an in-flight round."""
         return bool(self._open)
 
     def confirm(self, number: int) -> bool:
-        """A majority answered this round: we led when it began. Whether reads had waited for it."""
+        """Confirm the reads up to a round that a quorum acknowledged. Return whether there were any."""
         opened = self._open
         if not opened or opened[0][0] > number:
             return False
         while opened and opened[0][0] <= number:
-            _, index, askers = opened.popleft()
-            for asker in askers:
+            _, index, requesters = opened.popleft()
+            for requester in requesters:
                 self._context.counters.reads += 1
-                self._settle(asker, index)
+                self._settle(requester, index)
         return True
 
     @property
     def _index(self) -> int:
-        """What a read that comes now must see."""
+        """The index that a new read must observe."""
         return max(self._context.commit, self._context.fast_index)
 
-    def _settle(self, asker: Asker, index: int) -> None:
-        """Not before it is committed: another leader's log may have something else at that index."""
+    def _settle(self, requester: Asker, index: int) -> None:
+        """Respond only once `index` has committed, since another leader could put a different entry there."""
         if index <= self._context.commit:
             self.waiting -= 1
-            self._answer(asker, index)
+            self._answer(requester, index)
         else:
-            self._unsynced.append((index, asker))
+            self._unsynced.append((index, requester))
 
     def on_commit(self) -> None:
         unsynced = self._unsynced
         while unsynced and unsynced[0][0] <= self._context.commit:
-            index, asker = unsynced.popleft()
+            index, requester = unsynced.popleft()
             self.waiting -= 1
-            self._answer(asker, index)
+            self._answer(requester, index)
 
     def lead_ends(self) -> None:
-        askers = self._early + self._gathering + [asker for one in self._open for asker in one[2]]
-        askers += [one[1] for one in self._unsynced]
+        requesters = self._early + self._queued + [requester for item in self._open for requester in item[2]]
+        requesters += [item[1] for item in self._unsynced]
         self._unsynced.clear()
-        self._early, self._gathering = [], []
+        self._early, self._queued = [], []
         self._open.clear()
         self.waiting = 0
-        for asker in askers:
-            self._refuse(asker, "lost")
+        for requester in requesters:
+            self._refuse(requester, "lost")
 
-    def _answer(self, asker: Asker, index: int) -> None:
-        member, number, _ = asker
+    def _answer(self, requester: Asker, index: int) -> None:
+        member, number, _ = requester
         context = self._context
         if member:
             context.send(member, ReadReply(context.term, number, index))
         else:
             context.out.append(ReadReady(number, index))
 
-    def _refuse(self, asker: Asker, reason: str) -> None:
-        member, number, _ = asker
+    def _refuse(self, requester: Asker, reason: str) -> None:
+        member, number, _ = requester
         context = self._context
         if member:
             context.send(member, ReadReply(context.term, number, 0, False))
         else:
             context.refuse(number, reason)
 
-    # -- a follower's part
+    # -- follower
 
     def forward(self, read: Read) -> None:
         context = self._context
         if not context.leader:
             context.refuse(read.ticket, "not_leader")
             return
-        if len(self._asked) >= context.config.max_reads:
+        if len(self._forwarded) >= context.config.max_reads:
             context.refuse(read.ticket, "busy")
             return
         self._number += 1
-        again = context.now + 2 * context.config.heartbeat_s
-        self._asked[self._number] = (read.ticket, read.lease, context.now, again)
+        retry_at = context.now + 2 * context.config.heartbeat_s
+        self._forwarded[self._number] = (read.ticket, read.lease, context.now, retry_at)
         context.send(context.leader, ReadRequest(context.term, self._number, read.lease))
 
     def on_reply(self, message: ReadReply) -> None:
-        asked = self._asked.pop(message.number, None)
-        if asked is None:
+        forwarded = self._forwarded.pop(message.number, None)
+        if forwarded is None:
             return
         if message.ok:
-            self._context.out.append(ReadReady(asked[0], message.index))
+            self._context.out.append(ReadReady(forwarded[0], message.index))
         else:
-            self._context.refuse(asked[0], "lost")
+            self._context.refuse(forwarded[0], "lost")
 
     def on_leader_changed(self) -> None:
-        asked = self._asked
-        self._asked = {}
-        for one in asked.values():
-            self._context.refuse(one[0], "lost")
+        forwarded = self._forwarded
+        self._forwarded = {}
+        for item in forwarded.values():
+            self._context.refuse(item[0], "lost")
 
     def on_wake(self) -> None:
-        """Ask again what is not answered; give up after `election_s`."""
+        """Retry unanswered requests, and fail them after `election_s`."""
         context = self._context
         if context.role == LEADER or context.now < self.wake_at:
             return
-        for number, (ticket, lease, when, again) in list(self._asked.items()):
-            if context.now >= when + context.config.election_s:
-                del self._asked[number]
+        for number, (ticket, lease, started_at, retry_at) in list(self._forwarded.items()):
+            if context.now >= started_at + context.config.election_s:
+                del self._forwarded[number]
                 context.refuse(ticket, "lost")
-            elif context.now >= again:
-                self._asked[number] = (ticket, lease, when, context.now + 2 * context.config.heartbeat_s)
+            elif context.now >= retry_at:
+                self._forwarded[number] = (ticket, lease, started_at, context.now + 2 * context.config.heartbeat_s)
                 context.send(context.leader, ReadRequest(context.term, number, lease))

@@ -7,7 +7,7 @@ from agent.core.replica.io import Chunk, ReadChunk
 
 
 class Replication:
-    """`progress`: of every other member. `match`: what each, ourselves among them, is known to have durably."""
+    """`progress` tracks every other member. `match` holds the durable index of every member, including the leader."""
 
     def __init__(self, context: RaftContext) -> None:
         self._context = context
@@ -15,7 +15,7 @@ class Replication:
         self.match: dict[int, int] = {}
 
     def begin(self) -> None:
-        """We lead now: nothing is known of the others."""
+        """Reset all progress on becoming leader."""
         self.progress = {}
         self.match = {}
         self.follow_members()
@@ -25,11 +25,11 @@ class Replication:
         self.match = {}
 
     def follow_members(self) -> None:
-        """The members are others: begin with the new ones, forget those that went."""
+        """Start tracking added members and drop removed ones."""
         context = self._context
         members = context.members
         wanted = {*members.voters, *members.outgoing, *members.learners} - {context.me}
-        for member in [one for one in self.progress if one not in wanted]:
+        for member in [peer for peer in self.progress if peer not in wanted]:
             del self.progress[member]
             self.match.pop(member, None)
         for member in sorted(wanted - self.progress.keys()):
@@ -40,12 +40,12 @@ class Replication:
     # -- entries
 
     def send_all(self) -> None:
-        """What is new, to everybody."""
+        """Send new entries to every follower."""
         for member, progress in self.progress.items():
             self.send_entries(member, progress)
 
     def send_entries(self, member: int, progress: Progress, empty: bool = False) -> None:
-        """As much as the window allows. `empty`: a message in any case, to learn where the logs meet or to tell the commit index."""
+        """Send as many entries as the window allows. `empty` forces a message, to find the match point or report the commit index."""
         context = self._context
         log = context.log
         config = context.config
@@ -79,14 +79,14 @@ class Replication:
             progress.next = last + 1
 
     def send_commit(self) -> None:
-        """Tell the commit index to those who have not heard of it, and will not with the next entries."""
+        """Send the commit index to followers that lack it and will not get it with the next entries."""
         context = self._context
         for member, progress in self.progress.items():
             if progress.commit_sent < context.commit and progress.state == REPLICATE and not self._is_full(progress):
                 self._send(member, progress, 0)
 
     def on_reply(self, member: int, progress: Progress, message: AppendReply) -> bool:
-        """True: it has more than was known."""
+        """Handle an append reply and return whether the match index advanced."""
         log = self._context.log
         if not message.ok:
             hint = message.hint_index
@@ -99,21 +99,21 @@ class Replication:
             return False
         if message.index > log.last:
             return False
-        grown = progress.update(message.index)
+        advanced = progress.update(message.index)
         self.match[member] = progress.match
         if progress.state == REPLICATE:
             progress.free_up_to(message.index)
         elif progress.state == PROBE:
-            if grown or progress.match == message.index:
+            if advanced or progress.match == message.index:
                 progress.become_replicate()
         elif progress.match >= log.offset or (progress.meta is not None and progress.match >= progress.meta.index):
-            # It has that snapshot. Where the log has been compacted beyond it meanwhile, a newer one follows.
+            # The follower has the snapshot. If the log was compacted further meanwhile, a newer one follows.
             progress.become_probe()
             progress.become_replicate()
-        return grown
+        return advanced
 
     def on_heartbeat_reply(self, member: int, progress: Progress) -> None:
-        """It lives: whatever was lost on the way to it is found out by one message."""
+        """Resume a responsive follower. One append reveals whether earlier ones were lost."""
         if progress.state == SNAPSHOT:
             return
         progress.paused = False
@@ -121,7 +121,7 @@ class Replication:
             self.send_entries(member, progress, empty=True)
 
     def on_unreachable(self, member: int) -> None:
-        """What was sent ahead is probably lost: begin again where the logs are known to meet."""
+        """Assume that pipelined appends were lost, and probe again from the match index."""
         progress = self.progress.get(member)
         if progress is not None and progress.state == REPLICATE:
             progress.become_probe()
@@ -130,7 +130,7 @@ class Replication:
     # -- snapshots
 
     def _offer_snapshot(self, member: int, progress: Progress) -> None:
-        """To those only who are there to take it."""
+        """Offer a snapshot, but only to a follower that has responded in this term."""
         if progress.heard:
             progress.become_snapshot(self._context.log.snapshot)
             self._context.counters.snapshots_sent += 1
@@ -145,13 +145,13 @@ class Replication:
         context.send(member, SnapshotChunk(context.term, meta, 0, b"", last=not meta.size))
 
     def on_snapshot_reply(self, member: int, progress: Progress, message: SnapshotReply) -> None:
-        """It says from where on: ask the host for that piece."""
+        """Request the chunk at the follower's offset from the host."""
         context = self._context
         meta = progress.meta
         if progress.state != SNAPSHOT or meta is None or meta.index != message.index:
             return
         if message.offset <= progress.asked:
-            # Answered already. Each answer that came twice would else bring a chunk twice, and each of these an answer: without end.
+            # Ignore duplicates. Each would trigger a duplicate chunk and another duplicate reply, indefinitely.
             return
         progress.offset = message.offset
         progress.chunk_at = context.now
@@ -163,14 +163,14 @@ class Replication:
             self._offer(member, progress)
 
     def on_chunk(self, event: Chunk) -> None:
-        """The host read a piece."""
+        """Send a chunk that the host has read."""
         context = self._context
         progress = self.progress.get(event.to)
         if progress is None or progress.state != SNAPSHOT or progress.meta != event.meta or progress.offset != event.offset:
             return
         progress.chunk_at = context.now
         if event.data is None:
-            # That one is gone; the newest is offered when the time for repeats comes.
+            # The snapshot was deleted. The next retry offers the newest one.
             progress.become_snapshot(context.log.snapshot)
             progress.chunk_at = context.now
             return
@@ -178,19 +178,19 @@ class Replication:
         context.send(event.to, SnapshotChunk(context.term, event.meta, event.offset, event.data, last))
 
     def repeat_offers(self) -> None:
-        """Chunks without an answer."""
+        """Retry snapshot transfers that timed out."""
         context = self._context
         for member, progress in self.progress.items():
             if progress.state == SNAPSHOT and context.now - progress.chunk_at >= context.config.snapshot_retry_s:
                 self._offer(member, progress)
 
     def compaction_floor(self, point: int, index: int) -> int:
-        """Up to where to forget at most: followers that we hear are waited for, within bounds."""
+        """Lower the compaction point to keep entries that responsive followers need, up to 4 times the margins."""
         context = self._context
         config = context.config
         lowest = point
         for progress in self.progress.values():
             if context.now - progress.heard_at <= config.election_s and progress.heard:
-                has = progress.meta.index if progress.meta is not None else progress.match
-                lowest = min(lowest, has)
+                reached = progress.meta.index if progress.meta is not None else progress.match
+                lowest = min(lowest, reached)
         return max(lowest, context.log.compaction_point(index, 4 * config.margin_entries, 4 * config.margin_bytes))

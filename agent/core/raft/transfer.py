@@ -14,15 +14,15 @@ class Handover:
         self._context = context
         self._replication = replication
         self.target = 0
-        self._until = 0.0
-        self._next_try = 0.0
+        self._deadline = 0.0
+        self._retry_at = 0.0
         self._backoff = 1
         self.lease_given_up = False
-        """Someone was told to stand regardless of our lease: for the rest of the term there is none."""
+        """Set once `TimeoutNow` is sent. It overrides the lease, which is then invalid for the rest of the term."""
 
     def begin(self) -> None:
         self.target = 0
-        self._next_try = 0.0
+        self._retry_at = 0.0
         self._backoff = 1
         self.lease_given_up = False
 
@@ -43,15 +43,15 @@ class Handover:
             context.out.append(Proposed(event.ticket, 0, context.term))
             self._start(to, "asked to hand over")
 
-    def _start(self, to: int, why: str) -> None:
+    def _start(self, to: int, reason: str) -> None:
         context = self._context
-        context.why = why
+        context.why = reason
         self.target = to
-        self._until = context.now + context.config.election_s
+        self._deadline = context.now + context.config.election_s
         self.on_progress(to, self._replication.progress[to])
 
     def on_progress(self, member: int, progress: Progress) -> None:
-        """Has the one who is to lead everything?"""
+        """Send `TimeoutNow` once the transfer target has caught up."""
         context = self._context
         if member != self.target:
             return
@@ -62,29 +62,29 @@ class Handover:
             self._replication.send_entries(member, progress)
 
     def follow_members(self) -> None:
-        """Whom we hand over to must still be a voter."""
+        """Cancel the transfer if the target is no longer a voter."""
         if self.target and self.target not in self._context.members.voters:
             self.target = 0
 
     def say_good_bye(self) -> None:
-        """We are not of the group any more: whoever is best stands at once."""
+        """After the leader's removal, tell the best successor to campaign immediately."""
         best = self.best(0.0)
         if best:
             self._context.send(best, TimeoutNow(self._context.term))
 
-    def best(self, well_for_s: float, above: int = 0) -> int:
-        """The voter to hand over to: heard, replicating, its disk well; of the highest priority, then the longest log. 0: nobody."""
+    def best(self, healthy_for_s: float, above: int = 0) -> int:
+        """Return the healthy voter with the highest priority and then the longest log, or 0 if there is none."""
         context = self._context
         best, best_key = 0, (0, -1)
         for member, progress in self._replication.progress.items():
             priority = context.priority(member)
-            if member not in context.members.voters or priority <= above or not self._is_well(progress, well_for_s):
+            if member not in context.members.voters or priority <= above or not self._is_healthy(progress, healthy_for_s):
                 continue
             if (priority, progress.match) > best_key:
                 best, best_key = member, (priority, progress.match)
         return best
 
-    def _is_well(self, progress: Progress, well_for_s: float) -> bool:
+    def _is_healthy(self, progress: Progress, healthy_for_s: float) -> bool:
         context = self._context
         config = context.config
         return (
@@ -93,30 +93,30 @@ class Handover:
             and progress.writable
             and progress.disk_s < config.disk_slow_s / 2
             and context.now - progress.heard_at <= 3 * config.heartbeat_s
-            and context.now - progress.well_since >= well_for_s
+            and context.now - progress.well_since >= healthy_for_s
             and progress.match >= context.commit - config.margin_entries
         )
 
     def on_tick(self) -> None:
-        """Each heartbeat: end what did not succeed, and see whether another should lead."""
+        """On each heartbeat, abort a timed-out transfer and check whether another voter should lead."""
         context = self._context
         config = context.config
         if self.target:
-            if context.now < self._until:
+            if context.now < self._deadline:
                 return
             self.target = 0
-            self._next_try = context.now + config.priority_settle_s * self._backoff
+            self._retry_at = context.now + config.priority_settle_s * self._backoff
             self._backoff = min(2 * self._backoff, BACKOFF_MAX)
         if not context.writable or context.disk_s >= config.disk_slow_s:
             to = self.best(0.0)
             if to:
                 self._start(to, "disk full or failed" if not context.writable else "slow disk")
             return
-        mine = context.priority(context.me) if context.me in context.members.voters else -1
-        if context.now >= self._next_try and self._any_above(mine):
-            to = self.best(config.priority_settle_s, above=mine)
+        own_priority = context.priority(context.me) if context.me in context.members.voters else -1
+        if context.now >= self._retry_at and self._any_above(own_priority):
+            to = self.best(config.priority_settle_s, above=own_priority)
             if to and self._replication.progress[to].match >= context.commit:
                 self._start(to, "another has a higher priority")
 
-    def _any_above(self, mine: int) -> bool:
-        return any(peer.priority > mine for peer in self._context.members.peers)
+    def _any_above(self, own_priority: int) -> bool:
+        return any(peer.priority > own_priority for peer in self._context.members.peers)

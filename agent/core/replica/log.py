@@ -5,18 +5,18 @@ from typing import Final
 from msgspec import Struct
 
 COMMAND: Final = 0
-"""An entry of the state machine's: an envelope (`core/machine/envelope.py`)."""
+"""A state machine command in an envelope (`core/machine/envelope.py`)."""
 NOOP: Final = 1
-"""A leader's first entry: nothing but a place in the log (Raft dissertation, 6.4)."""
+"""The empty entry that starts a leader's term (Raft dissertation, 6.4)."""
 MEMBERS: Final = 2
-"""The group's members from here on: `Members` as msgpack. In force as soon as it is in the log, committed or not (Raft, 4.1)."""
+"""A new membership, as msgpack `Members`. It takes effect when appended, even before it commits (Raft, 4.1)."""
 EPOCH: Final = 3
 """The epoch ends at this index; the next one starts from the state here: `Epoch` as msgpack."""
 KINDS: Final = ("command", "noop", "members", "epoch")
 
 
 class Entry(Struct, frozen=True, gc=False, array_like=True):
-    """One place in the log. Indices begin with 1 and have no gap. `term`: Raft's term, PBFT's view."""
+    """A log entry. Indices are contiguous from 1. `term` is the Raft term or PBFT view."""
 
     term: int
     index: int
@@ -25,7 +25,7 @@ class Entry(Struct, frozen=True, gc=False, array_like=True):
 
 
 class HardState(Struct, frozen=True, gc=False, array_like=True):
-    """What a replica must not forget, beside its entries. `vote`: a member's id, 0 for none. `extra`: a protocol's own (opaque)."""
+    """Persistent state other than the entries. `vote` is a member ID or 0, and `extra` is opaque protocol data."""
 
     term: int = 0
     vote: int = 0
@@ -34,9 +34,12 @@ class HardState(Struct, frozen=True, gc=False, array_like=True):
 
 
 class Peer(Struct, frozen=True, gc=False, array_like=True):
-    """A member of a group. `id` is drawn at random for each life of a log (1 to 2**53-1), and never used again: one who lost its log
-    is another member. `priority`: those with more are elected first (0 to 9; 0: never stands). `key`: the public one of its Ed25519
-    pair, by which a Byzantine epoch knows its word; empty: not known to the group yet."""
+    """A group member.
+
+    - `id`: random for each new log (1 to 2**53-1) and never reused, so a node that loses its log becomes a new member.
+    - `priority`: election preference from 0 to 9. Higher wins, and 0 never campaigns.
+    - `key`: the Ed25519 public key that authenticates its messages in Byzantine epochs. Empty until the group learns it.
+    """
 
     id: int
     name: str
@@ -47,10 +50,14 @@ class Peer(Struct, frozen=True, gc=False, array_like=True):
 
 
 class Members(Struct, frozen=True, gc=False, array_like=True):
-    """Who belongs to a group. While `outgoing` is not empty the group is in joint consensus (Raft dissertation, 4.3): a majority of
-    `voters` and one of `outgoing` must agree. Ids are sorted. `learners` receive and do not vote. `learners_next`: voters of the
-    outgoing part that become learners when the joint part ends. `peers`: everybody who is named in one of the others. `target`: the
-    voters that the group is to have once those among them that are learners have caught up; empty: it waits for nobody."""
+    """A group's membership. IDs are sorted.
+
+    - `outgoing`: the old voters during joint consensus (Raft dissertation, 4.3), when majorities of both it and `voters` must agree.
+    - `learners`: receive the log but do not vote.
+    - `learners_next`: outgoing voters that become learners when joint consensus ends.
+    - `peers`: details of every member named in the other fields.
+    - `target`: the voter set to adopt once its learners have caught up. Empty if no promotion is pending.
+    """
 
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
@@ -62,7 +69,7 @@ class Members(Struct, frozen=True, gc=False, array_like=True):
 
 
 class SnapshotMeta(Struct, frozen=True, gc=False, array_like=True):
-    """A snapshot of the state machine after `index`, whose entry was of `term`. `size`: octets. `digest`: SHA-256 of the octets."""
+    """Describes a snapshot taken after entry (`index`, `term`). `size` is in bytes and `digest` is the data's SHA-256."""
 
     index: int = 0
     term: int = 0
@@ -73,7 +80,7 @@ class SnapshotMeta(Struct, frozen=True, gc=False, array_like=True):
 
 
 class Recovered(Struct, frozen=True, gc=False):
-    """What the log on disk said when the replica started. A new log: all defaults. `entries` follow `snapshot.index` without a gap."""
+    """State read from disk at startup, or the defaults for a new log. `entries` directly follow `snapshot.index`."""
 
     hard: HardState = HardState()
     snapshot: SnapshotMeta = SnapshotMeta()

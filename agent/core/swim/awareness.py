@@ -11,14 +11,14 @@ class Awareness:
         self._score = 0
         self._hint = 0
         self.level = 0
-        """0 (well) to 7: probe interval and timeout are stretched by 1 + level."""
+        """0 (healthy) to 7. The probe interval and timeout are multiplied by 1 + level."""
 
     def apply(self, delta: int) -> None:
-        """What a probe or an accusation showed: below 0 we are well, above 0 we are not."""
+        """Adjust the score after a probe or an accusation. A positive `delta` indicates poor local health."""
         self._score = min(self._max, max(0, self._score + delta))
         self.level = max(self._score, self._hint)
 
     def hint(self, level: int) -> None:
-        """What the host knows of itself (event-loop lag, CPU throttling), 0 to 7; holds until it says otherwise."""
+        """Set a minimum level, 0 to 7, from the host's own signals (event-loop lag, CPU throttling). It applies until replaced."""
         self._hint = min(self._max, max(0, level))
         self.level = max(self._score, self._hint)

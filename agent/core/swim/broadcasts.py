@@ -12,9 +12,9 @@ from agent.core.swim.messages import Foreign, Message, User
 from agent.core.swim.sizes import PACKED_BYTES
 
 MISFITS_MAX = 4
-"""So many queued messages too large for the room that is left are passed over before a packet is full enough."""
+"""A packet counts as full once this many queued messages were skipped for not fitting."""
 COMPOUND_MAX = 255
-"""memberlist counts the messages of a compound in one octet."""
+"""memberlist stores a compound's message count in one byte."""
 
 
 class Queued:
@@ -26,7 +26,7 @@ class Queued:
         self.size = size
         self.sent = 0
         self.gone = False
-        """Replaced, dropped, or sent as often as needed."""
+        """Replaced, dropped, or at its retransmit limit."""
 
 
 class BroadcastQueue:
@@ -39,7 +39,7 @@ class BroadcastQueue:
         self.dropped = 0
 
     def push(self, key: str, message: Message, size: int) -> Queued:
-        """Queue it, in place of an earlier one with the same key."""
+        """Queue a message, replacing any earlier one with the same key."""
         queued = Queued(key, message, size)
         if key:
             self.cancel(key)
@@ -49,13 +49,13 @@ class BroadcastQueue:
         return queued
 
     def cancel(self, key: str) -> None:
-        """What was queued under the key is no longer true."""
+        """Drop the message queued under `key`, if any."""
         before = self._by_key.get(key)
         if before is not None:
             self._finish(before)
 
     def drop_stalest(self) -> None:
-        """Make room: the one that was sent most often goes."""
+        """Drop the most transmitted message to free space."""
         for sent in range(len(self._by_sent) - 1, -1, -1):
             bucket = self._by_sent[sent]
             while bucket:
@@ -65,19 +65,19 @@ class BroadcastQueue:
                     self.dropped += 1
                     return
 
-    def take(self, room: int, limit: int, into: list[Message]) -> int:
-        """Move what fits into `into`, each sent once more and for the last time at `limit`. Returns the octets taken."""
+    def take(self, budget: int, limit: int, into: list[Message]) -> int:
+        """Append the messages that fit to `into` and return the bytes used. A message is retired after `limit` transmissions."""
         used = 0
-        misfits: list[Queued] = []
-        again: list[Queued] = []
+        skipped: list[Queued] = []
+        requeue: list[Queued] = []
         for bucket in self._by_sent:
-            while bucket and len(misfits) < MISFITS_MAX and len(into) < COMPOUND_MAX - 2:
+            while bucket and len(skipped) < MISFITS_MAX and len(into) < COMPOUND_MAX - 2:
                 queued = bucket.popleft()
                 if queued.gone:
                     continue
                 size = queued.size + PACKED_BYTES
-                if used + size > room:
-                    misfits.append(queued)
+                if used + size > budget:
+                    skipped.append(queued)
                     continue
                 used += size
                 into.append(queued.message)
@@ -85,12 +85,12 @@ class BroadcastQueue:
                 if queued.sent >= limit:
                     self._finish(queued)
                 else:
-                    again.append(queued)
-        for queued in again:
+                    requeue.append(queued)
+        for queued in requeue:
             while len(self._by_sent) <= queued.sent:
                 self._by_sent.append(deque())
             self._by_sent[queued.sent].append(queued)
-        for queued in reversed(misfits):
+        for queued in reversed(skipped):
             self._by_sent[queued.sent].appendleft(queued)
         return used
 
@@ -102,7 +102,7 @@ class BroadcastQueue:
 
 
 class Broadcasts:
-    """Both queues, as the packets see them."""
+    """The membership and application queues, which share each packet."""
 
     __slots__ = ("_config", "_size_of", "_users_first", "members", "users")
 
@@ -114,7 +114,7 @@ class Broadcasts:
         self._users_first = False
 
     def about(self, name: str, message: Message) -> Queued:
-        """News of a member, in place of what was queued about it before."""
+        """Queue a membership update, replacing any earlier one for that member."""
         return self.members.push(name, message, self._size_of(message))
 
     def user(self, key: str, payload: bytes, foreign: bool = False) -> None:
@@ -126,16 +126,16 @@ class Broadcasts:
             self.users.drop_stalest()
         self.users.push(key, message, size)
 
-    def fill(self, room: int, limit: int) -> list[Message]:
-        """What goes into a packet with so much room."""
+    def fill(self, budget: int, limit: int) -> list[Message]:
+        """Return messages for a packet with `budget` bytes free."""
         into: list[Message] = []
         if not self.users.count:
-            self.members.take(room, limit, into)
+            self.members.take(budget, limit, into)
         elif not self.members.count:
-            self.users.take(room, limit, into)
+            self.users.take(budget, limit, into)
         else:
             self._users_first = not self._users_first
             first, second = (self.users, self.members) if self._users_first else (self.members, self.users)
-            used = first.take(room // 2, limit, into)
-            second.take(room - used, limit, into)
+            used = first.take(budget // 2, limit, into)
+            second.take(budget - used, limit, into)
         return into

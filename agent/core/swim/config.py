@@ -11,71 +11,79 @@ from msgspec.structs import replace
 
 class SwimConfig(Struct, frozen=True):
     probe_interval_s: float = 0.3
-    """One member is probed each interval, every one once in n intervals. Some other member probes a dead one within about an
-    interval whatever n is; the cost of a member is two packets an interval each way whatever n is."""
+    """One member is probed per interval, so each is probed once in n intervals. Regardless of n, some member probes a dead one within about
+    an interval, and each member sends and receives two packets per interval.
+    """
     probe_timeout_s: float = 0.15
-    """How long a direct ping may take before others are asked to ping: above the 99.9th percentile of the round trip *and* of the
-    peer's event-loop lag. The rest of the interval is for the indirect pings and the stream."""
+    """Timeout of the direct ping. It should exceed the 99.9th percentile of both the round-trip time and the peer's event-loop lag. The
+    rest of the interval is for indirect and stream probes.
+    """
     indirect_checks: int = 3
-    """k members that are asked to ping for us. With packet loss p and independent paths, a live member is missed with about
-    (1-(1-p)^2)·(1-(1-p)^4)^k; then only the stream probe stands between it and suspicion."""
+    """Number k of members asked to ping indirectly. With packet loss p on independent paths, a live member is missed with probability about
+    (1-(1-p)^2)·(1-(1-p)^4)^k. Only the stream probe then prevents suspicion.
+    """
     stream_probe: bool = True
-    """Ask over a stream too, beside the indirect pings: a network that eats datagrams alone is not a dead member."""
+    """Also probe over a stream, so that a network that drops only datagrams does not cause false failures."""
 
     suspicion_mult: float = 3.0
-    """A suspect has mult · max(1, log10 n) · probe_interval_s to refute when others confirm: 0.9 s at 10, 1.8 s at 100, 2.7 s at
-    1,000. Higher: fewer false deaths, each later. memberlist has 4, and no forgiveness for lost time (`lag_forgiven`), which is
-    worth more: with it 3 makes no more false deaths than 4, and 4 took up to 5 s at 100 members."""
+    """A confirmed suspect has mult · max(1, log10 n) · probe_interval_s to refute: 0.9 s at 10 members, 1.8 s at 100, 2.7 s at 1,000.
+    Higher values give fewer false positives but slower detection. memberlist uses 4 but lacks `lag_forgiven`, with which 3 causes no more
+    false positives than 4. With 4, detection took up to 5 s at 100 members.
+    """
     suspicion_max_mult: float = 6.0
-    """Times that, when nobody confirms. Each independent confirmation shortens it (Lifeguard, LHA-Suspicion); mult - 2
-    confirmations bring it down to the least. 1: fixed timeouts, as in SWIM."""
+    """Multiplies the suspicion timeout while it is unconfirmed. Each independent confirmation shortens it, and `suspicion_mult` - 2 of them
+    reach the minimum (Lifeguard, LHA-Suspicion). 1 gives SWIM's fixed timeout.
+    """
     awareness_max: int = 7
-    """Highest local health multiplier: probe interval and timeout are stretched up to 1 + this. 0 switches it off (SWIM)."""
+    """Maximum local health level. The probe interval and timeout are multiplied by up to 1 + this. 0 disables it, as in SWIM."""
     nacks: bool = True
-    """Members asked to ping for us say when they had no answer; when even that does not come, it is we who are not well."""
+    """Relays send a nack when their ping times out. Missing nacks indicate a problem with the local member."""
     buddy: bool = True
-    """A suspect is told so first of all by whoever pings it, so that it can refute at once."""
+    """Notify a suspect with every ping to it, so that it can refute immediately."""
     lag_forgiven: bool = True
-    """When this process was stopped or starved (a wake-up later than it was due by `lag_min_s`), the time lost counts for none of
-    its timers: answers that wait in the socket's buffer are read before anybody is blamed for not answering."""
+    """Exclude process pauses (a wake-up more than `lag_min_s` late) from all timers, so that replies waiting in the socket buffer are read
+    before any member is suspected.
+    """
     lag_min_s: float = 0.05
     phi_threshold: float = 0.0
-    """Above 0: the direct ping's timeout follows the acks' history (phi-accrual) instead of `probe_timeout_s`; see `phi.py`."""
+    """If positive, derive the direct ping timeout from ack history instead of using `probe_timeout_s` (phi-accrual, see `phi.py`)."""
 
     gossip_interval_s: float = 0.1
-    """Least time between rounds of gossip, which happen only while there is something to spread; the first is at once."""
+    """Minimum time between gossip rounds, which run only while messages are queued. The first round does not wait for it."""
     gossip_delay_s: float = 0.005
-    """A first round waits so long for more of the same packet's news, so that they travel together."""
+    """Delay before the first round, so that updates that arrived in one packet are forwarded together."""
     gossip_nodes: int = 3
-    """Members told in a round. After a first round everywhere about 1 - e^-3 = 95 % have heard; two rounds 99.7 %."""
+    """Fanout per round. One round by every member reaches about 1 - e^-3 = 95% of members, and two rounds 99.7%."""
     gossip_to_the_dead_s: float = 30.0
-    """How long the dead are still told things, so that one that is not dead hears of it and refutes."""
+    """How long dead members still receive gossip, so that one falsely declared dead can refute."""
     retransmit_mult: float = 4.0
-    """A message is sent mult · ceil(log10(n + 1)) times by each member: 8 at 10 to 99, 12 at 100 to 998, 16 from 999 on."""
+    """Each member sends a message mult · ceil(log10(n + 1)) times: 8 for 10 to 99 members, 12 for 100 to 999, 16 from 1,000."""
     push_pull_interval_s: float = 30.0
-    """Whole states are exchanged with one random member. Above 32 members the interval grows with n / log n, since the state grows
-    with n: 70 s at 100, 8 minutes at 1,000. It repairs what gossip missed, about one message in e^12 and more."""
+    """Interval between full state exchanges with a random member. Since the state grows with n, above 32 members the interval grows with n
+    / log n: 70 s at 100, 8 minutes at 1,000. This repairs what gossip misses, at most about one message in e^12.
+    """
     reconnect_interval_s: float = 1.0
-    """While there are dead (not left) members one of them is pinged so often: parts of a healed partition find each other."""
+    """Interval for pinging one dead member (not one that left), so that a healed partition merges again."""
     reap_s: float = 3600.0
-    """The dead and those that left are forgotten after so long. Must exceed `gossip_to_the_dead_s`: a late rumour of a life
-    that ended must still meet the record of its end."""
+    """How long to keep records of dead and departed members. It must exceed `gossip_to_the_dead_s`, so that late gossip cannot resurrect
+    them.
+    """
     leave_timeout_s: float = 2.0
-    """Leaving ends when the news was sent as often as needed, or after so long."""
+    """Maximum wait for a leave announcement to reach its retransmit limit."""
     stream_timeout_s: float = 10.0
 
     packet_bytes: int = 1350
-    """Budget for the messages of a datagram: an Ethernet frame without IPv6, UDP, encryption and label."""
+    """Message bytes per datagram: an Ethernet frame less IPv6, UDP, encryption and label overhead."""
     meta_bytes_max: int = 512
     members_max: int = 16384
     user_queue_max: int = 4096
-    """User broadcasts queued at once; beyond, the one that was sent most often is dropped."""
+    """Queued user broadcasts. On overflow, the most transmitted one is dropped."""
     relays_max: int = 1024
-    """Indirect pings under way for others; beyond, they are not accepted."""
+    """Concurrent indirect pings on behalf of other members. Further requests are ignored."""
 
 
 LAN: Final = SwimConfig()
-"""One region, round trips below 10 ms: a death is confirmed within 5 s at 100 members."""
+"""For one region with round trips below 10 ms. A failure is confirmed within 5 s at 100 members."""
 
 WAN: Final = replace(
     LAN,
@@ -88,40 +96,41 @@ WAN: Final = replace(
     gossip_to_the_dead_s=60.0,
     lag_min_s=0.25,
 )
-"""Gateways of regions: round trips to 300 ms, loss, few members. Slower to blame, wider to tell."""
+"""For region gateways: few members, packet loss and round trips up to 300 ms. Uses longer timeouts and a higher fanout."""
 
 LOCAL: Final = replace(LAN, probe_interval_s=0.2, probe_timeout_s=0.1, indirect_checks=1, push_pull_interval_s=15.0)
-"""One machine: no loss; what is late is starved, not lost. News is repeated as often as elsewhere all the same: repeats are for those
-whom chance passes over, not only for lost packets (with memberlist's 2, one of 5 members in many clusters had to wait for a push/pull)."""
+"""For one machine, where packets are delayed by CPU starvation but not lost. Retransmissions are not reduced, because they also reach
+members that random selection missed. With memberlist's multiplier of 2, one of 5 members often had to wait for a push/pull.
+"""
 
 PRESETS: Final = {"lan": LAN, "wan": WAN, "local": LOCAL}
 
 
 def plain(config: SwimConfig) -> SwimConfig:
-    """The same without what Lifeguard adds: SWIM with suspicion, to compare with."""
+    """Disable the Lifeguard extensions, leaving SWIM with suspicion as a baseline."""
     return replace(config, suspicion_max_mult=1.0, awareness_max=0, nacks=False, buddy=False, lag_forgiven=False)
 
 
 def lifeguard(config: SwimConfig) -> SwimConfig:
-    """The same with Lifeguard as the paper has it, without what we add: lost time is not forgiven."""
+    """Disable our pause compensation, leaving Lifeguard as published."""
     return replace(config, lag_forgiven=False)
 
 
 def validate(config: SwimConfig) -> list[str]:
-    """What is wrong with it, a line each; empty when nothing is."""
-    wrong = []
+    """Return one message per invalid setting."""
+    problems = []
     for name in ("probe_interval_s", "probe_timeout_s", "gossip_interval_s", "push_pull_interval_s", "reconnect_interval_s", "reap_s"):
-        found = getattr(config, name)
-        if not found > 0:
-            wrong.append(f"{name}: found {found}, expected more than 0")
+        value = getattr(config, name)
+        if not value > 0:
+            problems.append(f"{name}: found {value}, expected more than 0")
     if config.probe_timeout_s >= config.probe_interval_s:
-        wrong.append(f"probe_timeout_s: found {config.probe_timeout_s}, expected less than probe_interval_s ({config.probe_interval_s})")
+        problems.append(f"probe_timeout_s: found {config.probe_timeout_s}, expected less than probe_interval_s ({config.probe_interval_s})")
     if config.reap_s <= config.gossip_to_the_dead_s:
-        wrong.append(f"reap_s: found {config.reap_s}, expected more than gossip_to_the_dead_s ({config.gossip_to_the_dead_s})")
+        problems.append(f"reap_s: found {config.reap_s}, expected more than gossip_to_the_dead_s ({config.gossip_to_the_dead_s})")
     if config.suspicion_max_mult < 1:
-        wrong.append(f"suspicion_max_mult: found {config.suspicion_max_mult}, expected at least 1")
+        problems.append(f"suspicion_max_mult: found {config.suspicion_max_mult}, expected at least 1")
     if not 0 <= config.awareness_max <= 7:
-        wrong.append(f"awareness_max: found {config.awareness_max}, expected 0 to 7")
+        problems.append(f"awareness_max: found {config.awareness_max}, expected 0 to 7")
     if config.packet_bytes < 2 * config.meta_bytes_max:
-        wrong.append(f"packet_bytes: found {config.packet_bytes}, expected at least twice meta_bytes_max ({config.meta_bytes_max})")
-    return wrong
+        problems.append(f"packet_bytes: found {config.packet_bytes}, expected at least twice meta_bytes_max ({config.meta_bytes_max})")
+    return problems

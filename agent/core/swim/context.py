@@ -15,14 +15,14 @@ from agent.core.swim.sizes import PACKED_BYTES, size_of
 
 SUSPICION: Final = 0
 QUIET: Final = 1
-"""The dead are no longer told the news."""
+"""Timer for when a dead member stops receiving gossip."""
 REAP: Final = 2
 NACK: Final = 3
 RELAY: Final = 4
 
 
 class Counters:
-    """Plain numbers for the metrics, all since the start."""
+    """Cumulative counters for metrics."""
 
     __slots__ = (
         "ignored",
@@ -41,25 +41,25 @@ class Counters:
     def __init__(self) -> None:
         self.probes = 0
         self.probes_indirect = 0
-        """Probes that the direct ping did not answer in time."""
+        """Probes whose direct ping timed out."""
         self.probes_stream = 0
-        """Probes that only the stream answered."""
+        """Probes that succeeded only over the stream."""
         self.probes_failed = 0
         self.nacks_missed = 0
         self.suspicions = 0
         self.refutations = 0
-        """Accusations of this member that it answered."""
+        """Accusations that this member refuted."""
         self.lags = 0
         self.lag_s = 0.0
-        """Time that this process lost and its timers forgave."""
+        """Total pause time excluded from timers."""
         self.ignored = 0
-        """Messages that no rule takes: for another member, of a protocol that we do not speak, beyond a bound."""
+        """Messages addressed to another member, of an unsupported protocol, or over a limit."""
         self.unknown_members = 0
         """Messages about members that we do not know."""
 
 
 class SwimContext:
-    """`now` is the member's own time: the host's without what lag took."""
+    """`now` is the member's own clock: the host's time minus process pauses."""
 
     def __init__(
         self, config: SwimConfig, own: NodeState, uniform: Callable[[], float], now: float, sizer: Callable[[Message], int] = size_of
@@ -76,7 +76,7 @@ class SwimContext:
         self.counters = Counters()
         self.out: list[Effect] = []
         self.timers: list[tuple[float, int, int, str, int]] = []
-        """When, order of asking, what for, whom of, which one."""
+        """A heap of (deadline, insertion order, kind, member name, sequence number)."""
         self.leaving = False
         self.gossip_at = inf
         self.gossiped_at = -inf
@@ -85,7 +85,7 @@ class SwimContext:
         self._stream = 0
 
     def number(self) -> int:
-        """A sequence number that has not been used for long."""
+        """Return the next sequence number, which wraps at 32 bits."""
         self._number = self._number % 0xFFFFFFFF + 1
         return self._number
 
@@ -94,7 +94,7 @@ class SwimContext:
         heappush(self.timers, (when, self._order, kind, name, number))
 
     def due(self) -> tuple[float, int, int, str, int] | None:
-        """The next timer whose time has come."""
+        """Pop the next expired timer, if any."""
         timers = self.timers
         return heappop(timers) if timers and timers[0][0] <= self.now else None
 
@@ -102,15 +102,15 @@ class SwimContext:
         self.out.append(MemberEvent(kind, node, detail))
 
     def post(self, to: Place, *head: Message) -> None:
-        """One packet: what is asked, and as much news as fits."""
+        """Send one packet with the given messages and as many piggybacked broadcasts as fit."""
         broadcasts = self.broadcasts
         if broadcasts.members.count or broadcasts.users.count:
-            room = self.config.packet_bytes
+            budget = self.config.packet_bytes
             for message in head:
-                room -= size_of(message) + PACKED_BYTES
-            news = broadcasts.fill(room, self.retransmit_limit())
-            if news:
-                self.out.append(SendPacket(to, (*head, *news)))
+                budget -= size_of(message) + PACKED_BYTES
+            piggybacked = broadcasts.fill(budget, self.retransmit_limit())
+            if piggybacked:
+                self.out.append(SendPacket(to, (*head, *piggybacked)))
                 return
         self.out.append(SendPacket(to, head))
 
@@ -120,12 +120,12 @@ class SwimContext:
         return self._stream
 
     def spread(self, name: str, message: Message) -> None:
-        """Queue news of a member."""
+        """Queue a membership update for gossip."""
         self.broadcasts.about(name, message)
         self.wake_gossip()
 
     def wake_gossip(self) -> None:
-        """There is something to spread: the first round soon, the next no sooner than an interval after the last."""
+        """Schedule a gossip round soon, but at least one interval after the last."""
         if self.gossip_at == inf:
             config = self.config
             self.gossip_at = max(self.now + config.gossip_delay_s, self.gossiped_at + config.gossip_interval_s)

@@ -55,14 +55,15 @@ ROUNDING_S: Final = 1e-6
 
 
 def no_state(_join: bool) -> bytes:
-    """The application has nothing to say in a push/pull."""
+    """The default application state for a push/pull, which is empty."""
     return b""
 
 
 class Swim:
-    """`own`: who we are; its incarnation is where ours begins. `uniform`: the next random number in [0, 1).
+    """The membership protocol for the local member `own`, starting at its incarnation.
 
-    `sizer`: the encoded length of a message, asked once a broadcast. `app_state(join)`: the application's part of a push/pull.
+    `uniform` returns a random number in [0, 1). `sizer` returns a message's encoded length and is called once per broadcast.
+    `app_state(join)` returns the application's part of a push/pull.
     """
 
     def __init__(
@@ -75,8 +76,8 @@ class Swim:
         app_state: Callable[[bool], bytes] = no_state,
     ) -> None:
         self._config = config
-        self._lost_s = 0.0
-        self._left_at = inf
+        self._paused_s = 0.0
+        self._leave_deadline = inf
         self._left = False
         context = SwimContext(config, own, uniform, now, sizer)
         self._context = context
@@ -86,7 +87,7 @@ class Swim:
         self._gossip = Gossip(context, self._exchange)
         self._due = self._earliest()
 
-    # -- what is known
+    # -- queries
 
     @property
     def own(self) -> NodeState:
@@ -94,7 +95,7 @@ class Swim:
 
     @property
     def revision(self) -> int:
-        """Grows when the member list changes."""
+        """Incremented when the member list changes."""
         return self._context.members.revision
 
     @property
@@ -103,21 +104,21 @@ class Swim:
 
     @property
     def health(self) -> int:
-        """Local health multiplier: 0 (well) to 7."""
+        """Local health level, from 0 (healthy) to 7."""
         return self._context.awareness.level
 
     @property
     def queued(self) -> tuple[int, int]:
-        """Broadcasts that wait: about members, the application's."""
+        """Numbers of queued (membership, application) broadcasts."""
         return self._context.broadcasts.members.count, self._context.broadcasts.users.count
 
     @property
     def live_count(self) -> int:
-        """Members alive or suspect, ourselves among them."""
+        """Number of alive or suspect members, including this one."""
         return self._context.members.count
 
     def members(self) -> tuple[NodeState, ...]:
-        """Everybody known, ourselves first. Immutable, and the same object until `revision` grows."""
+        """Return all known members, this one first. The same tuple is returned until `revision` changes."""
         return self._context.members.view()
 
     def member(self, name: str) -> NodeState | None:
@@ -125,22 +126,22 @@ class Swim:
         return None if member is None else member.node
 
     def rtt_s(self, name: str) -> float:
-        """Smoothed round trip to a member, as its acks show; 0 if it has not been measured."""
+        """Return the smoothed round-trip time to a member, or 0 if it has not been measured."""
         member = self._context.members.by_name.get(name)
         return 0.0 if member is None else member.rtt_s
 
     def next_wake(self) -> float:
         """When `step(now, Wake())` is due, in the host's time."""
-        return self._due + self._lost_s
+        return self._due + self._paused_s
 
-    # -- what the host knows
+    # -- input from the host
 
     def note_local_health(self, level: int) -> None:
-        """How unwell the host finds itself (event-loop lag, CPU throttling), 0 to 7; holds until it says otherwise."""
+        """Set a minimum health level, 0 to 7, from event-loop lag or CPU throttling. It applies until replaced."""
         self._context.awareness.hint(level)
 
     def load(self, nodes: Iterable[NodeState]) -> None:
-        """Take these as known, without news or events: a list that was kept over a restart. They hear of us when we join."""
+        """Load members saved before a restart, without gossip or events. They learn of this member when it joins."""
         self._context.members.load(nodes, self._context.now)
         self._exchange.spread_start()
         self._due = self._earliest()
@@ -149,15 +150,15 @@ class Swim:
 
     def step(self, now: float, event: Input) -> tuple[Effect, ...]:
         context = self._context
-        own_now = now - self._lost_s
-        # What is due may already be late by less than a lag: time never goes back behind the last step.
+        own_now = now - self._paused_s
+        # A timer may already be overdue by less than the lag threshold. Never move time back before the last step.
         expected = max(self._due, context.now)
         if own_now > expected + self._config.lag_min_s and self._config.lag_forgiven:
-            self._forgive(own_now - expected)
-            own_now = now - self._lost_s
+            self._exclude_pause(own_now - expected)
+            own_now = now - self._paused_s
         assert own_now >= context.now - ROUNDING_S, "time went back"
         if own_now < self._due <= own_now + ROUNDING_S:
-            # Taking away what was added before rounds: a wake-up in time must not come a hair too early, again and again.
+            # Adding and subtracting the pause offset causes rounding errors, which could make a wake-up early forever.
             own_now = self._due
         context.now = max(context.now, own_now)
         if isinstance(event, PacketIn):
@@ -174,9 +175,9 @@ class Swim:
         out.clear()
         return effects
 
-    def _forgive(self, lag_s: float) -> None:
-        """We were stopped or starved: nobody is to blame for what we could not hear (see `lag_forgiven`)."""
-        self._lost_s += lag_s
+    def _exclude_pause(self, lag_s: float) -> None:
+        """Exclude a process pause from all timers, so that it causes no false suspicions (see `lag_forgiven`)."""
+        self._paused_s += lag_s
         counters = self._context.counters
         counters.lags += 1
         counters.lag_s += lag_s
@@ -194,7 +195,7 @@ class Swim:
             due = self._gossip.reconnect_at
         if context.timers and context.timers[0][0] < due:
             due = context.timers[0][0]
-        return min(due, self._left_at) if context.leaving else due
+        return min(due, self._leave_deadline) if context.leaving else due
 
     def _on_wake(self) -> None:
         context = self._context
@@ -210,7 +211,7 @@ class Swim:
         if self._gossip.reconnect_at <= now:
             self._gossip.on_reconnect_due()
         if context.leaving:
-            self._see_whether_left()
+            self._check_leave_complete()
 
     def _on_timer(self, kind: int, name: str, number: int) -> None:
         if kind == SUSPICION:
@@ -306,23 +307,23 @@ class Swim:
     # -- leaving
 
     def _leave(self) -> None:
-        """Say so as a death of our own telling, and wait until it has been sent as often as needed."""
+        """Broadcast a `Dead` message about this member from itself, and wait for its retransmissions."""
         context = self._context
         if context.leaving:
             return
         context.leaving = True
-        self._left_at = context.now + self._config.leave_timeout_s
+        self._leave_deadline = context.now + self._config.leave_timeout_s
         incarnation = context.own.node.incarnation
         context.members.set_state(context.own, LEFT, incarnation, context.now)
         context.broadcasts.about(context.name, Dead(incarnation, context.name, context.name))
         context.gossip_at = context.now
         self._gossip.watch_the_dead()
 
-    def _see_whether_left(self) -> None:
+    def _check_leave_complete(self) -> None:
         context = self._context
         if self._left:
             return
-        if context.now >= self._left_at or not context.members.live or not context.broadcasts.members.count:
+        if context.now >= self._leave_deadline or not context.members.live or not context.broadcasts.members.count:
             self._left = True
-            self._left_at = inf
+            self._leave_deadline = inf
             context.tell("leave", context.own.node)

@@ -15,28 +15,28 @@ from agent.core.swim.replay import ReplayWindow
 from agent.core.swim.schema import ENCRYPTED, LABEL
 from agent.core.swim.wire import CRC_BYTES, compressed, with_crc
 
-if TYPE_CHECKING:  # without keys, nothing of `cryptography` is loaded
+if TYPE_CHECKING:  # avoid importing `cryptography` when no keys are set
     from agent.core.swim.keyring import KeyRing
 
 LABEL_BYTES_MAX: Final = 255
 SEAL_BYTES: Final = 29
-"""What sealing adds: version, nonce, tag."""
+"""Encryption overhead: version, nonce and tag."""
 COMPRESS_BYTES_MAX: Final = 16 * 1024
-"""What is larger goes as it is: compressing takes some 200 µs a kilobyte where it is compiled, and nothing else runs meanwhile."""
+"""Larger frames are sent uncompressed. Compression blocks the event loop for about 200 µs per kilobyte, even when compiled."""
 NONCE_START: Final = 1
 NONCE_END: Final = 13
-"""Where a sealed frame's nonce stands."""
+"""Position of the nonce in an encrypted frame."""
 REPLAY_FRAMES: Final = 8192
-"""At 100 packets a second one to three minutes; at most 2 MB."""
+"""Covers one to three minutes at 100 packets per second, in at most 2 MB."""
 STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Of a stream's message, sealed or not, and of what it expands to: 10,000 members with all the metadata that they may have."""
+"""Limit on a stream message, both on the wire and decompressed. It fits 10,000 members with maximum metadata."""
 
 
 class Envelope:
-    """How this member's packets and streams are closed and opened.
+    """Wraps and unwraps this member's packets and streams.
 
-    `accept_plain` and `send_plain` are for a cluster on its way to encryption (memberlist's gossip_verify_incoming and
-    _outgoing): first all get the key and both, then all send encrypted, then all refuse plain.
+    `accept_plain` and `send_plain` let a running cluster adopt encryption (memberlist's gossip_verify_incoming and _outgoing). First give
+    all members the key with both set, then clear `send_plain` everywhere, then `accept_plain`.
     """
 
     def __init__(
@@ -63,16 +63,16 @@ class Envelope:
 
     @property
     def sealing(self) -> "KeyRing | None":
-        """The ring that seals what we send."""
+        """The key ring for outgoing traffic, or None to send plaintext."""
         return None if self.send_plain else self.ring
 
     @property
     def overhead_bytes(self) -> int:
-        """What closing adds to a packet at most: the core's budget is the datagram's size less this."""
+        """Maximum bytes added to a packet. The core's budget is the datagram size minus this."""
         return len(self.prefix) + (CRC_BYTES if self.sealing is None else SEAL_BYTES)
 
     def close_packet(self, frame: bytes) -> bytes:
-        """The datagram. A checksum is of use only where no tag is."""
+        """Wrap a frame in a datagram. Only plaintext gets a checksum, since encryption adds an authentication tag."""
         if self.compress and len(frame) <= COMPRESS_BYTES_MAX:
             frame = compressed(frame)
         ring = self.sealing
@@ -93,7 +93,7 @@ class Envelope:
         return plain
 
     def see(self, sealed: bytes) -> None:
-        """A sealed frame that verified. Raises `WireError` where it came before."""
+        """Record a verified frame's nonce. Raises `WireError` on a replay."""
         if not self._window.is_new(bytes(sealed[NONCE_START:NONCE_END])):
             raise WireError("replayed", "a replayed frame")
 
@@ -108,7 +108,7 @@ class Envelope:
         return data[len(self.prefix) :]
 
     def close_stream(self, frame: bytes) -> bytes:
-        """All that goes into a stream in one direction, the label left out."""
+        """Wrap a frame for one direction of a stream, excluding the label."""
         if self.compress and len(frame) <= COMPRESS_BYTES_MAX:
             frame = compressed(frame)
         ring = self.sealing

@@ -14,14 +14,23 @@ REASONS: Final = (
     "not_decrypted",
     "replayed",
 )
-"""truncated: ends too early. malformed: not msgpack, LZW or a frame. unsupported: a type of frame that has no place there.
-out_of_bounds: a field is missing, of another type, or beyond its bound. too_large: a size, count or expansion beyond its bound.
-label: of another cluster. not_encrypted: plain where keys are set, or encrypted where none is. not_decrypted: no key fits.
-replayed: it came before."""
+"""Reasons for rejecting wire data:
+
+- `truncated`: it ends too early.
+- `malformed`: invalid msgpack, LZW or framing.
+- `unsupported`: the frame type is not allowed there.
+- `out_of_bounds`: a field is missing, mistyped or out of range.
+- `too_large`: a size, count or decompressed size exceeds its limit.
+- `checksum`: the CRC does not match.
+- `label`: it belongs to another cluster.
+- `not_encrypted`: plaintext although keys are set, or encrypted although none are.
+- `not_decrypted`: no key decrypts it.
+- `replayed`: it was received before.
+"""
 
 
 class WireError(Exception):
-    """Octets that are not taken. `reason` is one of `REASONS` (metrics are labelled with it); the text is for people."""
+    """Rejected wire data. `reason`, one of `REASONS`, is a metric label. `text` is the human-readable detail."""
 
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(f"{reason}: {text}")

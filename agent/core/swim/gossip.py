@@ -13,26 +13,26 @@ class Gossip:
         self._context = context
         self._exchange = exchange
         self.reconnect_at = inf
-        self._asked_seq = 0
-        self._asked_place: Place = ("", 0)
+        self._reconnect_seq = 0
+        self._reconnect_address: Place = ("", 0)
 
     def on_wake(self) -> None:
-        """A round of gossip: packets full of news for some members, the recently dead among them."""
+        """Run a gossip round: send queued broadcasts to random members, including recently dead ones."""
         context = self._context
         config = context.config
         broadcasts = context.broadcasts
         limit = context.retransmit_limit()
         context.gossiped_at = context.now
         for member in context.members.some(config.gossip_nodes, None, dead_too=True):
-            news = broadcasts.fill(config.packet_bytes, limit)
-            if not news:
+            messages = broadcasts.fill(config.packet_bytes, limit)
+            if not messages:
                 break
-            context.out.append(SendPacket(member.place, tuple(news)))
+            context.out.append(SendPacket(member.place, tuple(messages)))
         more = broadcasts.members.count or broadcasts.users.count
         context.gossip_at = context.now + config.gossip_interval_s if more and (context.members.live or context.members.recent) else inf
 
     def watch_the_dead(self) -> None:
-        """Members died, or none are dead any more: whether to look after them."""
+        """Start or stop the reconnect timer, depending on whether any members are dead."""
         context = self._context
         if not context.members.dead or context.leaving:
             self.reconnect_at = inf
@@ -40,21 +40,23 @@ class Gossip:
             self.reconnect_at = context.now + context.config.reconnect_interval_s * (0.5 + context.uniform())
 
     def on_reconnect_due(self) -> None:
-        """Ask one of the dead, telling it first what is said of it."""
+        """Ping a random dead member, preceded by its `Dead` message so that it can refute."""
         context = self._context
         self.reconnect_at = context.now + context.config.reconnect_interval_s
         member = context.members.any_dead()
         if member is None:
             return
         node = member.node
-        self._asked_seq = context.number()
-        self._asked_place = member.place
-        context.post(member.place, Dead(node.incarnation, node.name, context.name), Ping(self._asked_seq, node.name, b"", 0, context.name))
+        self._reconnect_seq = context.number()
+        self._reconnect_address = member.place
+        context.post(
+            member.place, Dead(node.incarnation, node.name, context.name), Ping(self._reconnect_seq, node.name, b"", 0, context.name)
+        )
 
     def on_ack(self, seq: int) -> bool:
-        """One of the dead answered: tell each other all that we know. It refutes for itself; whoever is with it is found so."""
-        if not self._asked_seq or seq != self._asked_seq:
+        """Start a push/pull if a dead member acknowledged the ping. This also rediscovers the rest of its partition."""
+        if not self._reconnect_seq or seq != self._reconnect_seq:
             return False
-        self._asked_seq = 0
-        self._exchange.sync(self._asked_place)
+        self._reconnect_seq = 0
+        self._exchange.sync(self._reconnect_address)
         return True

@@ -1,7 +1,7 @@
 """Inputs and effects of the membership core, executed by `runtime/driver.py` and the simulator.
 
-The host calls `step(now, input)` and carries the effects out in the order given; it calls `step(now, Wake())` no later than
-`next_wake()` says. A stream carries one request and at most one answer (memberlist: push/pull, the fallback ping, user data).
+The host calls `step(now, input)`, executes the effects in order, and calls `step(now, Wake())` by `next_wake()`. A stream carries one
+request and at most one response (in memberlist: push/pull, the fallback ping and user data).
 """
 
 from msgspec import Struct
@@ -10,18 +10,18 @@ from agent.core.swim.messages import Message, NodeState, Place
 
 
 class Wake(Struct, frozen=True, gc=False):
-    """The time that `next_wake` named has come."""
+    """The time returned by `next_wake` has been reached."""
 
 
 class PacketIn(Struct, frozen=True, gc=False):
-    """One message out of a datagram (a compound is taken apart before)."""
+    """One message from a datagram. The host splits compound messages first."""
 
     source: Place
     message: Message
 
 
 class StreamRequest(Struct, frozen=True, gc=False):
-    """A peer opened a stream and asked; the answer is a `StreamReply` with the same number."""
+    """A request on an inbound stream. The response is a `StreamReply` with the same stream number."""
 
     stream: int
     source: Place
@@ -29,49 +29,47 @@ class StreamRequest(Struct, frozen=True, gc=False):
 
 
 class StreamAnswer(Struct, frozen=True, gc=False):
-    """What came back on a stream that `OpenStream` opened."""
+    """The response to an `OpenStream`."""
 
     stream: int
     message: Message
 
 
 class StreamFailed(Struct, frozen=True, gc=False):
-    """A stream that `OpenStream` opened gave no answer: refused, broken, malformed, or out of time."""
+    """An `OpenStream` was refused, broke, timed out or got a malformed response."""
 
     stream: int
     reason: str
 
 
 class Join(Struct, frozen=True, gc=False):
-    """Ask the members at these places to be let in: a push/pull with each. Every one ends in a `JoinEnded`."""
+    """Join the cluster by a push/pull with each address. Each attempt ends in a `JoinEnded`."""
 
     places: tuple[Place, ...]
 
 
 class Leave(Struct, frozen=True, gc=False):
-    """Leave gracefully: members are told, then `MemberEvent("leave")` about this member itself says that the host may stop."""
+    """Leave gracefully. The host may stop once it gets a `MemberEvent("leave")` about this member."""
 
 
 class Remove(Struct, frozen=True, gc=False):
-    """A member that is dead does not come back: it counts as one that has left, for everybody. Nothing for one that is not dead."""
+    """Mark a dead member as having left, cluster-wide. Has no effect on a member that is not dead."""
 
     node: str
 
 
 class UpdateMeta(Struct, frozen=True, gc=False):
-    """This member's metadata is another from now on. Raises ValueError above `meta_bytes_max`."""
+    """Replace this member's metadata. Raises ValueError above `meta_bytes_max`."""
 
     meta: bytes
 
 
 class Broadcast(Struct, frozen=True, gc=False):
-    """To random members, as often as news of members is sent. It goes no further by itself: who receives it gets a `Deliver` and
-    broadcasts it in turn where it concerns everybody (as in memberlist, and as Serf does with its events and intents).
+    """Send a payload to random members, with the same retransmit limit as membership updates.
 
-    One with the same key replaces an earlier one that is still queued; no key replaces nothing.
-
-    `foreign`: it goes out without our mark, for members of another program (see `core/swim/serf.py`). Raises ValueError for a payload
-    that does not fit a packet.
+    It is not forwarded automatically. Receivers get a `Deliver` and rebroadcast it if needed, as in memberlist and Serf. A non-empty `key`
+    replaces a queued broadcast with the same key. `foreign` omits our marker, for members that run another program (see
+    `core/swim/serf.py`). Raises ValueError if the payload does not fit a packet.
     """
 
     payload: bytes
@@ -80,7 +78,7 @@ class Broadcast(Struct, frozen=True, gc=False):
 
 
 class SendUser(Struct, frozen=True, gc=False):
-    """To one member, by name; unknown names are counted and dropped. `reliable`, or too large for a packet: over a stream."""
+    """Send a payload to one member, over a stream if `reliable` or too large for a packet. Unknown names are counted and dropped."""
 
     node: str
     payload: bytes
@@ -98,7 +96,7 @@ class SendPacket(Struct, frozen=True, gc=False):
 
 
 class OpenStream(Struct, frozen=True, gc=False):
-    """Ask over a stream. `answered`: whether an answer is expected; without one the stream closes after the request."""
+    """Send a request over a new stream. Unless a response is expected (`answered`), close it after the request."""
 
     stream: int
     to: Place
@@ -108,16 +106,16 @@ class OpenStream(Struct, frozen=True, gc=False):
 
 
 class StreamReply(Struct, frozen=True, gc=False):
-    """Answer a `StreamRequest`, then close. None closes without an answer."""
+    """Respond to a `StreamRequest` and close the stream. None closes it without a response."""
 
     stream: int
     message: Message | None
 
 
 class MemberEvent(Struct, frozen=True, gc=False):
-    """The member list changed. kind: join, update, suspect, refute, fail, leave, reap, conflict.
+    """A member list change. `kind` is join, update, suspect, refute, fail, leave, reap or conflict.
 
-    About this member itself: refute (it was accused and answered), leave (it has left), conflict (another claims its name).
+    Events about this member itself are refute (it refuted an accusation), leave (it has left) and conflict (another claims its name).
     """
 
     kind: str
@@ -126,14 +124,14 @@ class MemberEvent(Struct, frozen=True, gc=False):
 
 
 class Deliver(Struct, frozen=True, gc=False):
-    """The application's own message came. `source`: the address that it came from, not proof of who sent it."""
+    """An application message was received. `source` is the sender's address, which does not authenticate it."""
 
     source: Place
     payload: bytes
 
 
 class MergeState(Struct, frozen=True, gc=False):
-    """The application's part of a push/pull came from a peer. join: somebody asked to be let in; asked: it was us who asked."""
+    """A peer's application state from a push/pull. `join` marks a join, and `asked` means that this member initiated the exchange."""
 
     payload: bytes
     join: bool
@@ -141,7 +139,7 @@ class MergeState(Struct, frozen=True, gc=False):
 
 
 class JoinEnded(Struct, frozen=True, gc=False):
-    """One place of a `Join` has answered, or not: `reason` is empty for success."""
+    """The result of a `Join` for one address. `reason` is empty on success."""
 
     place: Place
     reason: str = ""

@@ -16,17 +16,17 @@ from agent.core.swim.envelope import SEAL_BYTES
 from agent.core.swim.errors import WireError
 
 KEYS_MAX: Final = 8
-"""A rotation needs two; each one more is tried on every packet that no earlier one opens."""
+"""A rotation needs two. Each extra key costs a decryption attempt on every packet that earlier keys fail on."""
 KEY_BYTES: Final = (16, 24, 32)
 NONCE_BYTES: Final = 12
 
 
 class KeyRingError(Exception):
-    """A key, or what was asked of it, is not possible. The text never holds the key."""
+    """An invalid key or key operation. The message never contains the key."""
 
 
 class KeyRing:
-    """Keys, the primary first. `nonce` gives 12 octets that never come twice (at random: `os.urandom`)."""
+    """Encryption keys, primary first. `nonce` must return 12 bytes that never repeat, as `os.urandom` does."""
 
     def __init__(self, keys: Iterable[bytes], nonce: Callable[[int], bytes]) -> None:
         self._nonce = nonce
@@ -39,11 +39,11 @@ class KeyRing:
 
     @property
     def keys(self) -> tuple[bytes, ...]:
-        """The primary first."""
+        """The installed keys, primary first."""
         return tuple(self._keys)
 
     def install(self, key: bytes) -> None:
-        """From now on what `key` sealed is opened. The first key is the primary."""
+        """Accept `key` for decryption. The first key installed is the primary."""
         if len(key) not in KEY_BYTES:
             raise KeyRingError(f"a key is 16, 24 or 32 bytes, not {len(key)}")
         if key in self._keys:
@@ -54,17 +54,17 @@ class KeyRing:
         self._ciphers.append(AESGCM(key))
 
     def use(self, key: bytes) -> None:
-        """From now on `key` seals."""
-        at = self._find(key)
-        self._keys.insert(0, self._keys.pop(at))
-        self._ciphers.insert(0, self._ciphers.pop(at))
+        """Make `key` the primary, which encrypts outgoing traffic."""
+        index = self._find(key)
+        self._keys.insert(0, self._keys.pop(index))
+        self._ciphers.insert(0, self._ciphers.pop(index))
 
     def remove(self, key: bytes) -> None:
-        """From now on what `key` sealed is not opened."""
-        at = self._find(key)
-        if at == 0:
+        """Stop accepting `key` for decryption."""
+        index = self._find(key)
+        if index == 0:
             raise KeyRingError("the primary key cannot be removed; use another key first")
-        del self._keys[at], self._ciphers[at]
+        del self._keys[index], self._ciphers[index]
 
     def _find(self, key: bytes) -> int:
         if key not in self._keys:
@@ -72,12 +72,12 @@ class KeyRing:
         return self._keys.index(key)
 
     def seal(self, plain: bytes, associated: bytes) -> bytes:
-        """`plain` sealed by the primary key, bound to `associated`."""
+        """Encrypt `plain` with the primary key, authenticating `associated`."""
         nonce = self._nonce(NONCE_BYTES)
         return b"\x01" + nonce + self._ciphers[0].encrypt(nonce, plain, associated)
 
     def open(self, sealed: bytes, associated: bytes) -> bytes:
-        """What any of the keys sealed. Raises `WireError`."""
+        """Decrypt with any installed key. Raises `WireError`."""
         if len(sealed) < SEAL_BYTES or sealed[0] > 1:
             raise WireError("not_decrypted", "not an encrypted frame")
         nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
@@ -91,7 +91,7 @@ class KeyRing:
 
 
 def unpadded(plain: bytes) -> bytes:
-    """Without PKCS #7's padding. It is read after the tag has verified, so that it tells nothing to who does not have the key."""
+    """Strip PKCS #7 padding. This runs after tag verification, so it cannot act as a padding oracle."""
     size = plain[-1] if plain else 0
     if not 1 <= size <= 16 or size > len(plain) or plain[-size:] != bytes((size,)) * size:
         raise WireError("malformed", "invalid padding")

@@ -14,7 +14,7 @@ WIDTH_MAX: Final = 12
 
 
 def compress(data: bytes) -> bytes:
-    """The same octets that Go's `lzw.Writer` makes of `data`."""
+    """Compress `data` to the same bytes as Go's `lzw.Writer`."""
     out = bytearray()
     bits = CLEAR
     bit_count = 9
@@ -23,18 +23,18 @@ def compress(data: bytes) -> bytes:
     overflow = 512
     table: dict[int, int] = {}
     code = -1
-    for octet in data:
+    for byte in data:
         if code < 0:
-            code = octet
+            code = byte
             continue
-        key = code << 8 | octet
+        key = code << 8 | byte
         longer = table.get(key)
         if longer is not None:
             code = longer
             continue
         bits |= code << bit_count
         bit_count += width
-        code = octet
+        code = byte
         high += 1
         if high == overflow:
             width += 1
@@ -67,29 +67,28 @@ def compress(data: bytes) -> bytes:
 
 
 def decompress(data: bytes, bytes_max: int) -> bytes:
-    """What Go's `lzw.Reader` reads of `data`. Raises `WireError` where that is more than `bytes_max`, or where `data` is not whole.
+    """Decompress like Go's `lzw.Reader`. Raises `WireError` if `data` is invalid or expands beyond `bytes_max`.
 
-    Every entry of the table is a stretch of what is already written, so the table costs two integers an entry however long the
-    stretches grow.
+    Each table entry refers to a range of the output, so it costs two integers regardless of its length.
     """
     out = bytearray()
     starts = [0] * (CODE_MAX + 1)
     lengths = [0] * (CODE_MAX + 1)
-    bits = bit_count = at = 0
+    bits = bit_count = offset = 0
     width, high, overflow = 9, END, 512
     last_start = last_length = -1
     size = len(data)
     while True:
         while bit_count < width:
-            if at == size:
+            if offset == size:
                 raise WireError("truncated", "compressed data without an end")
-            bits |= data[at] << bit_count
+            bits |= data[offset] << bit_count
             bit_count += 8
-            at += 1
+            offset += 1
         code = bits & ((1 << width) - 1)
         bits >>= width
         bit_count -= width
-        here = len(out)
+        start = len(out)
         if code < CLEAR:
             out.append(code)
             length = 1
@@ -101,7 +100,7 @@ def decompress(data: bytes, bytes_max: int) -> bytes:
             return bytes(out)
         elif code < high or (code == high and last_start < 0 and lengths[code]):
             length = lengths[code]
-            if here + length > bytes_max:
+            if start + length > bytes_max:
                 raise WireError("too_large", f"compressed data expands beyond {bytes_max} bytes")
             out += out[starts[code] : starts[code] + length]
         elif code == high and last_start >= 0:
@@ -115,7 +114,7 @@ def decompress(data: bytes, bytes_max: int) -> bytes:
         if last_start >= 0:
             starts[high] = last_start
             lengths[high] = last_length + 1
-        last_start, last_length = here, length
+        last_start, last_length = start, length
         high += 1
         if high >= overflow:
             if width == WIDTH_MAX:

@@ -8,13 +8,13 @@ from typing import Final
 from msgspec import Struct
 
 Versions = tuple[int, int, int, int, int, int]
-"""The protocol's least, most and current version, and the same of the delegate (the application above memberlist)."""
+"""Minimum, maximum and current version of the protocol, then of the delegate (the application above memberlist)."""
 
 VERSIONS: Final[Versions] = (1, 5, 2, 2, 5, 5)
-"""memberlist 0.5's, and Serf 0.9's as delegate: members whose ranges do not hold the others' current versions are not let in."""
+"""The versions of memberlist 0.5, with Serf 0.9 as delegate. A member is rejected if its ranges exclude the others' versions."""
 
 Place = tuple[str, int]
-"""Host (an address as text) and port."""
+"""(IP address as text, port)."""
 
 ALIVE: Final = 0
 SUSPECT: Final = 1
@@ -24,7 +24,7 @@ STATE_NAMES: Final = ("alive", "suspect", "dead", "left")
 
 
 class Ping(Struct, frozen=True, gc=False):
-    """Are you there? `node` is who should answer: a process that took over an address must not answer for another."""
+    """A direct probe. `node` names the target, so that a process that took over its address does not respond for it."""
 
     seq: int
     node: str
@@ -34,7 +34,7 @@ class Ping(Struct, frozen=True, gc=False):
 
 
 class IndirectPing(Struct, frozen=True, gc=False):
-    """Ask that member for me. `nack`: say so when it does not answer in time."""
+    """Asks the receiver to ping `node` on the sender's behalf. `nack` requests a `Nack` on timeout."""
 
     seq: int
     target: bytes
@@ -47,20 +47,20 @@ class IndirectPing(Struct, frozen=True, gc=False):
 
 
 class Ack(Struct, frozen=True, gc=False):
-    """I am here."""
+    """The response to a ping."""
 
     seq: int
     payload: bytes = b""
 
 
 class Nack(Struct, frozen=True, gc=False):
-    """I am here, but the member that you asked about did not answer me."""
+    """Reports that the relay is alive but the target of its indirect ping did not respond."""
 
     seq: int
 
 
 class Suspect(Struct, frozen=True, gc=False):
-    """`source` believes that `node` is dead, as of its incarnation."""
+    """`source` suspects that this incarnation of `node` has failed."""
 
     incarnation: int
     node: str
@@ -79,7 +79,7 @@ class Alive(Struct, frozen=True, gc=False):
 
 
 class Dead(Struct, frozen=True, gc=False):
-    """`source` knows that `node` is dead, as of its incarnation. `source == node`: it left."""
+    """`source` declares this incarnation of `node` dead. `source == node` means a graceful leave."""
 
     incarnation: int
     node: str
@@ -99,7 +99,7 @@ class NodeState(Struct, frozen=True, gc=False):
 
 
 class PushPull(Struct, frozen=True):
-    """All that the sender knows, over a stream. `join`: it wants to be let in. `user`: the application's part."""
+    """The sender's full state, sent over a stream. `join` marks a join request, and `user` is the application state."""
 
     nodes: tuple[NodeState, ...]
     join: bool = False
@@ -107,13 +107,13 @@ class PushPull(Struct, frozen=True):
 
 
 class User(Struct, frozen=True, gc=False):
-    """The application's own."""
+    """An application message."""
 
     payload: bytes
 
 
 class Foreign(Struct, frozen=True, gc=False):
-    """A user message that is not ours but another program's, such as Serf's, as it stands. Hosts drop what comes of it."""
+    """An unmodified user message of another program, such as Serf. It is not delivered to the application."""
 
     payload: bytes
 

@@ -9,7 +9,7 @@ from typing import Final
 
 WINDOW: Final = 128
 DEVIATION_MIN_S: Final = 0.005
-"""Acks that all took the same time do not make the next one's lateness by a millisecond a failure."""
+"""Floor on the deviation, so that uniform ack delays do not turn a millisecond of jitter into a failure."""
 SAMPLES_MIN: Final = 16
 PHI_MAX: Final = 300.0
 
@@ -25,7 +25,7 @@ class PhiDetector:
         self._squares = 0.0
 
     def note(self, delay_s: float) -> None:
-        """An ack came so long after its ping."""
+        """Record the delay between a ping and its ack."""
         delays = self._delays
         if len(delays) < WINDOW:
             delays.append(delay_s)
@@ -39,13 +39,13 @@ class PhiDetector:
         self._squares += delay_s * delay_s
 
     def mean_and_deviation(self) -> tuple[float, float]:
-        """Of the window, in seconds."""
+        """Return the window's mean and standard deviation in seconds."""
         count = len(self._delays)
         mean = self._sum / count
         return mean, max(DEVIATION_MIN_S, sqrt(max(0.0, self._squares / count - mean * mean)))
 
     def phi(self, elapsed_s: float) -> float:
-        """How unlikely it is that an ack is still to come after so long; 0 before there is a history."""
+        """Return the suspicion level after `elapsed_s` without an ack, or 0 with too few samples."""
         if len(self._delays) < SAMPLES_MIN:
             return 0.0
         mean, deviation = self.mean_and_deviation()
@@ -53,7 +53,7 @@ class PhiDetector:
         return min(PHI_MAX, -log10(later)) if later > 0 else PHI_MAX
 
     def timeout_s(self, default_s: float) -> float:
-        """When phi reaches the threshold; `default_s` before there is a history, and never beyond it."""
+        """Return the delay at which phi reaches the threshold, capped at `default_s`. With too few samples, return `default_s`."""
         if len(self._delays) < SAMPLES_MIN:
             return default_s
         mean, deviation = self.mean_and_deviation()

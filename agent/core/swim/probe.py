@@ -14,14 +14,14 @@ from agent.core.swim.phi import PhiDetector
 from agent.core.swim.rules import Rules
 
 NACK_SHARE: Final = 0.8
-"""Of the probe timeout, after which a member asked to ping says that it had no answer (Lifeguard): before the asker gives up."""
+"""Fraction of the probe timeout after which a relay sends a nack, so that it arrives before the prober gives up (Lifeguard)."""
 NACK_PROTOCOL: Final = 4
-"""memberlist's protocol from which on members know nacks."""
+"""The first memberlist protocol version that supports nacks."""
 RTT_WEIGHT: Final = 0.25
 
 
 class Probe:
-    """The one that is under way."""
+    """The probe in flight."""
 
     __slots__ = ("deadline", "end", "indirect", "member", "nacks", "nacks_due", "place", "sent_at", "seq", "stream")
 
@@ -61,12 +61,12 @@ class Prober:
         self._next_at = self.wake_at
 
     def on_wake(self) -> None:
-        """`wake_at` has come: the probe under way is at an end of a stage, or it is time for the next."""
+        """Advance the current probe to its next stage, or start a new one."""
         now = self._context.now
         probe = self._probe
         if probe is not None and probe.deadline <= now and not probe.indirect:
-            self._ask_others(probe)
-        # A wake-up so late that the whole probe is over ends it now, as memberlist does; lost time that is forgiven never comes here.
+            self._probe_indirectly(probe)
+        # As in memberlist, a wake-up after the probe's end fails it immediately. Pauses excluded by `lag_forgiven` never get here.
         if probe is not None and probe.deadline <= now:
             self._probe = None
             self._fail(probe)
@@ -81,19 +81,19 @@ class Prober:
         if context.leaving:
             self._next_at = inf
             return
-        stretch = 1 + context.awareness.level
-        interval_s = config.probe_interval_s * stretch
+        multiplier = 1 + context.awareness.level
+        interval_s = config.probe_interval_s * multiplier
         self._next_at = context.now + interval_s
         assert self._probe is None
         member = context.members.next_target()
         if member is None:
             return
-        timeout_s = config.probe_timeout_s * stretch
+        timeout_s = config.probe_timeout_s * multiplier
         end = self._next_at
         if self.phi is not None:
-            # The relays' way is two round trips, and a nack is NACK_SHARE of a timeout of its own.
-            timeout_s = self.phi.timeout_s(config.probe_timeout_s) * stretch
-            end = min(end, context.now + timeout_s + config.probe_timeout_s * stretch)
+            # An indirect probe takes two round trips, and a nack takes NACK_SHARE of the relay's own timeout.
+            timeout_s = self.phi.timeout_s(config.probe_timeout_s) * multiplier
+            end = min(end, context.now + timeout_s + config.probe_timeout_s * multiplier)
         probe = Probe(member, context.number(), context.now, timeout_s, end)
         self._probe = probe
         context.counters.probes += 1
@@ -104,13 +104,13 @@ class Prober:
         node = member.node
         ping = Ping(seq, node.name, b"", 0, context.name)
         if node.state == SUSPECT and context.config.buddy:
-            # First, so that its ack carries the refutation already.
+            # Put the suspicion first, so that the ack already carries the refutation.
             context.post(member.place, Suspect(node.incarnation, node.name, context.name), ping)
         else:
             context.post(member.place, ping)
 
-    def _ask_others(self, probe: Probe) -> None:
-        """The direct ping was not answered in time."""
+    def _probe_indirectly(self, probe: Probe) -> None:
+        """Start indirect and stream probes after the direct ping timed out."""
         context = self._context
         config = context.config
         probe.indirect = True
@@ -126,12 +126,12 @@ class Prober:
             probe.stream = context.open_stream(probe.place, Ping(probe.seq, node.name, b"", 0, context.name), timeout_s=timeout_s)
 
     def _fail(self, probe: Probe) -> None:
-        """Neither it nor anybody else has told us that it lives."""
+        """Suspect the target after all probes failed."""
         context = self._context
         context.counters.probes_failed += 1
         missed = probe.nacks_due - probe.nacks
         if probe.nacks_due:
-            # Those that we asked were silent too: more likely it is us (Lifeguard).
+            # Missing nacks suggest that the problem is local (Lifeguard).
             context.counters.nacks_missed += missed
             context.awareness.apply(missed)
         else:
@@ -140,7 +140,7 @@ class Prober:
         self._rules.on_suspect(Suspect(node.incarnation, node.name, context.name))
 
     def on_ack(self, ack: Ack) -> bool:
-        """Whether somebody waited for it."""
+        """Handle an ack and return whether it matched a probe or relay."""
         probe = self._probe
         if probe is not None and probe.seq == ack.seq:
             delay_s = self._context.now - probe.sent_at
@@ -163,7 +163,7 @@ class Prober:
             probe.nacks += 1
 
     def on_stream_ack(self, stream: int, ack: Ack) -> None:
-        """The stream was answered. Datagrams were not, which is no reason to think well of ourselves."""
+        """Complete a probe over the stream. Datagrams failed, so local health does not improve."""
         probe = self._probe
         if probe is not None and probe.stream == stream and probe.seq == ack.seq:
             self._context.counters.probes_stream += 1
@@ -175,7 +175,7 @@ class Prober:
         self.wake_at = self._next_at
 
     def on_ping(self, source: Place, ping: Ping) -> bool:
-        """Answer, if it is us who is meant: another process may have had this address before."""
+        """Acknowledge a ping, unless it names another member, which may have had this address before."""
         context = self._context
         if ping.node and ping.node != context.name:
             return False
@@ -186,21 +186,21 @@ class Prober:
             context.post(source, accusation, Ack(ping.seq))
         return True
 
-    def on_indirect_ping(self, source: Place, asked: IndirectPing) -> bool:
-        """Ping for another. Not beyond a bound, nor for addresses that cannot be."""
+    def on_indirect_ping(self, source: Place, request: IndirectPing) -> bool:
+        """Relay a ping, unless the relay limit is reached or the address is invalid."""
         context = self._context
         config = context.config
-        if len(self._relays) >= config.relays_max or len(asked.target) not in (4, 16):
+        if len(self._relays) >= config.relays_max or len(request.target) not in (4, 16):
             return False
         seq = context.number()
-        self._relays[seq] = Relay(source, asked.seq, asked.nack)
+        self._relays[seq] = Relay(source, request.seq, request.nack)
         context.remind(context.now + config.probe_timeout_s * NACK_SHARE, NACK, "", seq)
         context.remind(context.now + config.probe_interval_s, RELAY, "", seq)
-        target = context.members.by_name.get(asked.node)
-        if target is not None and target is not context.own and target.node.address == asked.target and target.node.port == asked.port:
+        target = context.members.by_name.get(request.node)
+        if target is not None and target is not context.own and target.node.address == request.target and target.node.port == request.port:
             self._ping(target, seq)
         else:
-            context.post(place_of(asked.target, asked.port), Ping(seq, asked.node, b"", 0, context.name))
+            context.post(place_of(request.target, request.port), Ping(seq, request.node, b"", 0, context.name))
         return True
 
     def on_nack_due(self, number: int) -> None:

@@ -10,7 +10,7 @@ from agent.core.swim.messages import Error, Message, Place, PushPull
 from agent.core.swim.rules import Rules
 
 SCALE_FROM: Final = 32
-"""Members from which on the interval grows (as memberlist's pushPullScaleThreshold)."""
+"""Cluster size above which the interval grows (memberlist's pushPullScaleThreshold)."""
 JOINS_MAX: Final = 256
 
 
@@ -24,14 +24,17 @@ class Exchange:
         self.wake_at = context.now + context.uniform() * context.config.push_pull_interval_s
 
     def interval_s(self) -> float:
-        """Time between exchanges that this member begins, by the cluster's size: so that its share of the traffic grows with
-        log n only, for a state grows with n (memberlist's interval grows with log n, and its traffic nearly with n)."""
+        """Return the interval between this member's exchanges.
+
+        State size grows with n, so the interval is scaled to keep per-member traffic at O(log n). memberlist scales it by log n, which
+        leaves traffic nearly linear.
+        """
         count = self._context.members.count
-        times = 1.0 if count <= SCALE_FROM else (count / SCALE_FROM) / (log2(count) / log2(SCALE_FROM))
-        return self._context.config.push_pull_interval_s * times
+        scale = 1.0 if count <= SCALE_FROM else (count / SCALE_FROM) / (log2(count) / log2(SCALE_FROM))
+        return self._context.config.push_pull_interval_s * scale
 
     def spread_start(self) -> None:
-        """Many members are known from the start: the first exchange has the same share of the interval that it had for few."""
+        """Rescale the first exchange's random delay after loading a large member list."""
         now = self._context.now
         self.wake_at = now + (self.wake_at - now) * self.interval_s() / self._context.config.push_pull_interval_s
 
@@ -45,45 +48,45 @@ class Exchange:
             self.sync(member.place)
 
     def sync(self, place: Place) -> None:
-        """Exchange states with the member there, one exchange at a time with the same."""
+        """Start an exchange with `place`, unless one is already in flight."""
         if place not in self._syncs.values() and len(self._syncs) < JOINS_MAX:
-            self._syncs[self._context.open_stream(place, self._ours(False))] = place
+            self._syncs[self._context.open_stream(place, self._local_state(False))] = place
 
-    def join(self, places: tuple[Place, ...]) -> None:
-        for place in places:
+    def join(self, addresses: tuple[Place, ...]) -> None:
+        for address in addresses:
             if len(self._joins) >= JOINS_MAX:
-                self._context.out.append(JoinEnded(place, "too many joins at once"))
+                self._context.out.append(JoinEnded(address, "too many joins at once"))
             else:
-                self._joins[self._context.open_stream(place, self._ours(True))] = place
+                self._joins[self._context.open_stream(address, self._local_state(True))] = address
 
-    def _ours(self, join: bool) -> PushPull:
+    def _local_state(self, join: bool) -> PushPull:
         return PushPull(self._context.members.view(), join, self._app_state(join))
 
-    def on_request(self, stream: int, theirs: PushPull) -> None:
-        """Answer with what we knew before, then take in what they know."""
-        self._context.out.append(StreamReply(stream, self._ours(theirs.join)))
-        self._merge(theirs, asked=False)
+    def on_request(self, stream: int, remote: PushPull) -> None:
+        """Respond with the local state, then merge the peer's."""
+        self._context.out.append(StreamReply(stream, self._local_state(remote.join)))
+        self._merge(remote, asked=False)
 
     def on_answer(self, stream: int, message: Message) -> bool:
-        """Whether it was an exchange of ours."""
-        place = self._joins.pop(stream, None)
-        if place is None and self._syncs.pop(stream, None) is None:
+        """Handle a stream response and return whether it belonged to an exchange."""
+        address = self._joins.pop(stream, None)
+        if address is None and self._syncs.pop(stream, None) is None:
             return False
         if isinstance(message, PushPull):
             self._merge(message, asked=True)
-        if place is not None:
+        if address is not None:
             reason = "" if isinstance(message, PushPull) else message.text if isinstance(message, Error) else "not a push/pull"
-            self._context.out.append(JoinEnded(place, reason))
+            self._context.out.append(JoinEnded(address, reason))
         return True
 
     def on_failure(self, stream: int, reason: str) -> bool:
-        place = self._joins.pop(stream, None)
-        if place is not None:
-            self._context.out.append(JoinEnded(place, reason or "failed"))
+        address = self._joins.pop(stream, None)
+        if address is not None:
+            self._context.out.append(JoinEnded(address, reason or "failed"))
             return True
         return self._syncs.pop(stream, None) is not None
 
-    def _merge(self, theirs: PushPull, *, asked: bool) -> None:
-        self._rules.on_states(theirs.nodes)
-        if theirs.user:
-            self._context.out.append(MergeState(theirs.user, theirs.join, asked))
+    def _merge(self, remote: PushPull, *, asked: bool) -> None:
+        self._rules.on_states(remote.nodes)
+        if remote.user:
+            self._context.out.append(MergeState(remote.user, remote.join, asked))

@@ -6,7 +6,7 @@ pass; docs/internals/wire.md explains why they are harmless.
 
 
 class ReplayWindow:
-    """Two generations: when the young one is full it becomes the old one. 0 frames: nothing is remembered, everything is new."""
+    """Two generations of nonces. The young one replaces the old one when full. A size of 0 disables replay detection."""
 
     def __init__(self, frames: int) -> None:
         self._frames = frames
@@ -14,7 +14,7 @@ class ReplayWindow:
         self._old: set[bytes] = set()
 
     def is_new(self, nonce: bytes) -> bool:
-        """Whether it has not been seen within the window; from now on it has. Only for frames that verified: strangers fill nothing."""
+        """Record a nonce and return whether it is new. Pass only verified frames, so that outsiders cannot flush the window."""
         if nonce in self._young or nonce in self._old:
             return False
         if len(self._young) >= self._frames:

@@ -13,16 +13,16 @@ from agent.core.swim.messages import ALIVE, DEAD, LEFT, SUSPECT, Alive, Dead, No
 from agent.core.swim.suspicion import Suspicion
 
 INCARNATION_MAX: Final = 0xFFFFFFFF - 1
-"""memberlist has 32 bits. An accusation up there could not be refuted any more, so it is not heard."""
+"""memberlist uses 32 bits. An accusation at the maximum could never be refuted, so it is ignored."""
 NAME_MAX: Final = 255
 
 
 def overlaps(ours: tuple[int, ...], theirs: tuple[int, ...]) -> bool:
-    """Whether there is a protocol that both speak, and one of the delegate's (each: least, most, current)."""
-    least, most = theirs[0], theirs[1]
-    if least < 1 or most < least or theirs[4] < theirs[3]:
+    """Whether both the protocol and the delegate version ranges overlap. Each is (minimum, maximum, current)."""
+    minimum, maximum = theirs[0], theirs[1]
+    if minimum < 1 or maximum < minimum or theirs[4] < theirs[3]:
         return False
-    return max(ours[0], least) <= min(ours[1], most) and max(ours[3], theirs[3]) <= min(ours[4], theirs[4])
+    return max(ours[0], minimum) <= min(ours[1], maximum) and max(ours[3], theirs[3]) <= min(ours[4], theirs[4])
 
 
 class Rules:
@@ -30,7 +30,7 @@ class Rules:
         self._context = context
 
     def announce(self) -> None:
-        """Tell the others of ourselves as we are now."""
+        """Gossip this member's current state."""
         own = self._context.own.node
         alive = Alive(own.incarnation, own.name, own.address, own.port, own.meta, own.versions)
         self._context.spread(own.name, alive)
@@ -42,7 +42,7 @@ class Rules:
             return
         member = context.members.by_name.get(alive.node)
         if member is None:
-            self._meet(alive)
+            self._add_member(alive)
             return
         node = member.node
         moved = alive.address != node.address or alive.port != node.port
@@ -50,14 +50,14 @@ class Rules:
             context.counters.ignored += 1
             return
         if moved and node.state < DEAD:
-            # Two processes claim one name, or it restarted elsewhere before anybody noticed: the one we know keeps the name
-            # (memberlist keeps it beyond death too, unless DeadNodeReclaimTime is set; we need only a later incarnation then).
+            # Two processes claim one name, or the member restarted elsewhere undetected. The known member keeps the name. Once it is dead,
+            # a higher incarnation can reclaim it, which memberlist allows only with DeadNodeReclaimTime.
             host, port = place_of(alive.address, alive.port)
             context.tell("conflict", node, f"also claimed from {host} port {port}")
             return
         if alive.incarnation <= node.incarnation:
             return
-        if not self._speaks(alive):
+        if not self._is_acceptable(alive):
             return
         now = context.now
         changed = alive.meta != node.meta or alive.versions != node.versions
@@ -74,10 +74,14 @@ class Rules:
             if changed:
                 context.tell("update", member.node)
 
-    def _meet(self, alive: Alive) -> None:
-        """A member that we did not know."""
+    def _add_member(self, alive: Alive) -> None:
+        """Add a previously unknown member."""
         context = self._context
-        if not 0 < len(alive.node) <= NAME_MAX or len(context.members.by_name) >= context.config.members_max or not self._speaks(alive):
+        if (
+            not 0 < len(alive.node) <= NAME_MAX
+            or len(context.members.by_name) >= context.config.members_max
+            or not self._is_acceptable(alive)
+        ):
             context.counters.ignored += 1
             return
         node = NodeState(alive.node, alive.address, alive.port, alive.incarnation, ALIVE, alive.meta, alive.versions)
@@ -85,7 +89,7 @@ class Rules:
         context.spread(alive.node, alive)
         context.tell("join", node)
 
-    def _speaks(self, alive: Alive) -> bool:
+    def _is_acceptable(self, alive: Alive) -> bool:
         return (
             alive.incarnation <= INCARNATION_MAX
             and len(alive.address) in (4, 16)
@@ -94,13 +98,13 @@ class Rules:
         )
 
     def _on_alive_of_self(self, alive: Alive) -> None:
-        """An echo of ourselves, of a life before a restart, or somebody else with our name."""
+        """Handle an `Alive` with our name: an echo, a message from before a restart, or a name conflict."""
         context = self._context
         own = context.own.node
         if context.leaving or alive.incarnation > INCARNATION_MAX or len(alive.address) not in (4, 16):
             return
         if alive.address != own.address or alive.port != own.port:
-            # Also of an earlier incarnation: the others know that one, and will not hear us while it lives.
+            # Report even an older incarnation, because peers ignore us while that member is alive.
             other = NodeState(alive.node, alive.address, alive.port, alive.incarnation, ALIVE, alive.meta, alive.versions)
             host, port = place_of(alive.address, alive.port)
             context.tell("conflict", other, f"claims our name from {host} port {port}")
@@ -109,11 +113,11 @@ class Rules:
             return
         if alive.incarnation == own.incarnation and alive.meta == own.meta and alive.versions == own.versions:
             return
-        self._outbid(alive.incarnation)
+        self._raise_incarnation(alive.incarnation)
         self.announce()
 
     def on_suspect(self, suspect: Suspect, asker: Place | None = None) -> None:
-        """`asker`: who sent it, if a packet brought it."""
+        """Handle a suspicion. `asker` is the sender's address if it arrived in a packet."""
         context = self._context
         member = context.members.by_name.get(suspect.node)
         if member is None:
@@ -133,7 +137,7 @@ class Rules:
             return
         if node.state != ALIVE:
             if node.state == DEAD and asker is not None:
-                # The news of its death is over for us, and passed by whoever came meanwhile: nobody would ever confirm.
+                # The sender missed the failure and gossip about it has ended, so its suspicion would never be confirmed.
                 context.post(asker, Dead(node.incarnation, node.name, context.name))
             return
         suspicion = Suspicion(context.config, context.now, context.members.count, suspect.source)
@@ -145,24 +149,26 @@ class Rules:
         context.tell("suspect", member.node, suspect.source)
 
     def accusation(self, name: str) -> Dead | None:
-        """What we would hold against a member that speaks to us, if it is dead to us or has left: it refutes if it lives. It may be
-        wrongly accused, or have come back with no memory of the life that ended, which its first incarnation cannot outbid."""
+        """Return a `Dead` message for a sender that we consider dead or departed, so that it can refute.
+
+        It may have been falsely accused, or have restarted with an incarnation too low to override the old one.
+        """
         member = self._context.members.by_name.get(name)
         if member is None or member.node.state < DEAD:
             return None
         return Dead(member.node.incarnation, name, self._context.name)
 
     def on_suspicion_due(self, name: str) -> None:
-        """A suspect did not refute in time."""
+        """Declare a suspect dead if it did not refute in time."""
         context = self._context
         member = context.members.by_name.get(name)
-        # A confirmation makes another timer: the old one finds a deadline that is not its own, or no suspicion at all.
+        # Each confirmation adds a timer, so a stale timer finds a different deadline or no suspicion.
         if member is not None and member.suspicion is not None and member.suspicion.deadline <= context.now:
             detail = f"{member.suspicion.confirmations} confirmations"
             self.on_dead(Dead(member.node.incarnation, name, context.name), detail)
 
     def on_dead(self, dead: Dead, detail: str = "", asker: Place | None = None) -> None:
-        """`asker`: who sent it, if a packet brought it."""
+        """Handle a failure or leave. `asker` is the sender's address if it arrived in a packet."""
         context = self._context
         member = context.members.by_name.get(dead.node)
         if member is None:
@@ -171,8 +177,8 @@ class Rules:
         node = member.node
         if dead.incarnation < node.incarnation:
             if member is context.own and asker is not None and not context.leaving:
-                # An earlier life of ours has ended for who sent this. It took no word of the present one while the name was still
-                # that one's, at another address, and nobody spreads it any more.
+                # The sender knows only our previous incarnation. It ignored our `Alive` while the old address held the name, and that
+                # message is no longer gossiped.
                 context.post(asker, Alive(node.incarnation, node.name, node.address, node.port, node.meta, node.versions))
             return
         left = dead.node == dead.source
@@ -183,7 +189,7 @@ class Rules:
                 self._refute(dead.incarnation, dead.source)
             return
         member.suspicion = None
-        self._bury(member, LEFT if left else DEAD, dead.incarnation)
+        self._mark_dead(member, LEFT if left else DEAD, dead.incarnation)
         context.spread(dead.node, dead)
         context.tell("leave" if left else "fail", member.node, detail or dead.source)
 
@@ -193,7 +199,7 @@ class Rules:
         if member is not None and member.node.state == DEAD:
             self.on_dead(Dead(member.node.incarnation, name, name), "removed")
 
-    def _bury(self, member: Member, state: int, incarnation: int) -> None:
+    def _mark_dead(self, member: Member, state: int, incarnation: int) -> None:
         context = self._context
         context.members.set_state(member, state, incarnation, context.now)
         name = member.node.name
@@ -215,15 +221,15 @@ class Rules:
             context.tell("reap", member.node)
 
     def _refute(self, incarnation: int, source: str) -> None:
-        """We are accused: say that we live, as of a later incarnation; and doubt ourselves, since somebody could not reach us."""
+        """Refute an accusation with a higher incarnation, and lower local health because a peer could not reach us."""
         context = self._context
         context.counters.refutations += 1
         context.awareness.apply(1)
-        self._outbid(incarnation)
+        self._raise_incarnation(incarnation)
         self.announce()
         context.tell("refute", context.own.node, source)
 
-    def _outbid(self, incarnation: int) -> None:
+    def _raise_incarnation(self, incarnation: int) -> None:
         context = self._context
         own = context.own
         later = max(own.node.incarnation, incarnation) + 1
@@ -240,13 +246,13 @@ class Rules:
             self.announce()
 
     def on_states(self, nodes: tuple[NodeState, ...]) -> None:
-        """What a peer knows of everybody (a push/pull's half). Somebody dead to the peer is suspect to us: it may have news to tell."""
+        """Merge a peer's member list from a push/pull. Members that it considers dead only become suspects, so that they can refute."""
         by_name = self._context.members.by_name
         own = self._context.own
         for node in nodes:
             known = by_name.get(node.name)
             if known is not None and known is not own:
-                # Nearly always: nothing new.
+                # The common case: nothing has changed.
                 ours = known.node
                 if ours is node or (
                     ours.incarnation == node.incarnation
@@ -261,6 +267,6 @@ class Rules:
                 self.on_dead(Dead(node.incarnation, node.name, node.name))
             else:
                 if known is None and node.state == SUSPECT:
-                    # Nothing else may ever tell us of a suspect that refutes to others: meet it first.
+                    # Add an unknown suspect first, since its refutation may never reach us.
                     self.on_alive(Alive(node.incarnation, node.name, node.address, node.port, node.meta, node.versions))
                 self.on_suspect(Suspect(node.incarnation, node.name, self._context.name))

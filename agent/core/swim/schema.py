@@ -50,17 +50,17 @@ LIMITS: Final[dict[str, Any]] = {
     "max_ext_len": 0,
 }
 UNPACK_ERRORS: Final = (ValueError, msgpack.UnpackException)
-"""What msgpack raises on octets that are not msgpack, or are beyond `LIMITS`."""
+"""Exceptions that msgpack raises on malformed input or input over `LIMITS`."""
 
 
 def pack_body(fields: dict[str, Any]) -> bytes:
-    """One msgpack map, its keys in the order given (go-msgpack's is the alphabet's)."""
+    """Encode a msgpack map with its keys in the given order. go-msgpack sorts them alphabetically."""
     packed: bytes = _packer.pack(fields)
     return packed
 
 
 def unpack_body(data: bytes) -> Body:
-    """The map that `data` is, with nothing behind it."""
+    """Decode exactly one msgpack map, with no trailing data."""
     try:
         body = msgpack.unpackb(data, **LIMITS)
     except UNPACK_ERRORS as error:
@@ -74,11 +74,11 @@ def checked_body(body: Any) -> Body:
     return body
 
 
-def natural(body: Body, key: bytes, most: int, default: int | None = None) -> int:
-    """A number from 0 to `most`."""
+def natural(body: Body, key: bytes, limit: int, default: int | None = None) -> int:
+    """Read an integer field from 0 to `limit`."""
     value = body.get(key, default)
-    if type(value) is not int or not 0 <= value <= most:
-        raise WireError("out_of_bounds", f"{key.decode()} is not a number of at most {most}")
+    if type(value) is not int or not 0 <= value <= limit:
+        raise WireError("out_of_bounds", f"{key.decode()} is not a number of at most {limit}")
     return value
 
 
@@ -89,13 +89,13 @@ def flag(body: Body, key: bytes) -> bool:
     return value
 
 
-def octets(body: Body, key: bytes, most: int) -> bytes:
-    """At most so many octets; nil and nothing are none, as in Go."""
+def octets(body: Body, key: bytes, limit: int) -> bytes:
+    """Read a field of at most `limit` bytes. As in Go, a nil or missing field is empty."""
     value = body.get(key)
     if value is None:
         return b""
-    if type(value) is not bytes or len(value) > most:
-        raise WireError("out_of_bounds", f"{key.decode()} is not at most {most} bytes")
+    if type(value) is not bytes or len(value) > limit:
+        raise WireError("out_of_bounds", f"{key.decode()} is not at most {limit} bytes")
     return value
 
 
@@ -112,7 +112,7 @@ def name(body: Body, key: bytes, required: bool = True) -> str:
 
 
 def address(body: Body, key: bytes, required: bool = True) -> bytes:
-    """4 or 16 octets. IPv4 in IPv6's clothes, as Go may send it, comes back as 4, so that addresses compare."""
+    """Read a 4- or 16-byte address. Go may send IPv4-mapped addresses, which are reduced to 4 bytes so that they compare equal."""
     value = octets(body, key, 16)
     if len(value) == 16:
         return value[12:] if value.startswith(MAPPED) else value
@@ -130,13 +130,13 @@ def versions(body: Body) -> Versions:
 
 @lru_cache(maxsize=64)
 def _versions(value: bytes) -> Versions:
-    """All members of a release say the same."""
+    """Intern version tuples, which all members of a release share."""
     return (value[0], value[1], value[2], value[3], value[4], value[5])
 
 
 @lru_cache(maxsize=256)
 def shared(meta: bytes) -> bytes:
-    """One object for what many members say, as those of a zone do."""
+    """Intern metadata, which many members share, such as those in one zone."""
     return meta
 
 
@@ -214,7 +214,7 @@ def error_of(body: Body) -> Error:
 
 
 def source_fields(message: Ping | IndirectPing) -> dict[str, Any]:
-    """Left out where empty (Go's omitempty)."""
+    """Return the source fields, omitting empty ones like Go's omitempty."""
     fields: dict[str, Any] = {}
     if message.source_address:
         fields["SourceAddr"] = message.source_address

@@ -17,15 +17,15 @@ from agent.core.swim.schema import LIMITS, META_BYTES_MAX, UNPACK_ERRORS, pack_b
 TAGS: Final = 0xFF
 LEAVE: Final = 0
 SAID_ON: Final = frozenset((LEAVE, 1, 3, 4))
-"""Intents to leave and to join, user events, queries. The other kinds are for one receiver."""
+"""Serf message types to relay: leave and join intents, user events and queries. Other types are unicast."""
 SAID_ON_BYTES_MAX: Final = 600
-"""Half of a packet; Serf's own events have 512 octets at most."""
+"""Half a packet. Serf limits its own events to 512 bytes."""
 HEARD_MAX: Final = 1_024
-"""Messages that are recognised when they come again; each is under way for a second or two."""
+"""Messages remembered for deduplication. Each circulates for a second or two."""
 
 
 def encode_tags(tags: dict[str, str]) -> bytes:
-    """Tags as Serf's metadata. Raises ValueError where they are larger than metadata may be."""
+    """Encode tags as Serf metadata. Raises ValueError if they exceed the metadata limit."""
     meta = bytes((TAGS,)) + pack_body(dict(sorted(tags.items())))
     if len(meta) > META_BYTES_MAX:
         raise ValueError(f"tags take {len(meta)} bytes of at most {META_BYTES_MAX}")
@@ -33,7 +33,7 @@ def encode_tags(tags: dict[str, str]) -> bytes:
 
 
 def decode_tags(meta: bytes) -> dict[str, str]:
-    """The tags in a member's metadata; metadata of another form are the tag "role", as Serf has it. Raises `WireError`."""
+    """Decode tags from metadata. As in Serf, metadata in another format becomes the "role" tag. Raises `WireError`."""
     if not meta:
         return {}
     if meta[0] != TAGS:
@@ -48,24 +48,24 @@ def decode_tags(meta: bytes) -> dict[str, str]:
 
 
 def leave_intent(node: str, time: int) -> Broadcast:
-    """Tells Serf that `node` leaves; feed it before `Leave`. `time`: Serf's Lamport time, greater than at the last intent of `node`."""
+    """Build Serf's leave intent, to be fed before `Leave`. The Lamport `time` must exceed that of the node's last intent."""
     return Broadcast(bytes((LEAVE,)) + pack_body({"LTime": time, "Node": node, "Prune": False}), "serf-intent", True)
 
 
 class Relay:
-    """Which of Serf's messages are to be said on: what its agents say on themselves, at first hearing."""
+    """Selects the Serf messages to rebroadcast on first receipt, as Serf agents do."""
 
     def __init__(self) -> None:
         self._heard: dict[bytes, None] = {}
 
     def is_new(self, payload: bytes) -> bool:
-        """Whether this one is to be broadcast (`foreign`)."""
+        """Whether the payload should be rebroadcast as `foreign`."""
         if not 0 < len(payload) <= SAID_ON_BYTES_MAX or payload[0] not in SAID_ON:
             return False
-        mark = blake2b(payload, digest_size=8).digest()
-        if mark in self._heard:
+        digest = blake2b(payload, digest_size=8).digest()
+        if digest in self._heard:
             return False
-        self._heard[mark] = None
+        self._heard[digest] = None
         if len(self._heard) > HEARD_MAX:
             del self._heard[next(iter(self._heard))]
         return True

@@ -3,7 +3,7 @@
 from agent.core.swim.messages import Ack, Alive, Dead, Foreign, IndirectPing, Message, Nack, NodeState, Ping, PushPull, Suspect, User
 
 PACKED_BYTES = 3
-"""What a compound adds for each message: its length; and its kind."""
+"""Overhead per message in a compound: its length and type."""
 
 
 def size_of(message: Message) -> int:
@@ -27,5 +27,5 @@ def size_of(message: Message) -> int:
 
 
 def state_size(node: NodeState) -> int:
-    """Its share of a push/pull."""
+    """Return an upper bound on one member's size in a push/pull."""
     return 70 + len(node.name) + len(node.address) + len(node.meta)

@@ -40,17 +40,17 @@ from agent.core.swim.wire import MARK, expanded, user_message
 
 NODES_MAX: Final = 65_536
 NODES_A_SLICE: Final = 200
-"""Members that are written or read at once: below 2 ms."""
+"""Members encoded or decoded per step, which keeps a step under 2 ms."""
 SMALL: Final = frozenset({PING, ACK, ERROR})
 
 
 def encode_stream(message: Message) -> bytes:
-    """One message as it stands in a stream. Raises ValueError for one that only packets carry."""
+    """Encode a stream message. Raises ValueError for packet-only types."""
     return b"".join(encode_slices(message))
 
 
 def encode_slices(message: Message) -> Iterator[bytes]:
-    """The same in pieces of bounded work, between which a host may do something else."""
+    """Encode a stream message in bounded steps, between which the host can yield."""
     if isinstance(message, PushPull):
         user = MARK + message.user if message.user else b""
         yield b"\x06" + pack_body({"Join": message.join, "Nodes": len(message.nodes), "UserStateLen": len(user)})
@@ -62,7 +62,7 @@ def encode_slices(message: Message) -> Iterator[bytes]:
 
 
 def encode_small(message: Message) -> bytes:
-    """Any but a push/pull."""
+    """Encode any stream message except a push/pull."""
     if isinstance(message, User | Foreign):
         payload = MARK + message.payload if isinstance(message, User) else message.payload
         return b"\x08" + pack_body({"UserMsgLen": len(payload)}) + payload
@@ -73,9 +73,9 @@ def encode_small(message: Message) -> bytes:
 
 
 class FrameReader:
-    """Reads one plain frame. `feed` gives the message once it is whole.
+    """Incrementally parses one plaintext frame.
 
-    Where `has_more` is true it has enough octets for more than it has read: feed b"" to let it go on.
+    While `has_more` is true, buffered input remains to be parsed. Feed b"" to continue.
     """
 
     def __init__(self, bytes_max: int, may_expand: bool = True) -> None:
@@ -84,15 +84,15 @@ class FrameReader:
         self._kind = -1
         self._unpacker: Any = msgpack.Unpacker(max_buffer_size=bytes_max, max_bin_len=bytes_max, max_str_len=bytes_max, **LIMITS)
         self._nodes: list[NodeState] = []
-        self._nodes_to_come = -1
+        self._nodes_remaining = -1
         self._user = bytearray()
-        self._user_to_come = 0
+        self._user_bytes_remaining = 0
         self._join = False
         self._inner: FrameReader | None = None
         self.has_more = False
 
     def feed(self, data: bytes) -> Message | None:
-        """None while more must come. Octets behind the message are left unread. Raises `WireError`."""
+        """Return the message once complete, else None. Trailing bytes are left unread. Raises `WireError`."""
         self.has_more = False
         if self._inner is not None:
             return self._read_inner(b"")
@@ -139,47 +139,47 @@ class FrameReader:
         return message
 
     def _push_pull(self) -> Message | None:
-        if self._nodes_to_come < 0:
+        if self._nodes_remaining < 0:
             body = self._body()
             if body is None:
                 return None
-            self._nodes_to_come = natural(body, b"Nodes", NODES_MAX)
-            self._user_to_come = natural(body, b"UserStateLen", self._bytes_max)
+            self._nodes_remaining = natural(body, b"Nodes", NODES_MAX)
+            self._user_bytes_remaining = natural(body, b"UserStateLen", self._bytes_max)
             self._join = flag(body, b"Join")
-        slice_end = self._nodes_to_come - NODES_A_SLICE
-        while self._nodes_to_come:
-            if self._nodes_to_come == slice_end:
+        slice_end = self._nodes_remaining - NODES_A_SLICE
+        while self._nodes_remaining:
+            if self._nodes_remaining == slice_end:
                 self.has_more = True
                 return None
             body = self._body()
             if body is None:
                 return None
             self._nodes.append(node_state_of(body))
-            self._nodes_to_come -= 1
+            self._nodes_remaining -= 1
         if not self._take_user():
             return None
         user = bytes(self._user)
         return PushPull(tuple(self._nodes), self._join, user[len(MARK) :] if user.startswith(MARK) else b"")
 
     def _user_message(self) -> Message | None:
-        if self._nodes_to_come < 0:
+        if self._nodes_remaining < 0:
             body = self._body()
             if body is None:
                 return None
-            self._nodes_to_come = 0
-            self._user_to_come = natural(body, b"UserMsgLen", self._bytes_max)
+            self._nodes_remaining = 0
+            self._user_bytes_remaining = natural(body, b"UserMsgLen", self._bytes_max)
         return user_message(bytes(self._user)) if self._take_user() else None
 
     def _take_user(self) -> bool:
-        if self._user_to_come:
-            taken = self._unpacker.read_bytes(self._user_to_come)
+        if self._user_bytes_remaining:
+            taken = self._unpacker.read_bytes(self._user_bytes_remaining)
             self._user += taken
-            self._user_to_come -= len(taken)
-        return not self._user_to_come
+            self._user_bytes_remaining -= len(taken)
+        return not self._user_bytes_remaining
 
 
 class StreamReader:
-    """Reads one direction of a stream: label (the opener's direction alone has one), encryption, frame."""
+    """Parses one direction of a stream: the label (sent only by the initiator), the encryption and the frame."""
 
     def __init__(self, envelope: Envelope, labelled: bool) -> None:
         self._envelope = envelope
@@ -187,27 +187,27 @@ class StreamReader:
         self._no_label = labelled and not envelope.prefix
         self._buffer = bytearray()
         self._frame: FrameReader | None = None
-        self._opened = False
+        self._decrypted = False
         self._sealed_bytes = 0
         self.received_bytes = 0
 
     @property
     def has_more(self) -> bool:
-        """There is work left in what has come: feed b"" to go on."""
+        """Whether buffered input remains to be parsed. Feed b"" to continue."""
         return self._frame is not None and self._frame.has_more
 
     def feed(self, data: bytes) -> Message | None:
-        """None while more must come. Raises `WireError`."""
+        """Return the message once complete, else None. Raises `WireError`."""
         self.received_bytes += len(data)
         if self.received_bytes > self._envelope.stream_bytes_max:
             raise WireError("too_large", f"a stream of more than {self._envelope.stream_bytes_max} bytes")
         if self._frame is not None:
-            return self._opened_frame(b"") if self._opened else self._frame.feed(data)
+            return self._read_decrypted(b"") if self._decrypted else self._frame.feed(data)
         self._buffer += data
         if not self._past_label():
             return None
         if self._buffer[0] == ENCRYPTED:
-            return self._sealed()
+            return self._read_encrypted()
         envelope = self._envelope
         if envelope.ring is not None and not envelope.accept_plain:
             raise WireError("not_encrypted", "a plain stream, where keys are set")
@@ -215,7 +215,7 @@ class StreamReader:
         return self._frame.feed(bytes(self._buffer))
 
     def _past_label(self) -> bool:
-        """Whether the label is read and something stands behind it."""
+        """Consume the label and return whether data follows it."""
         if self._prefix:
             start = bytes(self._buffer[: len(self._prefix)])
             if not self._prefix.startswith(start):
@@ -228,7 +228,7 @@ class StreamReader:
             raise WireError("label", "a label, where this cluster has none")
         return bool(self._buffer)
 
-    def _sealed(self) -> Message | None:
+    def _read_encrypted(self) -> Message | None:
         ring = self._envelope.ring
         if ring is None:
             raise WireError("not_encrypted", "an encrypted stream, where no key is set")
@@ -244,11 +244,11 @@ class StreamReader:
         sealed = bytes(self._buffer[5 : 5 + self._sealed_bytes])
         plain = ring.open(sealed, header + self._envelope.label)
         self._envelope.see(sealed)
-        self._opened = True
+        self._decrypted = True
         self._frame = FrameReader(self._envelope.stream_bytes_max)
-        return self._opened_frame(plain)
+        return self._read_decrypted(plain)
 
-    def _opened_frame(self, plain: bytes) -> Message | None:
+    def _read_decrypted(self, plain: bytes) -> Message | None:
         assert self._frame is not None
         message = self._frame.feed(plain)
         if message is None and not self._frame.has_more:

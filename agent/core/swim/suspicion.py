@@ -6,25 +6,25 @@ from agent.core.swim.config import SwimConfig
 
 
 def suspicion_min_s(config: SwimConfig, count: int) -> float:
-    """The least time a suspect has among `count` live members."""
+    """Return the minimum suspicion timeout for `count` live members."""
     return config.suspicion_mult * max(1.0, log10(max(1, count))) * config.probe_interval_s
 
 
-def suspicion_timeout_s(confirmations: int, needed: int, least_s: float, most_s: float) -> float:
+def suspicion_timeout_s(confirmations: int, needed: int, min_s: float, max_s: float) -> float:
     """max - (max - min) · log(C + 1) / log(K + 1), not below min; min when no confirmations can be expected (K = 0)."""
     if needed < 1:
-        return least_s
-    share = log(confirmations + 1.0) / log(needed + 1.0)
-    return max(least_s, most_s - share * (most_s - least_s))
+        return min_s
+    fraction = log(confirmations + 1.0) / log(needed + 1.0)
+    return max(min_s, max_s - fraction * (max_s - min_s))
 
 
 class Suspicion:
-    """One suspect's time, as this member counts it."""
+    """The local timer for one suspect."""
 
     __slots__ = ("_least_s", "_most_s", "_needed", "_sources", "deadline", "started_at")
 
     def __init__(self, config: SwimConfig, now: float, count: int, source: str) -> None:
-        # Of all members, neither the suspect nor the first accuser can confirm.
+        # Neither the suspect nor the first accuser can confirm.
         needed = max(0, int(config.suspicion_mult) - 2)
         self._needed = needed if count - 2 >= needed else 0
         self._least_s = suspicion_min_s(config, count)
@@ -38,7 +38,7 @@ class Suspicion:
         return len(self._sources) - 1
 
     def confirm(self, source: str) -> bool:
-        """Another member suspects it too. True if that was news (and should travel on)."""
+        """Record another member's suspicion. Return True if it is new and should be gossiped."""
         if self.confirmations >= self._needed or source in self._sources:
             return False
         self._sources.append(source)

@@ -38,25 +38,25 @@ from agent.core.swim.schema import (
 )
 
 MARK: Final = b"\xf5\x01"
-"""Begins our user data. Serf's begins with its message type (0 to 9); others' seldom with an octet that UTF-8 does not know."""
+"""Prefix of our user data. Serf's starts with a message type (0 to 9), and others rarely start with a byte that is invalid UTF-8."""
 PACKET_BYTES_MAX: Final = 65_535
-"""Of a datagram as it comes, and of what it expands to."""
+"""Limit on a datagram, both on the wire and decompressed."""
 PARTS_MAX: Final = 255
 COMPOUND_BYTES: Final = 2
-"""What a compound costs,"""
+"""Fixed overhead of a compound."""
 PART_BYTES: Final = 2
-"""and what each message in it costs besides its own size."""
+"""Overhead per message in a compound."""
 CRC_BYTES: Final = 5
 
 REMEMBERED: Final = 1024
-"""News comes, and is sent, again and again by design: so many encoded and decoded messages are kept (about 1 MB at most each way)."""
+"""Size of the encode and decode caches (at most about 1 MB each). Gossip repeats the same messages by design."""
 
 NEWS: Final = frozenset({SUSPECT, ALIVE, DEAD})
 IN_PACKETS: Final = NEWS | {PING, INDIRECT_PING, ACK, NACK}
 
 
 def encode(message: Message) -> bytes:
-    """One message as it stands in a packet. Raises ValueError for one that only streams carry."""
+    """Encode a packet message. Raises ValueError for stream-only types."""
     if isinstance(message, User):
         return b"\x08" + MARK + message.payload
     if isinstance(message, Foreign):
@@ -92,7 +92,7 @@ def packed_size(sizes: Sequence[int]) -> int:
 
 
 def pack_parts(parts: Sequence[bytes]) -> bytes:
-    """One frame of encoded messages: at most 255, each of at most 65,535 bytes. Raises ValueError beyond."""
+    """Combine encoded messages into one frame. Raises ValueError above 255 parts or 65,535 bytes per part."""
     if len(parts) == 1:
         return parts[0]
     if not 0 < len(parts) <= PARTS_MAX or max(map(len, parts)) > 0xFFFF:
@@ -106,7 +106,7 @@ def pack(messages: Sequence[Message]) -> bytes:
 
 
 def pack_within(parts: Iterable[bytes], budget: int) -> list[bytes]:
-    """Frames of at most `budget` bytes that hold all parts in their order. A part above the budget stands alone."""
+    """Pack the parts, in order, into frames of at most `budget` bytes. An oversized part gets its own frame."""
     frames: list[bytes] = []
     batch: list[bytes] = []
     size = COMPOUND_BYTES
@@ -123,18 +123,18 @@ def pack_within(parts: Iterable[bytes], budget: int) -> list[bytes]:
 
 
 def with_crc(frame: bytes) -> bytes:
-    """The frame behind its CRC-32; a reader of protocol version 5 or later checks it."""
+    """Prefix the frame with its CRC-32, which protocol version 5 and later verify."""
     return struct.pack(">BI", CRC, zlib.crc32(frame)) + frame
 
 
 def compressed(frame: bytes) -> bytes:
-    """The frame compressed, where that makes it smaller."""
+    """Compress the frame if that makes it smaller."""
     shorter = bytes((COMPRESSED,)) + pack_body({"Algo": 0, "Buf": lzw.compress(frame)})
     return shorter if len(shorter) < len(frame) else frame
 
 
 def expanded(body: dict[bytes, object], bytes_max: int) -> bytes:
-    """What a compressed frame's map holds."""
+    """Decompress the body of a compressed frame."""
     natural(body, b"Algo", 0)
     frame = lzw.decompress(octets(body, b"Buf", bytes_max), bytes_max)
     if not frame:
@@ -143,7 +143,7 @@ def expanded(body: dict[bytes, object], bytes_max: int) -> bytes:
 
 
 def decode_packet(data: bytes) -> list[Message]:
-    """The messages of a packet, label and encryption taken off. Raises `WireError`."""
+    """Decode a packet whose label and encryption have been removed. Raises `WireError`."""
     if len(data) > PACKET_BYTES_MAX:
         raise WireError("too_large", f"a packet of {len(data)} bytes")
     if data[:1] == b"\x0c":
@@ -160,18 +160,18 @@ def decode_packet(data: bytes) -> list[Message]:
 
 
 def split_compound(data: bytes) -> list[bytes]:
-    """The parts of a compound, which fill it to the end."""
+    """Split a compound into its parts, which must fill it exactly."""
     if len(data) < COMPOUND_BYTES or not data[1]:
         raise WireError("truncated", "a compound of nothing")
-    at = COMPOUND_BYTES + PART_BYTES * data[1]
-    if len(data) < at:
+    offset = COMPOUND_BYTES + PART_BYTES * data[1]
+    if len(data) < offset:
         raise WireError("truncated", "a compound without its lengths")
     parts = []
     for length in struct.unpack_from(f">{data[1]}H", data, COMPOUND_BYTES):
-        parts.append(data[at : at + length])
-        at += length
-    if at != len(data):
-        raise WireError("truncated" if at > len(data) else "malformed", "a compound of another size than its parts'")
+        parts.append(data[offset : offset + length])
+        offset += length
+    if offset != len(data):
+        raise WireError("truncated" if offset > len(data) else "malformed", "a compound of another size than its parts'")
     return parts
 
 
@@ -195,7 +195,7 @@ def decode_news(data: bytes) -> Message:
 
 
 def user_message(payload: bytes) -> User | Foreign:
-    """Ours where it bears our mark."""
+    """Return a `User` message if the payload has our marker, else a `Foreign` one."""
     if payload.startswith(MARK):
         return User(payload[len(MARK) :])
     return Foreign(payload)

@@ -1,11 +1,11 @@
 """The WAL's directory interface, implemented by `agent/runtime/wal/folder.py` and by the simulator.
 
-Names:
-    0000000000000001.wal            a segment, by sequence, in hexadecimal
+File names:
+    0000000000000001.wal                    a segment, by hexadecimal sequence number
     0000000000000040-0000000000000007.snap  a snapshot, by index and term
-    *.tmp                           one that is being made; left by a crash, it is thrown away
-    creating                        while a log is being made: with it there, nothing was ever promised
-    lock                            held while the log is open (real disks only)
+    *.tmp                                   an incomplete file, deleted after a crash
+    creating                                the log is still being created, so nothing was acknowledged
+    lock                                    held while the log is open (real disks only)
 """
 
 from typing import Final, Protocol
@@ -20,7 +20,7 @@ LOCK: Final = "lock"
 
 
 class Write(Struct, frozen=True, gc=False):
-    """Write at the offset; then everything written to the file so far is made durable (`sync`). The file is made if it is not there."""
+    """Write at `offset`, creating the file if needed. With `sync`, make all writes to the file durable."""
 
     name: str
     offset: int
@@ -29,20 +29,20 @@ class Write(Struct, frozen=True, gc=False):
 
 
 class Truncate(Struct, frozen=True, gc=False):
-    """Cut off the end, durably."""
+    """Truncate the file durably."""
 
     name: str
     size: int
 
 
 class Sync(Struct, frozen=True, gc=False):
-    """Make durable what the file holds, its length included."""
+    """Make the file's content and length durable."""
 
     name: str
 
 
 class SyncFolder(Struct, frozen=True, gc=False):
-    """Make durable which names there are."""
+    """Make the directory entries durable."""
 
 
 class Rename(Struct, frozen=True, gc=False):
@@ -58,19 +58,19 @@ Op = Write | Truncate | Sync | SyncFolder | Rename | Remove
 
 
 class Disk(Protocol):
-    """A folder. Raises OSError, as the operations of a file system do."""
+    """A directory. Methods raise OSError like file system calls."""
 
     def names(self) -> list[str]:
-        """Of all files, sorted."""
+        """Return all file names, sorted."""
 
     def size(self, name: str) -> int:
-        """In octets."""
+        """Return the file's size in bytes."""
 
     def read(self, name: str, offset: int, size: int) -> bytes:
-        """Less where the file ends."""
+        """Read `size` bytes, or fewer at the end of the file."""
 
     def run(self, op: Op) -> None:
-        """Carry it out; it is done when this returns. Operations are carried out in the order in which the log gives them."""
+        """Execute an operation synchronously. Operations must run in the order the log planned them."""
 
 
 def segment_name(sequence: int) -> str:
@@ -78,7 +78,7 @@ def segment_name(sequence: int) -> str:
 
 
 def segment_sequence(name: str) -> int | None:
-    """None for the name of anything else."""
+    """Return the sequence number, or None if this is not a segment name."""
     return _number(name.removesuffix(SEGMENT), 16) if name.endswith(SEGMENT) else None
 
 
@@ -87,7 +87,7 @@ def snapshot_name(index: int, term: int) -> str:
 
 
 def snapshot_place(name: str) -> tuple[int, int] | None:
-    """(index, term); None for the name of anything else."""
+    """Return (index, term), or None if this is not a snapshot name."""
     if not name.endswith(SNAP):
         return None
     first, _, second = name.removesuffix(SNAP).partition("-")

@@ -15,11 +15,20 @@ REASONS: Final = (
     "snapshot",
     "no_log",
 )
-"""checksum: a record whose octets are not those that were written. chain: a record that does not follow the one before it.
-undecodable: a record's checksum is right and its content is not. head: a segment does not begin as one. group: another group's log.
-member: segments of two members. missing_segment: a segment is gone whose entries no snapshot holds. gap: indices with a hole.
-commit: what was committed is beyond the log's end. snapshot: a snapshot is needed and there is no good one. no_log: snapshots without
-any segment of the log."""
+"""Kinds of corruption:
+
+- `checksum`: a record's bytes differ from those written.
+- `chain`: a record does not link to its predecessor.
+- `undecodable`: a record has a valid checksum but invalid content.
+- `head`: a segment's header is invalid.
+- `group`: the log belongs to another group.
+- `member`: segments belong to different members.
+- `missing_segment`: a segment is missing and no snapshot covers it.
+- `gap`: entry indices are not contiguous.
+- `commit`: the commit index is past the end of the log.
+- `snapshot`: a required snapshot is missing or invalid.
+- `no_log`: there are snapshots but no segments.
+"""
 
 WAY_OUT: Final = (
     "Entries that this replica acknowledged may be lost, so it will not start from this log. If possible, repair the disk or restore the "
@@ -29,9 +38,9 @@ WAY_OUT: Final = (
 
 
 class WalCorrupt(Exception):
-    """The log in `file` is damaged at `offset`: `found` stands where `expected` should. `reason` is one of `REASONS`.
+    """The log is corrupt at `offset` in `file`. `reason` is one of `REASONS`.
 
-    Nothing has been changed on the disk. The way out is in the message (`docs/operations/consensus.md`).
+    Nothing on disk has been modified. The message gives recovery steps (see `docs/operations/consensus.md`).
     """
 
     def __init__(self, reason: str, file: str, offset: int, found: str, expected: str) -> None:
@@ -44,6 +53,8 @@ class WalCorrupt(Exception):
 
 
 class WalFailed(Exception):
-    """The disk failed in a way that leaves open what it holds (an I/O error of a write or of a synchronisation). A second try that
-    succeeds would prove nothing: after a failed fsync, Linux marks the pages clean (Rebello and others, ATC 2020). The replica stops;
-    when it starts again, it reads what there is."""
+    """A write or fsync failed, leaving the disk's content unknown.
+
+    A successful retry would prove nothing, because Linux marks pages clean after a failed fsync (Rebello et al., ATC 2020). The replica
+    stops, and recovers from disk on restart.
+    """

@@ -22,23 +22,23 @@ from typing import Final
 from msgspec import Struct
 
 SECTOR_BYTES: Final = 512
-"""What a disk writes whole or not at all; larger sectors are multiples of it."""
+"""The unit of atomic disk writes. Larger sectors are multiples of it."""
 MAGIC: Final = b"\xf1\x5e"
 HEADER_BYTES: Final = 20
 ALIGNMENT: Final = 8
 PAYLOAD_BYTES_MAX: Final = 2**27 - 1
-"""128 MiB: what `length` holds. A batch of entries is some MiB at most."""
+"""The maximum of the `length` field, 128 MiB. A batch of entries is a few MiB at most."""
 KINDS_MAX: Final = 15
 PADDINGS: Final = tuple(bytes((0xA5,)) * count for count in range(10))
 WHITENED: Final = 1 << 27
 ZEROS: Final = bytes(SECTOR_BYTES // 2 - 1)
-"""A sector with at most one octet that is not zero has so many zeros in a row."""
+"""A sector with at most one nonzero byte contains a run of zeros this long."""
 
 _kept_pattern = b""
 
 
 class Frame(Struct, frozen=True, gc=False):
-    """A record that was read. `end`: where the next one begins."""
+    """A decoded record. `end` is the offset of the next one."""
 
     kind: int
     payload: bytes
@@ -49,9 +49,9 @@ class Frame(Struct, frozen=True, gc=False):
 
 
 def frame_bytes(length: int) -> int:
-    """Octets of a record with a payload of this length, padding included."""
-    least = HEADER_BYTES + length + 2
-    return least + -least % ALIGNMENT
+    """Return the record size, including padding, for a payload of `length` bytes."""
+    unpadded = HEADER_BYTES + length + 2
+    return unpadded + -unpadded % ALIGNMENT
 
 
 def encode(kind: int, payload: bytes, offset: int, previous: int, synced: int, salt: int) -> tuple[bytes, int]:
@@ -80,7 +80,7 @@ def encode(kind: int, payload: bytes, offset: int, previous: int, synced: int, s
 
 
 def whiten(payload: bytes) -> bytes:
-    """XOR a pattern that has no runs of zeros; twice is the payload again."""
+    """XOR the payload with a pattern that has no runs of zeros. The operation is its own inverse."""
     length = len(payload)
     return (int.from_bytes(payload, "little") ^ int.from_bytes(_pattern(length), "little")).to_bytes(length, "little")
 
@@ -93,7 +93,7 @@ def _pattern(length: int) -> bytes:
 
 
 def length_at(data: bytes, offset: int, salt: int) -> int | None:
-    """How long the record is that begins here, header and padding included. None where no record begins."""
+    """Return the size of the record at `offset`, including header and padding, or None if no record starts there."""
     if data[offset : offset + 2] != MAGIC or offset + 8 > len(data):
         return None
     word = data[offset + 4 : offset + 8]
@@ -103,7 +103,7 @@ def length_at(data: bytes, offset: int, salt: int) -> int | None:
 
 
 def decode(data: bytes, offset: int, salt: int) -> Frame | None:
-    """The record that begins here. None where there is none, or it is not whole and right."""
+    """Decode the record at `offset`. Return None if it is absent, incomplete or corrupt."""
     size = length_at(data, offset, salt)
     if size is None or offset + size > len(data):
         return None
@@ -126,40 +126,40 @@ def decode(data: bytes, offset: int, salt: int) -> Frame | None:
 
 
 def is_torn(data: bytes, offset: int, salt: int) -> bool:
-    """Can what stands here be a record of which a crash kept only a part? Asked where `decode` found none.
+    """Whether data that `decode` rejected could be a record torn by a crash.
 
-    Each sector of it is there or is zeros; the file may end within; or 8 octets or more at its beginning are there and zeros follow.
+    In a torn record, each sector is either intact or zeroed, or the file ends early, or zeros follow a prefix of at least 8 bytes.
     """
     first = data[offset : sector_end(offset)]
     if not first.strip(b"\0"):
         return True
     size = length_at(data, offset, salt)
     if size is None:
-        # The first 8 octets are in one sector, so they are all there or all zeros; unless the file ends.
+        # The first 8 bytes share a sector, so they are intact or all zero unless the file ends within them.
         return len(data) - offset < ALIGNMENT
     end = offset + size
     if end > len(data) or data[end - 2 : end] == b"\0\0":
         return True
     while offset < end:
-        border = min(sector_end(offset), end)
-        if not data[offset:border].strip(b"\0"):
+        boundary = min(sector_end(offset), end)
+        if not data[offset:boundary].strip(b"\0"):
             return True
-        offset = border
+        offset = boundary
     return False
 
 
 def sector_end(offset: int) -> int:
-    """Where the sector ends that this octet is in."""
+    """Return the end of the sector that contains `offset`."""
     return offset - offset % SECTOR_BYTES + SECTOR_BYTES
 
 
 def find_later(data: bytes, offset: int, salt: int) -> tuple[int, Frame] | None:
-    """The first good record at or after `offset` that says that what stands at `offset` was durable; and where it begins."""
-    at = data.find(MAGIC, offset)
-    while at >= 0:
-        if at % ALIGNMENT == 0:
-            frame = decode(data, at, salt)
-            if frame is not None and offset < frame.synced <= at:
-                return at, frame
-        at = data.find(MAGIC, at + 1)
+    """Return (position, record) for the first later valid record that proves `offset` was durable."""
+    position = data.find(MAGIC, offset)
+    while position >= 0:
+        if position % ALIGNMENT == 0:
+            frame = decode(data, position, salt)
+            if frame is not None and offset < frame.synced <= position:
+                return position, frame
+        position = data.find(MAGIC, position + 1)
     return None

@@ -22,9 +22,9 @@ HEAD_SALT = 0
 
 
 class SegmentReader:
-    """`head` is read at once; then `records` yields each record, and afterwards `end`, `crc` and `cut_bytes` say how it ended.
+    """Reads `head` on construction. Once `records` is exhausted, `end`, `crc` and `cut_bytes` describe the segment's tail.
 
-    Raises WalCorrupt, from the constructor and while iterating.
+    Both construction and iteration may raise WalCorrupt.
     """
 
     def __init__(self, name: str, data: bytes, last: bool) -> None:
@@ -33,14 +33,14 @@ class SegmentReader:
         self._last = last
         first = frame.decode(data, 0, HEAD_SALT)
         if first is None or first.kind != HEAD:
-            raise WalCorrupt("head", name, 0, _shown(data, 0), "a segment's first record")
+            raise WalCorrupt("head", name, 0, _hex_excerpt(data, 0), "a segment's first record")
         self.head: Head = self._head(first.payload)
         self.salt = first.crc
         self.begin = first.end
         self.end = first.end
         self.crc = first.crc
         self.cut_bytes = 0
-        """What a crash left of an unfinished write, up to the last octet that is not zero."""
+        """Length of the torn tail, up to its last nonzero byte."""
 
     def _head(self, payload: bytes) -> Head:
         try:
@@ -64,24 +64,24 @@ class SegmentReader:
             offset = self.end
             self.end, self.crc = read.end, read.crc
             yield offset, read
-        self._judge_end()
+        self._classify_tail()
 
-    def _judge_end(self) -> None:
+    def _classify_tail(self) -> None:
         data, end = self._data, self.end
         rest = len(data[end:].rstrip(b"\0"))
         if not rest:
             return
         if not self._last:
-            raise WalCorrupt("checksum", self.name, end, _shown(data, end), "a whole record, as a later segment was begun")
+            raise WalCorrupt("checksum", self.name, end, _hex_excerpt(data, end), "a whole record, as a later segment was begun")
         later = frame.find_later(data, end, self.salt)
         if later is not None:
             text = f"a whole record, as the one at {later[0]} says that this was durable up to {later[1].synced}"
-            raise WalCorrupt("checksum", self.name, end, _shown(data, end), text)
+            raise WalCorrupt("checksum", self.name, end, _hex_excerpt(data, end), text)
         if not frame.is_torn(data, end, self.salt):
-            raise WalCorrupt("checksum", self.name, end, _shown(data, end), "a whole record, or what a crash leaves of one")
+            raise WalCorrupt("checksum", self.name, end, _hex_excerpt(data, end), "a whole record, or what a crash leaves of one")
         self.cut_bytes = rest
 
 
-def _shown(data: bytes, offset: int) -> str:
+def _hex_excerpt(data: bytes, offset: int) -> str:
     payload = data[offset : offset + 16]
     return payload.hex(" ", 4) if payload else "the end of the file"

@@ -24,7 +24,7 @@ TRAILER_BYTES_MAX: Final = 16 << 20
 
 
 class Verdict(Struct, frozen=True):
-    """What a snapshot's file is. `meta` None: not to be used, and `why`."""
+    """The result of checking a snapshot file. If it is unusable, `meta` is None and `why` gives the reason."""
 
     name: str
     meta: SnapshotMeta | None
@@ -33,14 +33,14 @@ class Verdict(Struct, frozen=True):
 
 
 def trailer(group: str, meta: SnapshotMeta) -> bytes:
-    """What stands in the file after the snapshot's octets."""
+    """Return the bytes that follow the snapshot data in the file."""
     start = meta.size + -meta.size % frame.ALIGNMENT
     record, _ = frame.encode(SNAPSHOT, records.encode(SnapshotEnd(FORMAT, group, meta)), start, 0, 0, 0)
     return bytes(start - meta.size) + record + meta.size.to_bytes(8, "little") + MARK
 
 
 def read_trailer(disk: Disk, name: str) -> Verdict:
-    """What the file says it is, without looking at the snapshot's octets."""
+    """Read and validate the trailer without reading the snapshot data."""
     size = disk.size(name)
     foot = disk.read(name, max(size - FOOT_BYTES, 0), FOOT_BYTES)
     if len(foot) < FOOT_BYTES or foot[8:] != MARK:
@@ -64,7 +64,7 @@ def read_trailer(disk: Disk, name: str) -> Verdict:
 
 
 def verify(disk: Disk, name: str) -> Verdict:
-    """As `read_trailer`, and the digest is checked: reads the whole file."""
+    """Like `read_trailer`, but also read the whole file to verify its digest."""
     verdict = read_trailer(disk, name)
     if verdict.meta is None:
         return verdict
@@ -79,7 +79,7 @@ def verify(disk: Disk, name: str) -> Verdict:
 
 
 def _decode_at(data: bytes, offset: int) -> bytes | None:
-    """A record that stands at this offset, given without what is before it."""
-    # `decode` derives the seed from salt XOR offset: here the offset is 0, and the salt the true one.
+    """Decode a record that was read on its own from file offset `offset`."""
+    # `decode` seeds the CRC with salt XOR offset, so pass the real offset as the salt.
     read = frame.decode(data, 0, offset)
     return None if read is None or read.end != len(data) else read.payload

@@ -11,29 +11,32 @@ Keys = tuple[int, ...]
 KIND_BITS: Final = 8
 KIND_MASK: Final = (1 << KIND_BITS) - 1
 KEYS_MAX: Final = 64
-"""Keys of one command; who touches more goes the ordered way."""
+"""Commands with more keys than this use the ordered path."""
 KEY_MAX: Final = 1 << (32 + KIND_BITS)
 
 
 def keys_of(footprint: Iterable[bytes], kind: int = 0) -> Keys:
-    """`kind`, 1 to 255: the command may change places with others of this kind on the same keys."""
+    """Encode a footprint. Commands with the same nonzero `kind` (1 to 255) commute on shared keys."""
     return tuple(sorted({crc32(key) << KIND_BITS | kind for key in footprint}))
 
 
 def needed(voters: int) -> int:
-    """How many acceptances, the leader's among them, decide: so many that of any majority more than half has the command. With n = 2f + 1
-    this is the paper's f + ceil(f/2) + 1: 3 of 3, 4 of 5, 6 of 7."""
+    """Return the fast quorum size, including the leader.
+
+    It guarantees that more than half of any majority holds the command. With n = 2f + 1 this is the paper's f + ceil(f/2) + 1: 3 of 3, 4 of
+    5, 6 of 7.
+    """
     majority = voters // 2 + 1
     return voters - (majority - 1) // 2
 
 
-def witnessed(voters: int, heard: int) -> int:
-    """A command that was decided is with at least so many of any `heard` voters: the paper's ceil(f/2) + 1 of f + 1."""
-    return max(needed(voters) + heard - voters, 1)
+def witnessed(voters: int, responders: int) -> int:
+    """Return how many of any `responders` voters must hold a decided command: the paper's ceil(f/2) + 1 of f + 1."""
+    return max(needed(voters) + responders - voters, 1)
 
 
 class Pending:
-    """Keys of entries that are not committed. `barrier`: up to this index are entries that conflict with everything."""
+    """Keys of uncommitted entries. Entries up to index `barrier` conflict with everything."""
 
     def __init__(self, barrier: int) -> None:
         self.barrier = barrier
@@ -48,11 +51,11 @@ class Pending:
         for key in keys:
             kind = key & KIND_MASK
             before = last.get(key >> KIND_BITS)
-            # Of several kinds at once: as if none of them commuted, until all are committed.
+            # A key with mixed kinds is treated as non-commutative until all its entries commit.
             mixed = before is not None and before[1] > commit and before[0] != kind
             last[key >> KIND_BITS] = (0 if mixed else kind, index)
         if len(last) > self._bound:
-            self._last = {key: one for key, one in last.items() if one[1] > commit}
+            self._last = {key: entry for key, entry in last.items() if entry[1] > commit}
             self._bound = max(1024, 2 * len(self._last))
 
     def conflicts(self, keys: Keys, commit: int) -> bool:

@@ -26,15 +26,15 @@ class Submission:
         self.accepted: set[int] = set()
         self.refused: set[int] = set()
         self.index = 0
-        """Where the leader put it."""
+        """The log index assigned by the leader."""
         self.config = 0
-        """The index of the leader's members when it accepted; 0: it did not."""
+        """Index of the leader's membership entry when it accepted, or 0 if it has not."""
 
 
 class Submissions:
     def __init__(self, context: RaftContext) -> None:
         self._context = context
-        # Not from 0: an answer to an earlier life must not fit.
+        # Start at a random number so that replies from before a restart cannot match.
         self._number = int(context.rng.random() * (1 << 50))
         self._open: dict[int, Submission] = {}
         self._by_command: dict[bytes, int] = {}
@@ -51,7 +51,7 @@ class Submissions:
         return self._due[0][0] if self._due else inf
 
     def on_propose(self, event: FastPropose) -> FastRecord | None:
-        """To all voters; what is returned is for our own witness."""
+        """Send the commands to the other voters, and return the message for the local witness, if any."""
         context = self._context
         records = []
         until = context.now + context.config.fast_timeout_s
@@ -82,12 +82,12 @@ class Submissions:
     # -- the witness
 
     def on_record(self, sender: int, message: FastRecord) -> None:
-        """Of this term, and not from a leader's point of view: hold it if it conflicts with nothing."""
+        """As a non-leader witness, accept commands of the current term that conflict with nothing held."""
         context = self._context
-        taken = message.term == context.term and context.role != CANDIDATE and context.writable
+        can_accept = message.term == context.term and context.role != CANDIDATE and context.writable
         answers = []
         for record in message.records:
-            accepted = taken and context.witness.accept(record.command, record.keys, context.now)
+            accepted = can_accept and context.witness.accept(record.command, record.keys, context.now)
             answers.append(FastAnswer(record.number, accepted, 0))
         reply = FastReply(context.term, 0, tuple(answers))
         if any(answer.accepted for answer in answers):
@@ -100,89 +100,91 @@ class Submissions:
             context.send(sender, reply)
 
     def on_heartbeat(self) -> None:
-        """Commands that are held for long: their submitter may be gone before the leader had them. It is asked to order them."""
+        """Relay long-held commands to the leader, since their submitter may have failed before reaching it."""
         context = self._context
         if not context.witness.commands or context.now < self._relay_at:
             return
         self._relayed = context.witness.older_than(context.now - context.config.fast_hold_s, RELAY_MAX)
         if self._relayed:
             self._relay_at = context.now + context.config.fast_hold_s
-            records = [Record(RELAYED + place, context.witness.commands[one][0], one) for place, one in enumerate(self._relayed)]
+            records = [
+                Record(RELAYED + offset, context.witness.commands[command][0], command) for offset, command in enumerate(self._relayed)
+            ]
             context.send(context.leader, FastRecord(context.term, tuple(records)))
 
-    # -- answers
+    # -- replies
 
     def on_reply(self, sender: int, message: FastReply) -> None:
         context = self._context
         for answer in message.answers:
             if answer.number >= RELAYED:
-                place = answer.number - RELAYED
-                if 0 < answer.index <= context.commit and place < len(self._relayed):
-                    context.witness.forget(self._relayed[place])
+                offset = answer.number - RELAYED
+                if 0 < answer.index <= context.commit and offset < len(self._relayed):
+                    context.witness.forget(self._relayed[offset])
                 continue
-            one = self._open.get(answer.number)
-            if one is not None and message.term == one.term:
-                self._count(answer.number, one, sender, message.config, answer)
+            submission = self._open.get(answer.number)
+            if submission is not None and message.term == submission.term:
+                self._count(answer.number, submission, sender, message.config, answer)
 
-    def _count(self, number: int, one: Submission, sender: int, config: int, answer: FastAnswer) -> None:
+    def _count(self, number: int, submission: Submission, sender: int, config: int, answer: FastAnswer) -> None:
         context = self._context
-        (one.accepted if answer.accepted else one.refused).add(sender)
+        (submission.accepted if answer.accepted else submission.refused).add(sender)
         if sender == context.leader:
-            one.index = answer.index
+            submission.index = answer.index
             if answer.accepted:
-                one.config = config
+                submission.config = config
             elif answer.index:
-                self._end_ordered(number, one)
+                self._end_ordered(number, submission)
                 return
             else:
                 self._give_up(number)
                 return
         voters = context.members.voters
-        enough = needed(len(voters))
-        # Who stood still hears of it late, and is not to say so: the host counts on the leader to have it by then.
-        if one.config and one.config == context.log.members_index and context.now < one.until:
-            if len([voter for voter in voters if voter in one.accepted]) >= enough:
-                self._forget(number, one)
+        quorum_size = needed(len(voters))
+        # Do not decide after the deadline, as after a process pause: the host assumes that the leader has the command by then.
+        if submission.config and submission.config == context.log.members_index and context.now < submission.until:
+            if len([voter for voter in voters if voter in submission.accepted]) >= quorum_size:
+                self._forget(number, submission)
                 context.counters.fast_decided += 1
-                context.out.append(FastDecided(one.ticket, one.index, one.term))
+                context.out.append(FastDecided(submission.ticket, submission.index, submission.term))
                 return
-        if one.index and len([voter for voter in voters if voter not in one.refused]) < enough:
-            self._end_ordered(number, one)
+        if submission.index and len([voter for voter in voters if voter not in submission.refused]) < quorum_size:
+            self._end_ordered(number, submission)
 
-    def _end_ordered(self, number: int, one: Submission) -> None:
-        """Not decided by votes: it is when it is committed."""
-        self._forget(number, one)
+    def _end_ordered(self, number: int, submission: Submission) -> None:
+        """Fall back to the ordered path, where the command is decided on commit."""
+        self._forget(number, submission)
         context = self._context
         context.counters.fast_ordered += 1
-        if one.index > context.delivered:
-            context.out.append(Proposed(one.ticket, one.index, one.term))
+        if submission.index > context.delivered:
+            context.out.append(Proposed(submission.ticket, submission.index, submission.term))
         else:
-            context.out.append(FastUndecided(one.ticket))
+            context.out.append(FastUndecided(submission.ticket))
 
     def on_delivered(self, entries: tuple[Entry, ...]) -> None:
-        """Committed before it was decided, or before we heard so: its outcome is near."""
+        """Resolve submissions that committed before a fast quorum was observed."""
         for entry in entries:
             number = self._by_command.get(entry.data)
             if number is not None:
-                one = self._open[number]
-                self._forget(number, one)
+                submission = self._open[number]
+                self._forget(number, submission)
                 self._context.counters.fast_ordered += 1
-                self._context.out.append(Proposed(one.ticket, entry.index, entry.term))
+                self._context.out.append(Proposed(submission.ticket, entry.index, entry.term))
 
-    def _forget(self, number: int, one: Submission) -> None:
+    def _forget(self, number: int, submission: Submission) -> None:
         del self._open[number]
-        del self._by_command[one.command]
+        del self._by_command[submission.command]
         while self._due and self._due[0][1] not in self._open:
             self._due.popleft()
 
     def _give_up(self, number: int) -> None:
-        one = self._open[number]
-        if one.index:
-            self._end_ordered(number, one)
+        submission = self._open[number]
+        if submission.index:
+            self._end_ordered(number, submission)
         else:
-            self._forget(number, one)
+            self._forget(number, submission)
             self._context.counters.fast_lost += 1
-            self._context.out.append(FastUndecided(one.ticket))
+            self._context.out.append(FastUndecided(submission.ticket))
 
     def on_leader_changed(self) -> None:
         for number in list(self._open):
