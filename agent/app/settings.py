@@ -83,7 +83,7 @@ class ConfigError(Exception):
         self.problems = problems
 
 
-class Loaded(msgspec.Struct, frozen=True):
+class LoadedSettings(msgspec.Struct, frozen=True):
     """A valid configuration and the warnings about it."""
 
     settings: Settings
@@ -116,7 +116,7 @@ def load_and_warn(path: Path, environ: Mapping[str, str]) -> Settings:
     return loaded.settings
 
 
-def read(path: Path, environ: Mapping[str, str]) -> Loaded:
+def read(path: Path, environ: Mapping[str, str]) -> LoadedSettings:
     """`load`, with the warnings."""
     source = str(path)
     try:
@@ -193,7 +193,7 @@ def _typing_hints(text: str) -> dict[int, str]:
     }
 
 
-def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int = 0) -> Loaded:
+def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int = 0) -> LoadedSettings:
     node = _compose(text, source)
     walker = Walker(environ)
     document = walker.read_document(node, Settings) if node is not None else {}
@@ -224,7 +224,7 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
             remember_templates(document, walker.templates)
             walker.warnings += [Problem(where, message, _line(walker.lines, where)) for where, message in exposures(settings, FEATURES)]
             settings = fit(settings, memory_limit, walker.lines, origins)
-            return Loaded(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
+            return LoadedSettings(settings, walker.warnings, empty=node is None or node.tag.endswith(":null"))
     raise ConfigError(source, _explained(walker, text))
 
 

@@ -37,8 +37,8 @@ from agent.cluster.wan_rpc import (
     not_known,
     said,
 )
-from agent.core.gossip.cross_region import Bridge, Carried, renamed
-from agent.core.gossip.facts import Announced, RemoteEndpoints, RemoteRegions, encode
+from agent.core.gossip.cross_region import Bridge, BridgedInput, renamed
+from agent.core.gossip.facts import EndpointFact, RemoteEndpoints, RemoteRegions, encode
 from agent.core.gossip.interfaces import AnnouncedEndpoint
 from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import Invalidation
@@ -62,7 +62,7 @@ class Gateway:
         self.wan: ClusterNode | None = None
         self.left_out = 0
         """Endpoints for which there was no room when they were told last."""
-        self._own: tuple[Announced, ...] = ()
+        self._own: tuple[EndpointFact, ...] = ()
         self._across: list[AnnouncedEndpoint] = []
         self.bridge = Bridge(lan.region, lan.name)
         self.passage = EndpointRelay(lan)
@@ -107,7 +107,7 @@ class Gateway:
 
     # -- endpoints
 
-    def on_own(self, endpoints: tuple[Announced, ...]) -> None:
+    def on_own(self, endpoints: tuple[EndpointFact, ...]) -> None:
         """What this agent itself announces."""
         if endpoints != self._own:
             self._own = endpoints
@@ -171,7 +171,7 @@ class Gateway:
         """A gateway says it. The region hears of it as of any other; so do we, by that way."""
         self._carry(self.bridge.carry_in(item))
 
-    def _carry(self, carried: Carried | None) -> None:
+    def _carry(self, carried: BridgedInput | None) -> None:
         if carried is not None and self.wan is not None:
             side = self.wan if carried.to_wan else self.lan
             if side.running:
@@ -266,10 +266,10 @@ class Gateway:
         return await not_known(what, arguments)
 
 
-def parts(region: str, endpoints: Iterable[Announced]) -> tuple[dict[str, bytes], int]:
+def parts(region: str, endpoints: Iterable[EndpointFact]) -> tuple[dict[str, bytes], int]:
     """Endpoints of a region as keys and values of gossiped state, the same whoever makes them; and how many found no room."""
     found = {(each.service, each.address, each.port): each for each in endpoints}
-    chosen: dict[int, list[Announced]] = {}
+    chosen: dict[int, list[EndpointFact]] = {}
     room: dict[int, int] = {}
     left_out = 0
     for key in sorted(found):

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from agent.cluster.keys import fingerprint
 from agent.cluster.state import ClusterState
-from agent.cluster.wan_rpc import RegionKeys, Regions, far_name
+from agent.cluster.wan_rpc import RegionKeys, WanRpc, far_name
 from agent.core.security import key_octets
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import DEAD
@@ -23,7 +23,7 @@ FOREIGN: Final = "not a Pilotfish agent: change its keyring directly"
 
 
 class KeyRotation:
-    def __init__(self, cluster: ClusterState, regions: Regions) -> None:
+    def __init__(self, cluster: ClusterState, regions: WanRpc) -> None:
         self._regions = regions
         self._cluster = cluster
 

@@ -6,7 +6,7 @@ from typing import Final
 from agent.cluster.state import ClusterState
 from agent.cluster.wan_rpc import heard
 from agent.core.gossip.bloom import may_hold
-from agent.core.gossip.facts import Asked, HotKeys, Load
+from agent.core.gossip.facts import HotKeys, HotObjects, Load
 from agent.core.swim.io import Remove
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import DEAD, Place
@@ -31,7 +31,7 @@ def holders(cluster: ClusterState, keys: tuple[bytes, ...]) -> tuple[list[str], 
 def objects_asked(cluster: ClusterState) -> list[dict[bytes, float]]:
     """What each other live member says of the objects that it is asked for most."""
     facts = (cluster.fact_of(name, "asked") for name in cluster.peers.live)
-    return [fact.rates for fact in facts if isinstance(fact, Asked)]
+    return [fact.rates for fact in facts if isinstance(fact, HotObjects)]
 
 
 def live_places(cluster: ClusterState) -> list[Place]:

@@ -29,13 +29,13 @@ from agent.cluster.sources import sources
 from agent.cluster.state import ClusterState
 from agent.cluster.stats import ClusterStats
 from agent.cluster.validate import blamed
-from agent.cluster.wan_rpc import Regions, not_known, said, waited
+from agent.cluster.wan_rpc import WanRpc, not_known, said, waited
 from agent.core.gossip import io as gossip
 from agent.core.gossip.contexts import decode_context, encode_context
 from agent.core.gossip.core import GossipConfig, GossipCore
 from agent.core.gossip.cross_region import renamed, shown
 from agent.core.gossip.facts import CacheUse, EndpointReports, Health, Load
-from agent.core.gossip.interfaces import LocalFacts, PurgeResult, Reported
+from agent.core.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
 from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
 from agent.core.security import key_octets
@@ -51,7 +51,7 @@ from agent.core.swim.wire import encoded_size
 from agent.runtime.discovery import Discovery, parse_place
 from agent.runtime.discovery.joiner import Joiner
 from agent.runtime.driver import Driver
-from agent.runtime.garbage import give_back
+from agent.runtime.garbage_collection import give_back
 from agent.runtime.log import Logger
 from agent.runtime.transport.sockets import SocketTransport
 from agent.runtime.transport.tls import MutualTls, TlsFiles
@@ -86,7 +86,7 @@ class ClusterNode(ClusterState):
         self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
         """What was asked of an upstream before then (`time.perf_counter`), of these hosts or (none) of all, is to be validated first."""
         self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
-        self.on_loads: Callable[[dict[str, Reported]], None] = lambda loads: None
+        self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
         self.facts: Callable[[], LocalFacts] = LocalFacts
         """Asked each second, and at `publish`."""
         self.cache_use: Callable[[], CacheUse | None] = lambda: None
@@ -95,7 +95,7 @@ class ClusterNode(ClusterState):
         """Set before `start` where this agent speaks for its region to others."""
         self.act: Callable[[str, tuple[str, ...]], Acting] = not_known
         """Answers other questions than those about this member: a gateway's part."""
-        self.regions = Regions(self)
+        self.regions = WanRpc(self)
         self._keys_given = keys
         self.standing = Diagnostics(log)
         self.trimmer = MemoryTrimmer(give_back)
@@ -355,7 +355,7 @@ class ClusterNode(ClusterState):
             driver.feed(swim.SendUser(effect.to, stamps.close(GOSSIP, effect.payload), reliable=True))
         elif isinstance(effect, gossip.Changed):
             self.peers.changed(effect.node, effect.key, effect.value, time.monotonic())
-        elif isinstance(effect, gossip.Forgot):
+        elif isinstance(effect, gossip.NodeForgotten):
             self.peers.forgot(effect.node)
         elif isinstance(effect, gossip.Apply):
             self.take_invalidation(effect.invalidation)

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from agent.cluster.identity import Profile
 from agent.core.gossip.facts import (
-    Announced,
+    CacheSharing,
     CoordinatorEndpoint,
+    EndpointFact,
     EndpointReports,
     Fact,
     Load,
@@ -21,10 +22,9 @@ from agent.core.gossip.facts import (
     RegionEndpoints,
     RemoteEndpoints,
     RemoteRegions,
-    Shares,
     decode,
 )
-from agent.core.gossip.interfaces import AnnouncedEndpoint, Reported
+from agent.core.gossip.interfaces import AnnouncedEndpoint, ReportedLoad
 from agent.core.gossip.messages import UnreadableError
 
 Endpoints = dict[str, tuple[AnnouncedEndpoint, ...]]
@@ -103,18 +103,18 @@ class Peers:
             self.version += 1
         held = self._facts.get(member, ())
         old = next((_announced(each) for name, each in held if name == key), ())
-        new: tuple[Announced, ...] = ()
+        new: tuple[EndpointFact, ...] = ()
         others = [pair for pair in held if pair[0] != key]
         if isinstance(
             fact,
             EndpointReports
-            | Announced
+            | EndpointFact
             | RemoteEndpoints
             | RemoteRegions
             | MemberInfo
             | RegionEndpoint
             | RegionEndpoints
-            | Shares
+            | CacheSharing
             | CoordinatorEndpoint,
         ):
             lean = _lean(fact)
@@ -141,9 +141,9 @@ class Peers:
         if announced and member in self._live:
             self._touch(announced, at_once=True)
 
-    def loads(self, now: float) -> dict[str, Reported]:
+    def loads(self, now: float) -> dict[str, ReportedLoad]:
         """Of live peers, as told last."""
-        return {member: Reported(load, now - at) for member, (load, at) in self._loads.items() if member in self._live}
+        return {member: ReportedLoad(load, now - at) for member, (load, at) in self._loads.items() if member in self._live}
 
     def judgements(self) -> dict[str, dict[str, EndpointReports]]:
         """Member → service → its judgements, of live peers."""
@@ -168,10 +168,10 @@ class Peers:
         """As told last."""
         return self._endpoints
 
-    def _of(self, member: str) -> list[Announced]:
+    def _of(self, member: str) -> list[EndpointFact]:
         return [each for _, fact in self._facts.get(member, ()) for each in _announced(fact)]
 
-    def _touch(self, announced: Iterable[Announced], *, at_once: bool) -> None:
+    def _touch(self, announced: Iterable[EndpointFact], *, at_once: bool) -> None:
         self._changed.update(each.service for each in announced)
         if at_once:
             self._refresh()
@@ -196,15 +196,15 @@ class Peers:
             self._tell_endpoints(dict(endpoints))
 
 
-def _announced(fact: Fact | None) -> tuple[Announced, ...]:
-    if isinstance(fact, Announced):
+def _announced(fact: Fact | None) -> tuple[EndpointFact, ...]:
+    if isinstance(fact, EndpointFact):
         return (fact,)
     return fact.endpoints if isinstance(fact, RemoteEndpoints) else ()
 
 
 def _lean(fact: Fact) -> Fact:
     """As much of it as is used, with one object for what many members say: of a thousand of them everything is there a thousand times."""
-    if isinstance(fact, Announced):
+    if isinstance(fact, EndpointFact):
         return _shared(fact)
     if isinstance(fact, RemoteEndpoints):
         return RemoteEndpoints(tuple(_shared(each) for each in fact.endpoints))
@@ -215,7 +215,7 @@ def _by_key(pair: tuple[str, Fact]) -> str:
     return pair[0]
 
 
-def _shared(one: Announced) -> Announced:
+def _shared(one: EndpointFact) -> EndpointFact:
     tags = _tags(tuple(sorted(one.tags.items())))
     return replace(one, service=intern(one.service), zone=intern(one.zone), region=intern(one.region), tags=tags)
 

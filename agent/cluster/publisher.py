@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.core.gossip.damper import Damper
-from agent.core.gossip.facts import Asked, CacheUse, RemoteRegions, RoundTrips, encode
+from agent.core.gossip.facts import CacheUse, HotObjects, RemoteRegions, RoundTrips, encode
 from agent.core.gossip.interfaces import LocalFacts
 from agent.core.gossip.io import Publish
 
@@ -90,7 +90,7 @@ class Publisher:
         self._say(items, urgent=True)
 
     def tell_shares(self, value: bytes) -> None:
-        """What we share of what we have cached, a `Shares`."""
+        """What we share of what we have cached, a `CacheSharing`."""
         if self._said.get("shares") != value:
             self._say([("shares", value)], urgent=True)
 
@@ -142,7 +142,7 @@ class Publisher:
             return
         self._asked_at = now
         self._asked = rates
-        self._say([("asked", encode(Asked(rates)) if rates else None)], urgent=False)
+        self._say([("asked", encode(HotObjects(rates)) if rates else None)], urgent=False)
 
     def _say(self, items: list[tuple[str, bytes | None]], *, urgent: bool) -> None:
         if not items:

@@ -52,7 +52,7 @@ _ask = msgspec.msgpack.Decoder(RpcRequest)
 _answer = msgspec.msgpack.Decoder(RpcResponse)
 
 
-class Waiting:
+class PendingRequest:
     """One question that was put to several."""
 
     def __init__(self, names: Iterable[str], enough: int, done: "asyncio.Future[None]") -> None:
@@ -73,7 +73,7 @@ class MemberRpc:
         self._send = send
         self._act = act
         self._number = 0
-        self._waiting: dict[int, Waiting] = {}
+        self._waiting: dict[int, PendingRequest] = {}
         self._heard: dict[tuple[str, int, int], bytes] = {}
         """Asker, number and stamp → the answer, empty while there is none yet."""
         self._acting: set[asyncio.Task[None]] = set()
@@ -91,7 +91,7 @@ class MemberRpc:
             raise RuntimeError(f"{WAITING_MAX} requests are already pending")
         self._number += 1
         number = self._number
-        waiting = self._waiting[number] = Waiting(names, enough or len(names), asyncio.get_running_loop().create_future())
+        waiting = self._waiting[number] = PendingRequest(names, enough or len(names), asyncio.get_running_loop().create_future())
         data = _encode(RpcRequest(number, self._name, stamp, what, arguments))
         again_s = AGAIN_S
         try:

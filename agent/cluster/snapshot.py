@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Struct
 
 from agent.cluster.identity import Profile, decode_profile
-from agent.core.gossip.facts import HEALTH_LEVELS, Announced, CacheUse, EndpointReports, Fact, Health, HotKeys, Load, RoundTrips
+from agent.core.gossip.facts import HEALTH_LEVELS, CacheUse, EndpointFact, EndpointReports, Fact, Health, HotKeys, Load, RoundTrips
 from agent.core.swim.members import place_of
 from agent.core.swim.messages import STATE_NAMES, NodeState
 
@@ -89,7 +89,7 @@ def member_json(row: Row, facts: dict[str, Fact]) -> dict[str, Any]:
         ),
         "hot": {"keys": hot.keys, "bits": len(hot.bits) * 8} if isinstance(hot, HotKeys) else None,
         "peers_ms": {name: round(s * 1000, 3) for name, s in peers.seconds.items()} if isinstance(peers, RoundTrips) else None,
-        "announced": [_announced(fact) for _, fact in sorted(facts.items(), key=lambda item: item[0]) if isinstance(fact, Announced)],
+        "announced": [_announced(fact) for _, fact in sorted(facts.items(), key=lambda item: item[0]) if isinstance(fact, EndpointFact)],
         "judgements": [
             {"service": key.partition(":")[2], "address": address, "breaker": BREAKERS[state.breaker], "ejected": state.ejected}
             for key, fact in sorted(facts.items(), key=lambda item: item[0])
@@ -117,7 +117,7 @@ def _load(load: Load) -> dict[str, Any]:
     }
 
 
-def _announced(fact: Announced) -> dict[str, Any]:
+def _announced(fact: EndpointFact) -> dict[str, Any]:
     host = f"[{fact.address}]" if ":" in fact.address else fact.address
     address = f"{host}:{fact.port}"
     return {"service": fact.service, "address": address, "weight": fact.weight, "healthy": fact.healthy, "tags": fact.tags}

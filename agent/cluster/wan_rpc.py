@@ -77,7 +77,7 @@ def heard(text: str, kind: type[T]) -> T:
     return msgspec.json.decode(text, type=kind)
 
 
-class Regions:
+class WanRpc:
     """What an agent knows of other regions: what the gateways of its own tell it."""
 
     def __init__(self, cluster: ClusterState) -> None:
@@ -172,7 +172,7 @@ async def not_known(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
 
 
 async def waited(
-    cluster: ClusterState, regions: Regions, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: tuple[Stream, ...]
+    cluster: ClusterState, regions: WanRpc, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: tuple[Stream, ...]
 ) -> PurgeResult:
     """Issue an invalidation and wait for the members of all regions."""
     asking: list[asyncio.Task[list[RegionPurged]]] = []

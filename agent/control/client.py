@@ -18,24 +18,24 @@ from agent.core.control.lease import Lease
 from agent.core.control.messages import (
     SECTION_BYTES_MAX,
     VERSION,
-    Again,
-    Beat,
+    CommandAck,
     Document,
-    Done,
-    Elsewhere,
-    Enter,
-    Follow,
+    DocumentAck,
     FromCoordinator,
+    FullReportRequest,
+    Heartbeat,
+    HeartbeatAck,
     Leave,
     Order,
-    Pace,
-    Pulse,
-    Took,
+    Redirect,
+    Register,
+    ReportInterval,
+    Subscribe,
     Welcome,
     encode,
 )
 from agent.core.control.report_delta import DeltaEncoder, plain
-from agent.core.control.sections import Said
+from agent.core.control.sections import ApplicationMetrics
 from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.counters import PeerCounters
@@ -62,7 +62,7 @@ class Identity(Struct, frozen=True):
     started_at: float
 
 
-class Followed:
+class Subscription:
     """A topic that something here follows."""
 
     __slots__ = ("digest", "take")
@@ -117,12 +117,12 @@ class ControlClient:
         self._loop = asyncio.get_running_loop()
         self._instance = self._random.getrandbits(62) | 1
         self._sections: dict[str, Callable[[], Any]] = {}
-        self.said = Said()
+        self.said = ApplicationMetrics()
         """By the application (`POST /load`), for section `replica`."""
-        self._followed: dict[str, Followed] = {}
+        self._followed: dict[str, Subscription] = {}
         self._lease = Lease()
         self._encoder = DeltaEncoder()
-        self._pace = Pace(0.0, 0.0)
+        self._pace = ReportInterval(0.0, 0.0)
         self._term = 0
         self._term_at = float("-inf")
         self._line: CoordinatorConnection | None = None
@@ -151,12 +151,12 @@ class ControlClient:
     def follow(self, topic: str, take: Callable[[bytes], None]) -> None:
         """Call `take` with the topic's latest document, at once where it is known, and on each change. It must not block; where it raises,
         the coordinator hears so. One follower a topic."""
-        followed = self._followed[topic] = Followed(take)
+        followed = self._followed[topic] = Subscription(take)
         kept = self._document_cache.read(topic) if self._document_cache is not None else None
         if kept is not None and not self._apply(topic, followed, *kept):
             self.from_disk += 1
         if self._line is not None and self.connected:
-            self._line.say(Follow(topic, followed.digest))
+            self._line.say(Subscribe(topic, followed.digest))
 
     def start(self, addresses: dict[str, str]) -> None:
         """Begin to look for a coordinator. addresses: kind → where this agent listens."""
@@ -246,11 +246,11 @@ class ControlClient:
             write("coordinator_lost", coordinator=self.coordinator, text=self.last_error)
         return held
 
-    def _enter(self) -> Enter:
+    def _enter(self) -> Register:
         identity = self.identity
-        follows = tuple(Follow(topic, followed.digest) for topic, followed in self._followed.items())
+        follows = tuple(Subscribe(topic, followed.digest) for topic, followed in self._followed.items())
         term = self._term if self._loop.time() - self._term_at < TERM_S else 0
-        return Enter(
+        return Register(
             VERSION,
             self._instance,
             identity.region,
@@ -285,7 +285,7 @@ class ControlClient:
             line.abort(f"silent for {now - self._heard_at:.1f} s")
             return
         self._timer = self._loop.call_later(self._beat_s, self._beat)
-        beat = Beat(self._lease.beat(now))
+        beat = Heartbeat(self._lease.beat(now))
         if now - self._reported_at >= max(self._interval_s(), self._pace.report_s) - self._beat_s / 2 and not line.full:
             report = self._encoder.report(self._read())
             self._reported_at = now
@@ -317,7 +317,7 @@ class ControlClient:
         if line is None:
             return
         self._heard_at = self._loop.time()
-        if isinstance(message, Pulse):
+        if isinstance(message, HeartbeatAck):
             self._lease.answered(message.number)
             if not self.connected and self._heard_at - self._entered_at < LOST_S:
                 self._await_welcome()  # it has heard us, and nobody leads yet, as far as it knows
@@ -325,12 +325,12 @@ class ControlClient:
             self._document(line, message)
         elif isinstance(message, Welcome):
             self._welcome(line, message)
-        elif isinstance(message, Elsewhere):
+        elif isinstance(message, Redirect):
             self._elsewhere(line, message)
-        elif isinstance(message, Again):
+        elif isinstance(message, FullReportRequest):
             self._encoder.begin_again()
             self._reported_at = float("-inf")
-        elif isinstance(message, Pace):
+        elif isinstance(message, ReportInterval):
             self._pace = message
             self._timeouts.spread_s = message.spread_s
         elif isinstance(message, Order):
@@ -354,7 +354,7 @@ class ControlClient:
         self._timer = self._loop.call_later(self._random.random() * self._beat_s, self._beat)
         self._log.info("coordinator_found", coordinator=self.coordinator, term=welcome.term)
 
-    def _elsewhere(self, line: CoordinatorConnection, elsewhere: Elsewhere) -> None:
+    def _elsewhere(self, line: CoordinatorConnection, elsewhere: Redirect) -> None:
         for text in elsewhere.places:
             host, _, port = text.rpartition(":")
             if host and port.isdecimal() and 0 < int(port) < 65536:
@@ -370,9 +370,9 @@ class ControlClient:
         error = self._apply(document.topic, followed, document.digest, document.body)
         if not error and self._document_cache is not None:
             self._document_cache.keep(document.topic, document.digest, document.body)
-        line.say(Took(document.topic, document.version, error))
+        line.say(DocumentAck(document.topic, document.version, error))
 
-    def _apply(self, topic: str, followed: Followed, digest: bytes, body: bytes) -> str:
+    def _apply(self, topic: str, followed: Subscription, digest: bytes, body: bytes) -> str:
         """Hand a document to who follows the topic; why it was not taken."""
         try:
             followed.take(body)
@@ -391,6 +391,6 @@ class ControlClient:
                 raise ValueError(f"found the command {order.action!r}, expected one of {', '.join(sorted(self.orders)) or 'none'}")
             act(order.arguments)
         except Exception as error:
-            line.say(Done(order.number, str(error)[:1000] or type(error).__name__))
+            line.say(CommandAck(order.number, str(error)[:1000] or type(error).__name__))
         else:
-            line.say(Done(order.number))
+            line.say(CommandAck(order.number))

@@ -47,7 +47,7 @@ _PROPERTIES: Final[dict[str, Schema]] = {
 }
 
 
-class Stored(Struct, frozen=True):
+class StoredAgent(Struct, frozen=True):
     """An agent as the store has it."""
 
     id: str
@@ -65,7 +65,7 @@ class Stored(Struct, frozen=True):
 class Bucket(Struct, frozen=True):
     """Some agents."""
 
-    agents: tuple[Stored, ...]
+    agents: tuple[StoredAgent, ...]
     version: int = 1
 
 
@@ -120,11 +120,11 @@ class AgentsPart(Part):
 
     async def _write(self, numbers: list[int], term: Term) -> None:
         """As many of the buckets as a commit has room for."""
-        by_bucket: dict[int, list[Stored]] = {number: [] for number in numbers}
+        by_bucket: dict[int, list[StoredAgent]] = {number: [] for number in numbers}
         for record in self.context.fleet.agents.values():
             rows = by_bucket.get(bucket_of(record.id))
             if rows is not None:
-                rows.append(Stored(**{name: getattr(record, name) for name in Stored.__struct_fields__}))
+                rows.append(StoredAgent(**{name: getattr(record, name) for name in StoredAgent.__struct_fields__}))
         puts: dict[str, bytes] = {}
         deletes: list[str] = []
         room = COMMIT_BYTES_MAX

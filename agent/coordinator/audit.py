@@ -52,7 +52,7 @@ class Page(Struct, frozen=True):
     more: bool
 
 
-class Note(Struct, frozen=True):
+class AuditEvent(Struct, frozen=True):
     """What a record is to say. `actor`: who did it (a caller's name, or the part that decided); `action`: `shards.move`; `subject`: what it
     was done to; `before`, `after`: JSON-like."""
 
@@ -81,11 +81,11 @@ class Audit:
         self, actor: str, action: str, subject: str, before: Any = None, after: Any = None, reason: str = "", term: Term | None = None
     ) -> int:
         """Its number, once it is durable. Raises as `Store.commit`."""
-        return await self.commit(Note(actor, action, subject, before, after, reason), {}, term=term)
+        return await self.commit(AuditEvent(actor, action, subject, before, after, reason), {}, term=term)
 
     async def commit(
         self,
-        note: Note,
+        note: AuditEvent,
         puts: Mapping[str, bytes],
         deletes: Collection[str] = (),
         expect: Mapping[str, int] = {},
@@ -122,7 +122,7 @@ class Audit:
 
     async def _commit(
         self,
-        note: Note,
+        note: AuditEvent,
         puts: Mapping[str, bytes],
         deletes: Collection[str],
         expect: Mapping[str, int],
@@ -165,7 +165,7 @@ class Audit:
             return self._done(sent)
         raise StoreUnavailable(f"cannot append to the audit log after {TRIES_MAX} attempts: {note.action} {note.subject} was not done")
 
-    def _sealed(self, note: Note, head: Head) -> Record:
+    def _sealed(self, note: AuditEvent, head: Head) -> Record:
         return seal(
             Record(
                 number=head.number + 1,

@@ -16,19 +16,19 @@ from agent.core.control import lease
 from agent.core.control.lease import LivenessDetector, Timings
 from agent.core.control.messages import (
     VERSION,
-    Again,
-    Beat,
-    Done,
-    Elsewhere,
-    Enter,
-    Follow,
+    CommandAck,
+    DocumentAck,
     FromAgent,
+    FullReportRequest,
+    Heartbeat,
+    HeartbeatAck,
     Leave,
     Order,
-    Pace,
-    Pulse,
+    Redirect,
+    Register,
     Report,
-    Took,
+    ReportInterval,
+    Subscribe,
     Welcome,
     encode,
 )
@@ -50,7 +50,7 @@ TWICE_S: Final = 30.0
 """An agent that cannot be let in as things are (another one has taken its name) is to ask again only after so long."""
 
 
-class _Seat:
+class _StreamState:
     """What is known of an agent's stream."""
 
     __slots__ = ("entered", "former", "free_at", "listener", "pace")
@@ -62,7 +62,7 @@ class _Seat:
         self.free_at = 0.0
         """…and when its lease is over for certain."""
         self.listener = DeltaDecoder()
-        self.pace: Pace | None = None
+        self.pace: ReportInterval | None = None
 
 
 class AgentCommandError(Exception):
@@ -96,10 +96,10 @@ class Fleet:
         self.timings = timings
         self.judge = LivenessDetector(timings)
         self._now = now
-        self._seats: dict[str, _Seat] = {}
+        self._seats: dict[str, _StreamState] = {}
         self.topics = Topics()
         self._watchers: list[Callable[[Happening, AgentRecord], None]] = []
-        self._waiting: dict[str, Enter] = {}
+        self._waiting: dict[str, Register] = {}
         """Agents that came before anybody led."""
         self._asked_to_wait_at = 0.0
         self._orders: dict[int, tuple[str, asyncio.Future[None]]] = {}
@@ -192,7 +192,7 @@ class Fleet:
     def rest(self) -> None:
         """It leads no more: agents are sent to who does, and everything here is forgotten."""
         self.term = 0
-        farewell = encode(Elsewhere("not_leader", self.places))
+        farewell = encode(Redirect("not_leader", self.places))
         for name, seat in self._seats.items():
             if seat.entered:
                 self.say(name, farewell)
@@ -226,7 +226,7 @@ class Fleet:
             if now - self._asked_to_wait_at > WAIT_S:
                 self._asked_to_wait_at = now
                 for name in self._waiting:
-                    self.say(name, encode(Pulse(0)))
+                    self.say(name, encode(HeartbeatAck(0)))
             return
         for name in ready[:ENTRIES_A_LOOK]:
             self._enter(name, self._waiting.pop(name))
@@ -236,22 +236,22 @@ class Fleet:
     def on_message(self, name: str, message: FromAgent, size_bytes: int) -> None:
         """An agent says something. Raises Unreadable for what none would say."""
         seat = self._seats.get(name)
-        if isinstance(message, Enter):
+        if isinstance(message, Register):
             self._enter(name, message)
         elif seat is None or not seat.entered:
             return  # what it says after it was refused
-        elif isinstance(message, Beat):
+        elif isinstance(message, Heartbeat):
             self._heard(self.agents[name])
             if self.topics.owes(name):
                 self.topics.push_to(name)
-            self.say(name, encode(Pulse(message.number if self._extends(name) else 0)))
+            self.say(name, encode(HeartbeatAck(message.number if self._extends(name) else 0)))
         elif isinstance(message, Report):
             self._report(name, seat, message, size_bytes)
-        elif isinstance(message, Follow):
+        elif isinstance(message, Subscribe):
             self.topics.follow(name, message.topic, message.digest)
-        elif isinstance(message, Took):
+        elif isinstance(message, DocumentAck):
             self.topics.took(name, message)
-        elif isinstance(message, Done):
+        elif isinstance(message, CommandAck):
             self._done(name, message)
         elif isinstance(message, Leave):
             self._left(self.agents[name])
@@ -264,19 +264,19 @@ class Fleet:
         self._waiting.pop(name, None)
         self.topics.gone(name)
 
-    def _enter(self, name: str, enter: Enter) -> None:
+    def _enter(self, name: str, enter: Register) -> None:
         why, after_s = self._objection(name, enter)
         if why:
             if why == "not_leader" and (not self.places or self._has_lost(enter)):
                 self._waiting[name] = enter  # to come again and again costs both sides more than to stay
-                self.say(name, encode(Pulse(0)))
+                self.say(name, encode(HeartbeatAck(0)))
                 return
             self.refused[why] = self.refused.get(why, 0) + 1
-            self.say(name, encode(Elsewhere(why, self.places if why == "not_leader" else (), after_s)))
+            self.say(name, encode(Redirect(why, self.places if why == "not_leader" else (), after_s)))
             return
         record = self.agents.get(name)
         new = name not in self._seats or record is None or record.instance != enter.instance
-        seat = self._seats.setdefault(name, _Seat())
+        seat = self._seats.setdefault(name, _StreamState())
         if record is None or record.instance != enter.instance:
             seat.former = record.instance if record is not None else 0
             seat.free_at = self._ends(record, record.heard_at) if record is not None else 0.0
@@ -299,7 +299,7 @@ class Fleet:
         else:
             self._heard(record)
 
-    def _has_lost(self, enter: Enter) -> bool:
+    def _has_lost(self, enter: Register) -> bool:
         """Whether it is the present leader that the agent has lost, and not the same replica in an earlier term."""
         return enter.lost == self.leader and enter.term >= self.leads_in
 
@@ -315,7 +315,7 @@ class Fleet:
         free = not self._awaited and name not in self.withheld and not self.topics.owes(name) and now >= free_at
         return free and self.judge.extends(now) and self._stands()
 
-    def _objection(self, name: str, enter: Enter) -> tuple[str, float]:
+    def _objection(self, name: str, enter: Register) -> tuple[str, float]:
         if enter.version != VERSION:
             return "version", TWICE_S
         if not self.term:
@@ -352,10 +352,10 @@ class Fleet:
         self._seats[record.id].entered = False
         self._tell("left", record)
 
-    def _report(self, name: str, seat: _Seat, report: Report, size_bytes: int) -> None:
+    def _report(self, name: str, seat: _StreamState, report: Report, size_bytes: int) -> None:
         record = self.agents[name]
         if not seat.listener.take(report, size_bytes):
-            self.say(name, encode(Again()))
+            self.say(name, encode(FullReportRequest()))
             return
         record.sections = picture = seat.listener.picture
         wrong = misread(picture)
@@ -375,12 +375,12 @@ class Fleet:
             seat.pace = pace
             self.say(name, encode(pace))
 
-    def _pace(self) -> Pace:
+    def _pace(self) -> ReportInterval:
         """Rises in steps with the fleet, so that it is seldom said."""
         step = 2 ** (len(self._seats) - 1).bit_length() if self._seats else 1
-        return Pace(step / REPORTS_A_SECOND, step / ENTRIES_A_SECOND)
+        return ReportInterval(step / REPORTS_A_SECOND, step / ENTRIES_A_SECOND)
 
-    def _done(self, name: str, done: Done) -> None:
+    def _done(self, name: str, done: CommandAck) -> None:
         agent, future = self._orders.get(done.number, ("", None))
         if agent == name and future is not None and not future.done():
             if done.error:

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.audit import Note
+from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.store.interfaces import Term
@@ -149,7 +149,7 @@ class ModelsPart(Part):
             return
         self._errors.pop(spec.name, None)
         model = Model(lifecycle.version + 1, started, len(samples), spec.features, forest)
-        note = Note(self.name, "model.trained", spec.name, after={"version": model.version, "samples": model.samples})
+        note = AuditEvent(self.name, "model.trained", spec.name, after={"version": model.version, "samples": model.samples})
         await self.context.audit.commit(note, {f"models/{spec.name}": msgspec.json.encode(model)}, term=term)
         lifecycle.propose(model)
 

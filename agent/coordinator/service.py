@@ -10,8 +10,8 @@ import msgspec
 
 from agent.coordinator.access_control import AccessControl
 from agent.coordinator.api.core_routes import COMPONENTS, CoreRoutes
-from agent.coordinator.api.document import document
 from agent.coordinator.api.forward import Forwarder
+from agent.coordinator.api.openapi import document
 from agent.coordinator.api.server import Api
 from agent.coordinator.audit_archive import Archive
 from agent.coordinator.audit_chain import Record

@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.control.messages import DOCUMENT_BYTES_MAX, TOPICS_MAX, Document, Took, Unreadable, encode
+from agent.core.control.messages import DOCUMENT_BYTES_MAX, TOPICS_MAX, Document, DocumentAck, Unreadable, encode
 
 PUSHES_A_TURN: Final = 100
 """Agents that get documents before others have the loop."""
@@ -87,7 +87,7 @@ class Topics:
         self._follows.clear()
         self._pending.clear()
 
-    def took(self, agent: str, took: Took) -> None:
+    def took(self, agent: str, took: DocumentAck) -> None:
         """It has applied a document, or could not."""
         latest = self.latest.get(took.topic)
         if latest is None:

@@ -52,7 +52,7 @@ class Requirement(NamedTuple):
     """In event loop time."""
 
 
-class Served(NamedTuple, Generic[T]):
+class ReadResult(NamedTuple, Generic[T]):
     value: T
     level: Level
     session: str
@@ -68,10 +68,10 @@ class Consistency:
         self._failed_at: dict[Level, float] = {}
         self._probing: set[Level] = set()
 
-    async def read(self, key: DocumentKey, required: Requirement, read: Callable[[], Awaitable[Versioned[T]]]) -> Served[T]:
+    async def read(self, key: DocumentKey, required: Requirement, read: Callable[[], Awaitable[Versioned[T]]]) -> ReadResult[T]:
         return await self._serve(key, required, read, lambda: NO)
 
-    async def write(self, key: DocumentKey, required: Requirement, write: Write) -> Served[None]:
+    async def write(self, key: DocumentKey, required: Requirement, write: Write) -> ReadResult[None]:
         version: dict[str, int] = {}
         applied = NO
 
@@ -87,7 +87,7 @@ class Consistency:
 
     async def _serve(
         self, key: DocumentKey, required: Requirement, run: Callable[[], Awaitable[Versioned[T]]], applied: Callable[[], str]
-    ) -> Served[T]:
+    ) -> ReadResult[T]:
         """Try each level down to the floor. A level above the floor gets half of the remaining time."""
         requests, reason = self._service.stats.requests, ""
         for level in reversed(LEVELS[LEVELS.index(required.floor) : LEVELS.index(required.level) + 1]):
@@ -110,7 +110,7 @@ class Consistency:
                     self._probing.discard(level)
             self._failed_at.pop(level, None)
             requests[required.level, "met" if level == required.level else "degraded"] += 1
-            return Served(result.value, level, encode_token(key[0], self._shorten(key[0], merge(required.session, result.version))))
+            return ReadResult(result.value, level, encode_token(key[0], self._shorten(key[0], merge(required.session, result.version))))
         requests[required.level, "unavailable"] += 1
         raise ApiError(503, "consistency_unavailable", reason, applied())
 

@@ -10,7 +10,7 @@ from agent.core.crdt.editor import Editor
 from agent.core.replication.clock import decode_token
 from agent.documents.cache import DocumentKey
 from agent.documents.config import LEVELS, Level
-from agent.documents.consistency import Consistency, Requirement, Served
+from agent.documents.consistency import Consistency, ReadResult, Requirement
 from agent.documents.replica import Write
 from agent.documents.service import DocumentService, check_name
 from agent.runtime.api.call import Call
@@ -36,7 +36,7 @@ def wait_time(call: Call, default: float = 0.0) -> float:
     return call.plan.seconds("wait", default, TIMEOUT_S_MAX)
 
 
-def envelope(served: Served[T], required: Requirement) -> Response:
+def envelope(served: ReadResult[T], required: Requirement) -> Response:
     return {"consistency": served.level, "degraded": served.level != required.level, "session": served.session}
 
 

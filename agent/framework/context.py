@@ -20,7 +20,7 @@ from agent.proxy.listener_context import ListenerContext
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.upstream.sources import Sources
-from agent.runtime.garbage import Collector
+from agent.runtime.garbage_collection import Collector
 from agent.runtime.log import Logger
 from agent.runtime.wheel import TimerWheel
 

@@ -11,7 +11,7 @@ from agent.core.routing.endpoint import Endpoint
 from agent.proxy.datapath import DataPath
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S, ServiceCounters
 from agent.proxy.upstream.pool import Pool
-from agent.runtime.resource_usage import Vitals
+from agent.runtime.resource_usage import ResourceUsage
 
 WINDOW: Final = 10
 """Latencies are those of so many of the latest readings, one a second."""
@@ -72,7 +72,7 @@ class LoadMeter:
     """Takes a reading when it is asked, which is to be about each second."""
 
     def __init__(self) -> None:
-        self.vitals = Vitals()
+        self.vitals = ResourceUsage()
         self.app: AppReport | None = None
         self._recent: dict[str, LatencyWindow] = {}
 

@@ -18,7 +18,7 @@ _PEM: Final = serialization.Encoding.PEM
 _END: Final = b"-----END CERTIFICATE-----\n"
 
 
-class Issued(Struct, frozen=True):
+class IssuedCertificates(Struct, frozen=True):
     """PEM texts."""
 
     certificate: bytes
@@ -26,7 +26,7 @@ class Issued(Struct, frozen=True):
     authority: bytes
 
 
-def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta = LIFE) -> Issued:
+def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta = LIFE) -> IssuedCertificates:
     """A new certificate for a server of these names, good from an hour ago on (clocks differ)."""
     authority_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "pilotfish injector authority")])
@@ -70,7 +70,7 @@ def issue(names: Sequence[str], now: datetime.datetime, life: datetime.timedelta
         .sign(authority_key, hashes.SHA256())
     )
     plain = key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return Issued(certificate.public_bytes(_PEM), plain, authority.public_bytes(_PEM))
+    return IssuedCertificates(certificate.public_bytes(_PEM), plain, authority.public_bytes(_PEM))
 
 
 def is_good(certificate: bytes, names: Sequence[str], now: datetime.datetime) -> bool:

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Authority, Issued, advance, new_request, sign
+from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Authority, IssuedCertificate, advance, new_request, sign
 from agent.injector.config import IssuerConfig
 from agent.injector.constants import TOKEN_AUDIENCE
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
@@ -129,7 +129,7 @@ class Issuer:
             return self._failure(request, 400, str(error))
         self.requests["issued"] += 1
         self._log.info("certificate issued", identity=identity, client=request.remote)
-        return web.json_response(body=msgspec.json.encode(Issued(certificate, self.authority.bundle(), life_s / 3)))
+        return web.json_response(body=msgspec.json.encode(IssuedCertificate(certificate, self.authority.bundle(), life_s / 3)))
 
     async def _identify(self, authorization: str) -> str:
         scheme, _, token = authorization.partition(" ")

@@ -27,7 +27,7 @@ WRITE_S: Final = 10.0
 RETRY_MS: Final = 2000
 
 
-class Overtaken(Exception):
+class ReaderLagged(Exception):
     """The ring no longer has what comes next for a reader."""
 
 
@@ -68,7 +68,7 @@ class EventRing:
         """Up to a batch of those after that number. Raises Overtaken where the next one is no longer kept."""
         oldest = self.newest - len(self._kept) + 1
         if number + 1 < oldest:
-            raise Overtaken
+            raise ReaderLagged
         start = number + 1 - oldest
         return [self._kept[at] for at in range(start, min(start + BATCH_MAX, len(self._kept)))]
 
@@ -120,7 +120,7 @@ class EventRing:
                         await response.write(data)
                     silent_s = 0.0
                 events = self.after(number)
-            except (TimeoutError, Overtaken):
+            except (TimeoutError, ReaderLagged):
                 if request.transport is not None:
                     request.transport.abort()
                 break

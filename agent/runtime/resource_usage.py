@@ -9,7 +9,7 @@ import psutil
 CGROUPS = Path("/sys/fs/cgroup")
 
 
-class Vitals:
+class ResourceUsage:
     """Reads cgroup v2 where there is a limit. root, own: for tests."""
 
     def __init__(self, root: Path = CGROUPS, own: str | None = None) -> None:

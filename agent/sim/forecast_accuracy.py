@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.scaling.daily_forecast import Day
+from agent.core.scaling.daily_forecast import DailyForecaster
 from agent.core.scaling.forecast import Band, Seasonal
 from agent.sim.traffic import DAY, Trace
 
@@ -13,7 +13,7 @@ SURE: Final = 0.8
 SURER: Final = 0.95
 
 
-class Minutes(Struct, frozen=True, kw_only=True):
+class MinuteAccuracy(Struct, frozen=True, kw_only=True):
     """wape: the sum of absolute errors as a share of the sum of loads; naive: of the last value. skill: what of the naive error is gone."""
 
     ahead: int
@@ -24,7 +24,7 @@ class Minutes(Struct, frozen=True, kw_only=True):
     below_95: float
 
 
-class Days(Struct, frozen=True, kw_only=True):
+class DayAccuracy(Struct, frozen=True, kw_only=True):
     """inside: hours whose busiest minute was within its band. width: upper by lower, in the median."""
 
     hours: int
@@ -34,7 +34,7 @@ class Days(Struct, frozen=True, kw_only=True):
     width: float
 
 
-def minutes_ahead(trace: Trace, ahead: int, judged: range) -> Minutes:
+def minutes_ahead(trace: Trace, ahead: int, judged: range) -> MinuteAccuracy:
     """Each minute of `judged` as it was foreseen `ahead` minutes before. Raises ValueError where too little is known before them."""
     model = Seasonal(ahead, (SURE, SURER))
     told: dict[int, tuple[float, float, float, float]] = {}
@@ -52,7 +52,7 @@ def minutes_ahead(trace: Trace, ahead: int, judged: range) -> Minutes:
             told[place + ahead] = (middle_now, high_now, higher_now, load)
     if not count or not total:
         raise ValueError("nothing to judge: no traffic, or no days before those that are judged")
-    return Minutes(
+    return MinuteAccuracy(
         ahead=ahead,
         wape=error / total,
         naive=naive / total,
@@ -62,9 +62,9 @@ def minutes_ahead(trace: Trace, ahead: int, judged: range) -> Minutes:
     )
 
 
-def day_ahead(trace: Trace, judged: range) -> Days:
+def day_ahead(trace: Trace, judged: range) -> DayAccuracy:
     """Each whole day of `judged` as it was planned at its first minute."""
-    model = Day()
+    model = DailyForecaster()
     planned: list[Band] = []
     busiest: list[float] = []
     before: list[float] = []
@@ -78,7 +78,7 @@ def day_ahead(trace: Trace, judged: range) -> Days:
     if not planned or len(before) != len(busiest):
         raise ValueError("no whole day to judge, with one before it")
     total = sum(busiest) or 1.0
-    return Days(
+    return DayAccuracy(
         hours=len(busiest),
         wape=sum(abs(band.middle - load) for band, load in zip(planned, busiest, strict=True)) / total,
         naive=sum(abs(old - load) for old, load in zip(before, busiest, strict=True)) / total,

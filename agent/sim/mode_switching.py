@@ -16,7 +16,7 @@ from agent.core.modes import messages as wire
 from agent.core.modes.cores import Keys, context_of, maker
 from agent.core.modes.epoch import BYZANTINE, FAST, KEY_BYTES, Epoch, EpochState, Tuning, encode_epoch
 from agent.core.modes.epochs import Epochs
-from agent.core.modes.messages import Tagged
+from agent.core.modes.messages import EpochMessage
 from agent.core.pbft.config import PbftConfig
 from agent.core.raft.config import RaftConfig
 from agent.core.replica import io
@@ -63,7 +63,7 @@ class Plan(Struct, frozen=True):
     fast_share: float = 0.7
 
 
-class Asked(Struct, gc=False):
+class ClientRequest(Struct, gc=False):
     """A command of a client: where it was sent last, by which ticket, and where it was said to stand."""
 
     data: bytes
@@ -92,10 +92,10 @@ class Group:
         self.correct = tuple(one for one in ids if not (plan.liar and one == 1))
         self.decided: dict[int, tuple[Entry, int]] = {}
         self.where: dict[bytes, int] = {}
-        self.asked: list[Asked] = []
+        self.asked: list[ClientRequest] = []
         self.fast_decided: set[bytes] = set()
         """Commands that were answered by the fast path: all of them must come to stand in the log."""
-        self.by_ticket: dict[tuple[int, int], Asked] = {}
+        self.by_ticket: dict[tuple[int, int], ClientRequest] = {}
         self.ticket = 0
         self.epochs_seen = [EpochState(members=self.members)]
         self.liars: dict[int, Adversary] = {}
@@ -114,9 +114,9 @@ class Group:
     # -- the network
 
     def send(self, source: int, to: int, message: Any) -> None:
-        if self.plan.liar and source == 1 and isinstance(message, Tagged) and message.mode == BYZANTINE:
+        if self.plan.liar and source == 1 and isinstance(message, EpochMessage) and message.mode == BYZANTINE:
             for delay, target, said in self._liar(message.epoch).says(to, message.message):
-                self._carry(source, target, Tagged(message.epoch, BYZANTINE, said), delay)
+                self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, said), delay)
         else:
             self._carry(source, to, message, 0.0)
 
@@ -135,7 +135,7 @@ class Group:
 
     def _arrive(self, source: int, to: int, data: bytes) -> None:
         message = wire.decode(data)
-        if to == 1 and isinstance(message, Tagged) and message.epoch in self.liars:
+        if to == 1 and isinstance(message, EpochMessage) and message.epoch in self.liars:
             self.liars[message.epoch].hears(message.message)
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
@@ -193,20 +193,20 @@ class Group:
     # -- clients
 
     def command(self, number: int) -> None:
-        asked = Asked(b"command %d" % number, asked_at=self.engine.now)
+        asked = ClientRequest(b"command %d" % number, asked_at=self.engine.now)
         self.asked.append(asked)
         self.submit(asked, 0)
 
-    def _again(self, asked: Asked, leader: int = 0) -> None:
+    def _again(self, asked: ClientRequest, leader: int = 0) -> None:
         self.engine.after(self.plan.redirect_s if leader in self.correct else RETRY_S, self.submit, asked, leader)
 
-    def _give_up(self, asked: Asked, ticket: int) -> None:
+    def _give_up(self, asked: ClientRequest, ticket: int) -> None:
         """No answer: perhaps a snapshot took the place of the log where it stands."""
         if not asked.done and asked.ticket == ticket and self.by_ticket.pop((asked.node, ticket), None) is not None:
             asked.maybe = True
             self.submit(asked, 0)
 
-    def submit(self, asked: Asked, leader: int) -> None:
+    def submit(self, asked: ClientRequest, leader: int) -> None:
         if asked.done:
             return
         node = self.nodes[leader if leader in self.correct else self.engine.random.choice(self.correct)]
@@ -224,7 +224,7 @@ class Group:
         else:
             node.feed(io.Propose(((self.ticket, asked.data),)))
 
-    def touches(self, asked: Asked) -> int:
+    def touches(self, asked: ClientRequest) -> int:
         """The key of a command."""
         drawn = crc32(asked.data)
         return 0 if drawn % 1000 < self.plan.shared * 1000 else drawn

@@ -214,7 +214,7 @@ def _delete_second_span(api: StateContext, span: tuple[bytes, bytes], limit: int
     if sender.idempotency or sender.session:  # a retry must not delete keys written since
         request = repr(sender.idempotency or (sender.session, sender.request))
         key = sha256(b"%d %b %b" % (first.revision, request.encode(), command)).hexdigest()
-        command = encode_command(c.Once(key, sender.idempotency_ttl_ms or RETRY_WINDOW_MS, msgspec.Raw(command)))
+        command = encode_command(c.Idempotent(key, sender.idempotency_ttl_ms or RETRY_WINDOW_MS, msgspec.Raw(command)))
 
     def done(reason: str, second: Outcome | None) -> None:
         if not reason and second is not None and not second.error:

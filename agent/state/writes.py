@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Raw, Struct
 
-from agent.core.machine.commands import Once, SessionEnd, SessionKeep, SessionOpen
+from agent.core.machine.commands import Idempotent, SessionEnd, SessionKeep, SessionOpen
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
@@ -98,7 +98,7 @@ class Writes:
         sender = plan.sender
         data = encode_command(command)
         if sender.idempotency:
-            data = encode_command(Once(sender.idempotency, sender.idempotency_ttl_ms, Raw(data)))
+            data = encode_command(Idempotent(sender.idempotency, sender.idempotency_ttl_ms, Raw(data)))
         heard = Caller(call, answer, self._stats).heard
         if sender.session:
             self._service.submit(data, heard, plan.timeout_s, sender.session, sender.request, sender.acked)

@@ -15,7 +15,7 @@ import yaml
 
 from loadtest.balancing.workload import AGENTS, BYTES_PER_TOKEN, Backend, Request, percentile
 from loadtest.harness.processes import Process, files_allowed, free_port, get, until
-from loadtest.proxy.proxies import Absent, Place, find
+from loadtest.proxy.proxies import ProxyEnvironment, SkippedProxy, find
 
 TIMEOUT_S = 120.0
 
@@ -63,8 +63,8 @@ def _agent(policy: str, ports: list[int], folder: Path) -> tuple[list[str], int,
 
 
 def _envoy(policy: str, ports: list[int], folder: Path) -> tuple[list[str], int, int, str]:
-    proxy = find("envoy", Place(folder, ports[0]))
-    if isinstance(proxy, Absent):
+    proxy = find("envoy", ProxyEnvironment(folder, ports[0]))
+    if isinstance(proxy, SkippedProxy):
         raise RuntimeError(f"Envoy is {proxy.reason}")
     file = folder / "envoy" / "envoy.yaml"
     config = yaml.safe_load(file.read_text())

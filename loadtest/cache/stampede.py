@@ -140,7 +140,7 @@ async def answer_of(reader: asyncio.StreamReader) -> tuple[int, dict[str, str], 
     return int(head[0].split(" ")[1]), fields, await reader.readexactly(int(fields.get("content-length", "0")))
 
 
-class Crowd:
+class ClientPool:
     """Connections to every agent, open before anything is asked."""
 
     def __init__(self, places: list[tuple[str, int]]) -> None:
@@ -196,20 +196,20 @@ def fleet(folder: Path, python: str, cwd: Path, count: int, origin: Origin, name
 
 
 async def responses(agents: Agents, origin: Origin, each: int, target: str) -> Sample:
-    sample = await Crowd(agents.egress).ask(each, target, HOST)
+    sample = await ClientPool(agents.egress).ask(each, target, HOST)
     return Sample(origin.asked.get(target, 0), *list(asdict(sample).values())[1:])
 
 
 async def objects(agents: Agents, each: int, key: str) -> Sample:
-    return await Crowd(agents.api).ask(each, f"/v1/objects/load/{key}?lease=10s&wait=30s", "127.0.0.1", f"/v1/objects/load/{key}")
+    return await ClientPool(agents.api).ask(each, f"/v1/objects/load/{key}?lease=10s&wait=30s", "127.0.0.1", f"/v1/objects/load/{key}")
 
 
 async def killed(agents: Agents, origin: Origin, each: int, target: str) -> Sample:
     """The first agent loads, and is killed while the others wait. Loads, and what those that live were answered."""
-    first = asyncio.ensure_future(Crowd(agents.egress[:1]).ask(1, target, HOST))
+    first = asyncio.ensure_future(ClientPool(agents.egress[:1]).ask(1, target, HOST))
     while not origin.asked.get(target):  # noqa: ASYNC110 - what is waited for is another process's
         await asyncio.sleep(0.001)
-    others = asyncio.ensure_future(Crowd(agents.egress[1:]).ask(each, target, HOST))
+    others = asyncio.ensure_future(ClientPool(agents.egress[1:]).ask(each, target, HOST))
     await asyncio.sleep(LOAD_S / 3)
     agents.processes[0].kill()
     sample = await others

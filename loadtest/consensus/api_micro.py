@@ -27,7 +27,7 @@ TURNS: Final = 40
 """Of a round; in each every connection asks once."""
 
 
-class Nowhere:
+class CountingTransport:
     """A transport that counts what is written."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Nowhere:
 
 async def measure(server: ApiServer, requests: list[bytes]) -> float:
     """µs of CPU a request."""
-    transport = Nowhere()
+    transport = CountingTransport()
     clients = [connections.ApiConnection(server) for _ in range(CONNECTIONS)]
     for client in clients:
         client.connection_made(transport)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from loadtest.fleet.rig import EXCLUSIVE
-from loadtest.fleet.traffic import Asked
+from loadtest.fleet.traffic import RequestResult
 
 RECOVERY_S: Final = 10.0
 
@@ -33,7 +33,7 @@ class Row:
     step: Step
     requests: int
     longest_s: float
-    failed: tuple[Asked, ...]
+    failed: tuple[RequestResult, ...]
     refused: int
 
     @property
@@ -45,7 +45,7 @@ class Row:
         return found
 
 
-def rows(steps: Sequence[Step], log: Iterable[Asked]) -> list[Row]:
+def rows(steps: Sequence[Step], log: Iterable[RequestResult]) -> list[Row]:
     """One for each step. A request belongs to the step in which it ended."""
     log = list(log)
     found = []

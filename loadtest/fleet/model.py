@@ -13,8 +13,8 @@ from agent.sim.fleet.assumptions import Assumptions, Found, Workload
 from agent.sim.fleet.world import simulate
 from loadtest.fleet.rig import EXCLUSIVE, FRESH_S, PAGES, PLAIN, Fleet
 from loadtest.fleet.scenario import tell
-from loadtest.fleet.traffic import Asked as Request
 from loadtest.fleet.traffic import Clients, Mix
+from loadtest.fleet.traffic import RequestResult as Request
 from loadtest.harness.processes import cpu_s, memory
 
 WARM_S: Final = 3.0

@@ -40,7 +40,7 @@ class Agent(AgentProcess):
     ready_within_s = PATIENCE_S
 
 
-class Heads(Coordinators):
+class RestartableCoordinators(Coordinators):
     """Replicas with addresses that stay when they are started again, and the timing that users have."""
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class Fleet:
     """A context manager: the coordinators run from its begin, agents from `grow`. `policy`: of the exclusive set."""
 
     def __init__(self, **policy: Any) -> None:
-        self.heads = Heads()
+        self.heads = RestartableCoordinators()
         self.policy = {"mode": "exclusive", **policy}
         self.folder = tempfile.TemporaryDirectory(prefix="pilotfish-fleet-")
         self.agents: dict[str, AgentProcess] = {}

@@ -31,7 +31,7 @@ class Mix:
 
 
 @dataclass(frozen=True)
-class Asked:
+class RequestResult:
     """One request. `status` 0: no answer, and `what` says why. Times are monotonic."""
 
     began: float
@@ -57,7 +57,7 @@ class Clients:
     """A context manager; `log` has all that was asked."""
 
     def __init__(self, entrances: Callable[[], list[tuple[str, int]]], count: int, pause_s: float, mix: Mix | None = None) -> None:
-        self.log: list[Asked] = []
+        self.log: list[RequestResult] = []
         self._entrances = entrances
         self._pause_s = pause_s
         self._mix = mix or Mix()
@@ -120,9 +120,11 @@ class Clients:
             text = reply.read()
         except (OSError, http.client.HTTPException) as error:
             what = f"{method} {path} by {connection.host}: {error!r}"
-            self.log.append(Asked(began, time.monotonic(), service, 0, False, what))
+            self.log.append(RequestResult(began, time.monotonic(), service, 0, False, what))
             return False
         waits = reply.getheader("Retry-After") is not None
         what = "" if reply.status == 200 else f"{method} {path} by {connection.host}: {text[:200].decode(errors='replace')}"
-        self.log.append(Asked(began, time.monotonic(), service, reply.status, waits, what, "; hit" in reply.getheader("Cache-Status", "")))
+        self.log.append(
+            RequestResult(began, time.monotonic(), service, reply.status, waits, what, "; hit" in reply.getheader("Cache-Status", ""))
+        )
         return not reply.will_close

@@ -53,10 +53,10 @@ class Bench:
         self.idle_share = (cpu_s(self.head.pid) - used) / (time.perf_counter() - began)
         """What it uses without any agent, which slow motion does not slow."""
         words = (str(agents), f"127.0.0.1:{self.port}", str(self.crowd_port), str(slow), *(() if plaintext else ("keys",)))
-        self.crowd = Process((sys.executable, "-m", "loadtest.fleet_stream.crowd", *words), CLIENT_CORE, folder / "crowd.log", ROOT)
+        self.crowd = Process((sys.executable, "-m", "loadtest.fleet_stream.agents", *words), CLIENT_CORE, folder / "crowd.log", ROOT)
 
     def _begin(self) -> Process:
-        command = (sys.executable, "-m", "loadtest.fleet_stream.head", str(self._file))
+        command = (sys.executable, "-m", "loadtest.fleet_stream.coordinator", str(self._file))
         head = Process(command, PROXY_CORE, self._folder / "head.log", ROOT)
         until(lambda: get(self.api, "/readyz")[0] == 200, head, "the coordinator")
         return head
@@ -112,7 +112,7 @@ def run(options: argparse.Namespace) -> int:
     return 1 if found["faults"] else 0
 
 
-class _Told(dict[str, Any]):
+class _LoggedResults(dict[str, Any]):
     """Says each figure on standard error as soon as it is there: a run takes minutes."""
 
     def __setitem__(self, name: str, value: Any) -> None:
@@ -123,7 +123,7 @@ class _Told(dict[str, Any]):
 def measure(bench: Bench, seconds: float) -> dict[str, Any]:
     """All figures, by name. Shares and rates are as without slow motion."""
     agents, slow = bench.agents, bench.slow
-    found: dict[str, Any] = _Told(agents=agents, slow_motion=slow)
+    found: dict[str, Any] = _LoggedResults(agents=agents, slow_motion=slow)
 
     def all_in(state: dict[str, Any]) -> bool:
         return bool(state["connected"] == agents)

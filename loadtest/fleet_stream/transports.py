@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import uvloop
 
-from agent.core.control.messages import LABEL, Beat, Pulse, encode, from_agent
+from agent.core.control.messages import LABEL, Heartbeat, HeartbeatAck, encode, from_agent
 from agent.runtime.log import Logger
 from agent.runtime.peers.counters import PeerCounters
 from agent.runtime.peers.link import Link
@@ -34,8 +34,8 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 def answer(octets: bytes) -> bytes:
     """What a coordinator says to a heartbeat."""
     message = from_agent(octets)
-    assert isinstance(message, Beat)
-    return encode(Pulse(message.number))
+    assert isinstance(message, Heartbeat)
+    return encode(HeartbeatAck(message.number))
 
 
 # -- servers
@@ -167,7 +167,7 @@ async def _beat(process: Process, port: int, way: str) -> float:
 
     async def beat(ask: Asker, count: int) -> None:
         for number in range(count):
-            await ask(encode(Beat(number)))
+            await ask(encode(Heartbeat(number)))
 
     await asyncio.gather(*(beat(ask, 5) for ask in askers))
     before = cpu_s(process.pid)

@@ -126,7 +126,7 @@ def memory(pid: int) -> Memory:
 
 
 @dataclass(frozen=True)
-class Held:
+class OpenResources:
     """Open files of one process, those of them that are sockets, and its threads."""
 
     files: int
@@ -134,7 +134,7 @@ class Held:
     threads: int
 
 
-def held(pid: int) -> Held:
+def held(pid: int) -> OpenResources:
     """What the process holds now."""
     files = sockets = 0
     for entry in Path(f"/proc/{pid}/fd").iterdir():
@@ -143,7 +143,7 @@ def held(pid: int) -> Held:
             sockets += os.readlink(entry).startswith("socket:")
         except OSError:
             continue
-    return Held(files, sockets, len(list(Path(f"/proc/{pid}/task").iterdir())))
+    return OpenResources(files, sockets, len(list(Path(f"/proc/{pid}/task").iterdir())))
 
 
 def files_allowed() -> int:

@@ -14,7 +14,7 @@ from loadtest.harness import machine, wrk
 from loadtest.harness.processes import cpu_s, files_allowed, memory, waited_s
 from loadtest.harness.upstream import Upstream
 from loadtest.proxy import idle, verify
-from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 from loadtest.proxy.scenarios import BY_NAME, IDLE, START, Scenario
 
 
@@ -74,14 +74,14 @@ def compare(
     files = files_allowed()
     directory = Path(tempfile.mkdtemp(prefix="loadtest-"))
     upstream = Upstream(directory)
-    found = [find(name, Place(directory, upstream.port, agent_python)) for name in names]
+    found = [find(name, ProxyEnvironment(directory, upstream.port, agent_python)) for name in names]
     proxies = [proxy for proxy in found if isinstance(proxy, Proxy)]
     results = Results(
         machine.describe(),
         seconds,
         rounds,
         {proxy.name: proxy.version for proxy in proxies},
-        {proxy.name: proxy.reason for proxy in found if isinstance(proxy, Absent)},
+        {proxy.name: proxy.reason for proxy in found if isinstance(proxy, SkippedProxy)},
         upstream.kind,
     )
     if not wrk.present():

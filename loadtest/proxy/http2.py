@@ -15,7 +15,7 @@ from statistics import median
 import yaml
 
 from loadtest.harness.processes import CLIENT_CORE, PROXY_CORE, Process, cpu_s, free_port, until
-from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 
 BODY_BYTES = 1024
 ENVOY_TYPES = "type.googleapis.com/envoy.extensions"
@@ -72,14 +72,14 @@ def _measure(scenario: Scenario, agent: str, agent_python: str | None, rounds: i
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as stack:
         folder = Path(temporary)
         (folder / "body").write_bytes(bytes(BODY_BYTES))
-        place = Place(folder, free_port(), agent_python)
+        place = ProxyEnvironment(folder, free_port(), agent_python)
         command = ["nghttpd", "--no-tls", "--address=127.0.0.1", f"--htdocs={folder}", str(place.upstream_port)]
         _await_port(stack, Process(command, CLIENT_CORE, folder / "nghttpd.log"), place.upstream_port)
         pem = _certificate(folder) if scenario.tls else ""
         proxies = []
         for name, configure in ((agent, _configure_agent), ("envoy", _configure_envoy)):
             proxy = find(name, place)
-            if isinstance(proxy, Absent):
+            if isinstance(proxy, SkippedProxy):
                 sys.exit(f"{name}: {proxy.reason}")
             configure(proxy.log.parent, pem)
             proxy.process = Process(proxy.command, PROXY_CORE, proxy.log, proxy.cwd)

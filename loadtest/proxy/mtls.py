@@ -16,7 +16,7 @@ from agent.core.identity.authority import advance, new_request, sign
 from loadtest.harness import wrk
 from loadtest.harness.processes import PROXY_CORE, Process, cpu_s, get, until
 from loadtest.harness.upstream import Upstream
-from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 
 IDENTITY = "spiffe://cluster.local/ns/bench/sa/bench"
 ENVOY_TYPES = "type.googleapis.com/envoy.extensions"
@@ -70,7 +70,7 @@ def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float
         folder.chmod(0o755)  # for nginx's workers
         upstream = Upstream(folder)
         stack.callback(upstream.stop)
-        place = Place(folder, upstream.port, options.agent_python)
+        place = ProxyEnvironment(folder, upstream.port, options.agent_python)
         files = certificates(folder)
         chains = [_start(stack, name, scenario, place, files) for name in ("agent-pure" if options.interpreted else "agent", "envoy")]
         return [[_load(chain, scenario, options.seconds) for chain in chains] for _ in range(options.rounds + 1)][1:]
@@ -86,12 +86,12 @@ def certificates(folder: Path) -> dict[str, str]:
     return {name: str(folder / name) for name in texts}
 
 
-def _start(stack: ExitStack, name: str, scenario: Scenario, place: Place, files: dict[str, str]) -> list[Proxy]:
+def _start(stack: ExitStack, name: str, scenario: Scenario, place: ProxyEnvironment, files: dict[str, str]) -> list[Proxy]:
     chain, port = [], place.upstream_port
     for role in scenario.roles:
         (place.directory / role).mkdir(exist_ok=True)
-        proxy = find(name, Place(place.directory / role, port, place.agent_python))
-        if isinstance(proxy, Absent):
+        proxy = find(name, ProxyEnvironment(place.directory / role, port, place.agent_python))
+        if isinstance(proxy, SkippedProxy):
             sys.exit(f"{name}: {proxy.reason}")
         path = proxy.log.with_name("envoy.yaml" if name == "envoy" else "agent.yaml")
         config = yaml.safe_load(path.read_text())

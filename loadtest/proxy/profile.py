@@ -16,7 +16,7 @@ from pathlib import Path
 from loadtest.harness import wrk
 from loadtest.harness.processes import cpu_s
 from loadtest.harness.upstream import Upstream
-from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 from loadtest.proxy.scenarios import BY_NAME, Scenario
 
 HZ = 1997
@@ -90,9 +90,9 @@ def main(name: str, seconds: int, compiled: bool, agent_python: str | None, out:
         return 2
     directory = Path(tempfile.mkdtemp(prefix="loadtest-"))
     upstream = Upstream(directory)
-    found = find("agent" if compiled else "agent-pure", Place(directory, upstream.port, agent_python))
+    found = find("agent" if compiled else "agent-pure", ProxyEnvironment(directory, upstream.port, agent_python))
     try:
-        if isinstance(found, Absent):
+        if isinstance(found, SkippedProxy):
             print(f"profile: {found.name}: {found.reason}", file=sys.stderr)
             return 2
         found.start()

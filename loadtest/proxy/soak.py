@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from loadtest.harness import growth, processes
-from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 from loadtest.proxy.soak_traffic import CLIENTS, Client
 from loadtest.proxy.soak_upstream import SoakUpstream
 
@@ -55,7 +55,7 @@ class Report:
         return asdict(self)
 
 
-def soak(seconds: float, compiled: bool, agent_python: str | None = None) -> Report | Absent:
+def soak(seconds: float, compiled: bool, agent_python: str | None = None) -> Report | SkippedProxy:
     """Run one. RuntimeError where the agent does not start or ends."""
     return asyncio.run(_Soak(seconds).run("agent" if compiled else "agent-pure", agent_python))
 
@@ -70,13 +70,13 @@ class _Soak:
         self.wrong: Counter[str] = Counter()
         self.operations: Counter[str] = Counter()
 
-    async def run(self, name: str, agent_python: str | None) -> Report | Absent:
+    async def run(self, name: str, agent_python: str | None) -> Report | SkippedProxy:
         upstreams = (self.steady, self.wobbly, self.failing)
         for upstream in upstreams:
             await upstream.up()
         with tempfile.TemporaryDirectory(prefix="loadtest-") as folder:
-            found = await asyncio.to_thread(find, name, Place(Path(folder), self.steady.port, agent_python))
-            if isinstance(found, Absent):
+            found = await asyncio.to_thread(find, name, ProxyEnvironment(Path(folder), self.steady.port, agent_python))
+            if isinstance(found, SkippedProxy):
                 return found
             self.agent = found
             self.report = Report(self.seconds, found.version)
@@ -241,7 +241,7 @@ def told(report: Report) -> str:
 def main(seconds: float, compiled: bool, agent_python: str | None, out: Path | None) -> int:
     """Run a soak and print it; 0 where nothing grew."""
     found = soak(seconds, compiled, agent_python)
-    if isinstance(found, Absent):
+    if isinstance(found, SkippedProxy):
         print(f"soak: {found.name}: {found.reason}", file=sys.stderr)
         return 2
     print(told(found))

@@ -14,7 +14,7 @@ from typing import Any, Final
 from loadtest.harness import wrk
 from loadtest.harness.processes import cpu_s, get
 from loadtest.harness.upstream import Upstream
-from loadtest.proxy.proxies import Absent, Place, Proxy, find
+from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 from loadtest.proxy.scenarios import BY_NAME
 
 WAYS: Final = {"off": None, "1 %": 0.01, "100 %": 1.0}
@@ -24,8 +24,8 @@ SCENARIOS: Final = ("hit", "forward")
 def started(directory: Path, upstream: Upstream, sample: float | None, agent_python: str | None, compiled: bool) -> Proxy:
     """An agent that samples so many requests; None: that does not trace. RuntimeError where there is none to start."""
     directory.mkdir()
-    found = find("agent" if compiled else "agent-pure", Place(directory, upstream.port, agent_python))
-    if isinstance(found, Absent):
+    found = find("agent" if compiled else "agent-pure", ProxyEnvironment(directory, upstream.port, agent_python))
+    if isinstance(found, SkippedProxy):
         raise RuntimeError(f"{found.name}: {found.reason}")
     if sample is not None:
         # The upstream answers 200 to any POST, which is all that an exporter wants.

@@ -7,7 +7,7 @@ from typing import Any
 
 from loadtest.harness.processes import get
 from loadtest.harness.upstream import body
-from loadtest.harness.wrk import Counted
+from loadtest.harness.wrk import WrkResult
 from loadtest.proxy.proxies import Proxy
 from loadtest.proxy.scenarios import Scenario
 
@@ -24,7 +24,7 @@ def wrong_answer(port: int, scenario: Scenario) -> list[str]:
     return [] if content == body(scenario.size) else [f"a wrong body of {len(content)} bytes"]
 
 
-def wrong_counts(scenario: Scenario, counted: Counted, reached: int) -> list[str]:
+def wrong_counts(scenario: Scenario, counted: WrkResult, reached: int) -> list[str]:
     """What the counts show to be wrong: errors, short responses, hits that were none, forwards that did not reach the upstream."""
     faults = [f"{count} {kind} errors" for kind, count in counted.errors.items()]
     if not counted.requests:
@@ -65,7 +65,7 @@ def own_count(proxy: Proxy) -> int:
     return int(sum(float(value) for value in found))
 
 
-def wrong_own_count(proxy: Proxy, counted: Counted, before: int) -> list[str]:
+def wrong_own_count(proxy: Proxy, counted: WrkResult, before: int) -> list[str]:
     """Whether the agent's metrics missed requests that the client had answers to."""
     if not is_agent(proxy):
         return []

@@ -21,7 +21,7 @@ from pathlib import Path
 from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import parse_request_head
-from loadtest.proxy.proxies import Absent, Place, find
+from loadtest.proxy.proxies import ProxyEnvironment, SkippedProxy, find
 from tests.conformance.framing_vectors import BODY_BYTES_MAX, VECTORS, Vector
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
@@ -146,7 +146,7 @@ class Peer:
 
 
 @contextlib.contextmanager
-def running(name: str, directory: Path) -> Iterator[Peer | Absent]:
+def running(name: str, directory: Path) -> Iterator[Peer | SkippedProxy]:
     """Start one proxy before a recorder of its own."""
     recorder = Recorder()
     try:
@@ -156,8 +156,8 @@ def running(name: str, directory: Path) -> Iterator[Peer | Absent]:
             with AgentProcess(config) as agent:
                 yield Peer(name, "this checkout", agent.egress[1], recorder)
             return
-        proxy = find(name, Place(directory, recorder.port))
-        if isinstance(proxy, Absent):
+        proxy = find(name, ProxyEnvironment(directory, recorder.port))
+        if isinstance(proxy, SkippedProxy):
             yield proxy
             return
         try:
@@ -169,27 +169,27 @@ def running(name: str, directory: Path) -> Iterator[Peer | Absent]:
         recorder.close()
 
 
-def run(name: str, vectors: Iterable[Vector], directory: Path) -> tuple[str, list[Outcome]] | Absent:
+def run(name: str, vectors: Iterable[Vector], directory: Path) -> tuple[str, list[Outcome]] | SkippedProxy:
     """A proxy's version and outcomes, one for each vector."""
     with running(name, directory) as peer:
-        if isinstance(peer, Absent):
+        if isinstance(peer, SkippedProxy):
             return peer
         with RawClient(("127.0.0.1", peer.port)) as client:
             assert client.get("/good").status == 200
         return peer.version, [send(peer.port, vector, peer.recorder) for vector in vectors]
 
 
-def compare(vectors: list[Vector], names: Iterable[str] = NAMES) -> dict[str, tuple[str, list[Outcome]] | Absent]:
+def compare(vectors: list[Vector], names: Iterable[str] = NAMES) -> dict[str, tuple[str, list[Outcome]] | SkippedProxy]:
     """Every proxy over the vectors, beside one another."""
     names = list(names)
     with tempfile.TemporaryDirectory(prefix="framing-") as directory, ThreadPoolExecutor(len(names)) as pool:
         return dict(zip(names, pool.map(lambda name: run(name, vectors, Path(directory)), names), strict=True))
 
 
-def tables(vectors: list[Vector], results: dict[str, tuple[str, list[Outcome]] | Absent]) -> str:
+def tables(vectors: list[Vector], results: dict[str, tuple[str, list[Outcome]] | SkippedProxy]) -> str:
     """Versions, counts by group, and each vector that the proxies treat differently."""
-    there = {name: result for name, result in results.items() if not isinstance(result, Absent)}
-    lines = [f"- {name}: {result.reason if isinstance(result, Absent) else result[0]}" for name, result in results.items()]
+    there = {name: result for name, result in results.items() if not isinstance(result, SkippedProxy)}
+    lines = [f"- {name}: {result.reason if isinstance(result, SkippedProxy) else result[0]}" for name, result in results.items()]
     lines += ["", "| vectors | " + " | ".join(there) + " |", "|---|" + "---|" * len(there)]
     groups = [*dict.fromkeys(vector.group for vector in vectors), ""]
     for group in groups:
@@ -235,7 +235,7 @@ def main() -> int:
     print((HEAD if args.page else "") + tables(VECTORS, results), end="")
     if args.explain:
         for name, result in results.items():
-            if not isinstance(result, Absent):
+            if not isinstance(result, SkippedProxy):
                 for vector, outcome in zip(VECTORS, result[1], strict=True):
                     if outcome.faults:
                         print(f"{name}: {vector.group}: {vector.name}: {'; '.join(outcome.faults)}", file=sys.stderr)

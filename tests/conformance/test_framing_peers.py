@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from loadtest.proxy.proxies import Absent
+from loadtest.proxy.proxies import SkippedProxy
 from tests.conformance.framing_peers import NAMES, compare, faults_of, tables
 from tests.conformance.framing_vectors import VECTORS
 
@@ -16,11 +16,11 @@ SAMPLE = [vector for vector in VECTORS if len(vector.raw) < 2000][::12]
 @pytest.mark.slow
 def test_the_vectors_through_what_is_installed() -> None:
     results = compare(SAMPLE)
-    absent = [result.reason for result in results.values() if isinstance(result, Absent)]
+    absent = [result.reason for result in results.values() if isinstance(result, SkippedProxy)]
     _, own = results["pilotfish"]  # type: ignore[misc]
     assert [(outcome.statuses, outcome.verdict) for outcome in own] == [([vector.status], "refused") for vector in SAMPLE]
     for result in results.values():
-        if not isinstance(result, Absent):
+        if not isinstance(result, SkippedProxy):
             version, outcomes = result
             assert version
             assert len(outcomes) == len(SAMPLE)

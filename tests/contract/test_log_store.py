@@ -10,7 +10,7 @@ import pytest
 
 from agent.core.replica.io import Persist
 from agent.core.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
-from agent.core.wal.opening import Beginning
+from agent.core.wal.opening import InitialLog
 from agent.runtime.log import Logger
 from agent.runtime.wal.memory import MemoryWal
 from agent.runtime.wal.store import Wal
@@ -22,7 +22,7 @@ MEMBERS = Members(voters=(5,), peers=(Peer(5, "a"),))
 
 @pytest.fixture(params=["disk", "memory"])
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
-    def opened(beginning: Beginning | None = None) -> tuple[Any, Recovered]:
+    def opened(beginning: InitialLog | None = None) -> tuple[Any, Recovered]:
         if request.param == "memory":
             return MemoryWal.open(lambda: 5, beginning)
         return Wal.open(tmp_path / "log", "blue", lambda: 5, Logger("error"), beginning)
@@ -50,7 +50,7 @@ def test_a_new_log_is_empty_and_has_the_id_that_was_drawn(open_store: Open) -> N
 
 
 def test_a_log_begins_from_a_state_that_all_first_voters_share(open_store: Open) -> None:
-    store, recovered = open_store(Beginning(SnapshotMeta(1, 1, MEMBERS), b"empty", HardState(1)))
+    store, recovered = open_store(InitialLog(SnapshotMeta(1, 1, MEMBERS), b"empty", HardState(1)))
     assert recovered.hard == HardState(1, 0, 1)
     meta = recovered.snapshot
     assert (meta.index, meta.members, meta.size, meta.digest) == (1, MEMBERS, 5, hashlib.sha256(b"empty").digest())
@@ -137,16 +137,16 @@ def test_an_empty_snapshot_is_what_it_was_announced_as(open_store: Open, digest:
         assert list(store.read_snapshot(announced)) == []
 
     run(test, open_store()[0])
-    store, recovered = open_store(Beginning(SnapshotMeta(1, 1, MEMBERS), b""))
+    store, recovered = open_store(InitialLog(SnapshotMeta(1, 1, MEMBERS), b""))
     assert recovered.snapshot.index in (1, 7)
     run(lambda store, heard: asyncio.sleep(0), store)
 
 
 def test_a_log_that_begins_from_an_empty_state(open_store: Open) -> None:
-    store, recovered = open_store(Beginning(SnapshotMeta(1, 1, MEMBERS), b""))
+    store, recovered = open_store(InitialLog(SnapshotMeta(1, 1, MEMBERS), b""))
     assert recovered.snapshot == SnapshotMeta(1, 1, MEMBERS)
     run(lambda store, heard: asyncio.sleep(0), store)
-    store, again = open_store(Beginning(SnapshotMeta(1, 1, MEMBERS), b""))
+    store, again = open_store(InitialLog(SnapshotMeta(1, 1, MEMBERS), b""))
     assert again == recovered
     run(lambda store, heard: asyncio.sleep(0), store)
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from agent.control.client import ControlClient
 from agent.coordinator.fleet import Fleet
-from agent.core.control.messages import Beat, Enter, FromCoordinator, Pulse, Unreadable, encode, from_agent, from_coordinator
+from agent.core.control.messages import FromCoordinator, Heartbeat, HeartbeatAck, Register, Unreadable, encode, from_agent, from_coordinator
 from tests.harness.coordinator.control import agent
 
 
@@ -38,9 +38,9 @@ def control_agent(data: bytes) -> None:
             continue
     fleet.look()
     json.dumps([record.sections for record in fleet.agents.values()], allow_nan=False)
-    fleet.on_message("good", Enter(1, 1), 10)
-    fleet.on_message("good", Beat(7), 10)
-    assert told[-1] == ("good", Pulse(7))
+    fleet.on_message("good", Register(1, 1), 10)
+    fleet.on_message("good", Heartbeat(7), 10)
+    assert told[-1] == ("good", HeartbeatAck(7))
 
 
 class _Line:

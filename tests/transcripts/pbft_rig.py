@@ -197,7 +197,7 @@ class Dialogue:
                 return f"stable {x.proof[0].seq} by {' '.join(str(one.sender) for one in x.proof)}"
             case m.Decision():
                 return f"decision {x.view} {x.seq} {self.name(x.digest)}"
-            case m.ReadAsk():
+            case m.ReadRequest():
                 return "read?"
             case _:
                 return ""

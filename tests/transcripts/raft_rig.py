@@ -236,7 +236,7 @@ class Rig:
             last_term, last = pair(words[2])
             return m.VoteRequest(term, last, last_term, kind == "prevote", "transfer" in words)
         if kind in ("prevoted", "voted"):
-            held = tuple(m.Held(keys_of([one.partition("=")[0].encode()]), one.encode()) for one in words[4:])
+            held = tuple(m.WitnessedCommand(keys_of([one.partition("=")[0].encode()]), one.encode()) for one in words[4:])
             return m.VoteReply(term, words[2] == "yes", kind == "prevoted", held)
         if kind == "append":
             prev_term, prev = pair(words[3])

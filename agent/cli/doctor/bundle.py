@@ -58,7 +58,7 @@ def _starred(found: re.Match[str]) -> str:
     return f"{found[1]}{opening}***"
 
 
-class Names:
+class AddressAliases:
     """IP addresses as ``address-1`` and so on: the same one always has the same name."""
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ def tail(path: Path) -> str:
 
 def pack(target: Path, files: Mapping[str, object], anonymous: bool) -> None:
     """A .tar.gz with each as text or JSON, readable by its owner alone. Raises OSError."""
-    names = Names()
+    names = AddressAliases()
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, content in files.items():

@@ -23,7 +23,7 @@ class Alert:
 
 
 @dataclass(frozen=True, slots=True)
-class Chapter:
+class AlertGroup:
     """Alerts of a kind."""
 
     name: str
@@ -54,15 +54,15 @@ def _burns(objective: Objective) -> tuple[Alert, ...]:
     return tuple(found)
 
 
-def chapters(objective: Objective) -> tuple[Chapter, ...]:
+def chapters(objective: Objective) -> tuple[AlertGroup, ...]:
     """All of them."""
     return (
-        Chapter("slo", "Objectives", (*_burns(objective), *_SLO)),
-        Chapter("failures", "Failures", _FAILURES),
-        Chapter("capacity", "Capacity", _CAPACITY),
-        Chapter("documents", "Documents", _DOCUMENTS),
-        Chapter("security", "Security", _SECURITY),
-        Chapter("anomalies", "Anomalies", _ANOMALIES),
+        AlertGroup("slo", "Objectives", (*_burns(objective), *_SLO)),
+        AlertGroup("failures", "Failures", _FAILURES),
+        AlertGroup("capacity", "Capacity", _CAPACITY),
+        AlertGroup("documents", "Documents", _DOCUMENTS),
+        AlertGroup("security", "Security", _SECURITY),
+        AlertGroup("anomalies", "Anomalies", _ANOMALIES),
     )
 
 

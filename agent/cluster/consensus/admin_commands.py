@@ -25,7 +25,7 @@ NO_LEADER: Final = "this agent knows of no leader: see `pilotfish consensus stat
 CHANGED: Final = "the leader has just changed; try again"
 
 
-class Answer(Protocol):
+class AdminCallback(Protocol):
     """Hears "" or what is wrong, and what was asked for."""
 
     def __call__(self, problem: str, detail: bytes = b"", /) -> None: ...
@@ -117,7 +117,7 @@ class AdminCommands:
         if future is not None and not future.done():
             future.set_result((problem, detail))
 
-    def _obey(self, order: Order, answer: "Answer") -> None:
+    def _obey(self, order: Order, answer: "AdminCallback") -> None:
         host, modes = self._service.host(), self._modes
         what, name = order.what, order.name
         if what == "mode" and host is not None and host.mode == BYZANTINE:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from agent.cluster.consensus.interfaces import Job, Proposer
-from agent.cluster.consensus.messages import Ask, CommandResult, Commands, Outcomes
+from agent.cluster.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
 from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.runtime.compiled import mypyc_attr
 
@@ -86,7 +86,7 @@ class RemoteJob(Job):
 
     __slots__ = ("_answer", "_name", "_ticket")
 
-    def __init__(self, item: Ask, name: str, answer: Callable[[str, CommandResult], None], now: float) -> None:
+    def __init__(self, item: ForwardedCommand, name: str, answer: Callable[[str, CommandResult], None], now: float) -> None:
         super().__init__(item.command, item.session, item.request, item.acked, False, now)
         self._ticket = item.ticket
         self._name = name
@@ -108,7 +108,7 @@ class Forwarder:
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[int, LocalJob] = {}
         self._parked: list[LocalJob] = []
-        self._out: dict[str, list[Ask]] = {}
+        self._out: dict[str, list[ForwardedCommand]] = {}
         self._answers: dict[str, list[CommandResult]] = {}
         self._last_ticket = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -174,7 +174,7 @@ class Forwarder:
         job.to = name
         job.said = True
         self.forwarded += 1
-        self._out.setdefault(name, []).append(Ask(job.ticket, job.session, job.request, job.acked, job.command))
+        self._out.setdefault(name, []).append(ForwardedCommand(job.ticket, job.session, job.request, job.acked, job.command))
         self._flush_soon()
 
     def end(self, job: LocalJob, reason: str, outcome: Outcome | None) -> None:
@@ -274,7 +274,7 @@ class Forwarder:
 
     # -- others' commands
 
-    def take_commands(self, name: str, items: tuple[Ask, ...]) -> None:
+    def take_commands(self, name: str, items: tuple[ForwardedCommand, ...]) -> None:
         """Another agent brings these."""
         host = self._ways.host()
         if host is None or not host.takes:
@@ -313,7 +313,7 @@ class Forwarder:
                 for at in range(0, len(told), MESSAGE_ITEMS_MAX):
                     self._ways.say(name, Outcomes(tuple(told[at : at + MESSAGE_ITEMS_MAX])))
 
-    def _unsaid(self, asks: tuple[Ask, ...]) -> None:
+    def _unsaid(self, asks: tuple[ForwardedCommand, ...]) -> None:
         """Nothing leads there: these have not left."""
         for ask in asks:
             job = self._jobs.get(ask.ticket)
@@ -330,10 +330,10 @@ class Forwarder:
         self._parked.clear()
 
 
-def _parts(asks: list[Ask]) -> list[tuple[Ask, ...]]:
+def _parts(asks: list[ForwardedCommand]) -> list[tuple[ForwardedCommand, ...]]:
     """In messages of bounded size."""
-    parts: list[tuple[Ask, ...]] = []
-    part: list[Ask] = []
+    parts: list[tuple[ForwardedCommand, ...]] = []
+    part: list[ForwardedCommand] = []
     size = 0
     for ask in asks:
         if part and (len(part) >= MESSAGE_ITEMS_MAX or size + len(ask.command) > MESSAGE_BYTES_MAX):

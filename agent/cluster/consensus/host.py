@@ -54,7 +54,7 @@ class Host:
         self.send: Callable[[int, object], None] = lambda to, message: None
         self.flush: Callable[[], None] = lambda: None
         self.on_changed: Callable[[io.Changed], None] = lambda changed: None
-        self.on_began: Callable[[io.Began], None] = lambda began: None
+        self.on_began: Callable[[io.EpochStarted], None] = lambda began: None
         self.read_chunk: Callable[[io.ReadChunk], None] = lambda wish: None
         self.store_chunk: Callable[[io.StoreChunk], None] = lambda chunk: None
         self.on_compact: Callable[[int], None] = log_store.compact
@@ -103,7 +103,7 @@ class Host:
             io.StoreChunk: lambda effect: self.store_chunk(effect),
             io.Compact: lambda effect: self.on_compact(effect.index),
             io.TakeSnapshot: lambda effect: self.applier.mark(effect.members, effect.epoch),
-            io.Began: self._on_began,
+            io.EpochStarted: self._on_began,
             io.Changed: self._on_changed_effect,
         }
 
@@ -363,7 +363,7 @@ class Host:
         self.role, self.term, self.members = effect.role, effect.term, effect.members
         self.on_changed(effect)
 
-    def _on_began(self, effect: io.Began) -> None:
+    def _on_began(self, effect: io.EpochStarted) -> None:
         self.mode = effect.mode
         self.fast = effect.mode == FAST
         self._renewals.clear()  # a liar may have said the time

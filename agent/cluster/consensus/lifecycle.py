@@ -26,12 +26,12 @@ from agent.core.machine.snapshot import read_snapshot
 from agent.core.modes.cores import KeysOf, maker
 from agent.core.modes.epochs import Epochs
 from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.normal import Acceptable
+from agent.core.pbft.normal_case import Acceptable
 from agent.core.pbft.requests import COMMAND_BYTES
 from agent.core.raft.config import RaftConfig
 from agent.core.replica.io import Storage, Stored
 from agent.core.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
-from agent.core.wal.opening import Beginning
+from agent.core.wal.opening import InitialLog
 from agent.runtime.log import Logger
 from agent.runtime.signatures import new_key
 from agent.runtime.wal.interfaces import LogStore
@@ -257,7 +257,7 @@ class Lifecycle:
         except ValueError as error:
             raise MemberStateError(f"{self._folder}: {error}") from None
 
-    async def _open_store(self, beginning: Beginning | None) -> tuple[LogStore, Recovered]:
+    async def _open_store(self, beginning: InitialLog | None) -> tuple[LogStore, Recovered]:
         standing = self.standing
         if self._folder is None:
             return MemoryWal.open(lambda: standing.member, beginning)
@@ -266,7 +266,7 @@ class Lifecycle:
         return await asyncio.to_thread(opener, self._folder / kept.WAL, group, lambda: standing.member, self._log, beginning)
 
 
-def beginning_of(standing: MemberState) -> Beginning:
+def beginning_of(standing: MemberState) -> InitialLog:
     """What all first voters begin from: an empty state machine, and nothing that only one agent knows."""
     data = b""
     if standing.floor:
@@ -276,7 +276,7 @@ def beginning_of(standing: MemberState) -> Beginning:
         data = b"".join(machine.snapshot())
     peers = tuple(sorted((Peer(member, name) for name, member in standing.voters), key=lambda peer: peer.id))
     members = Members(voters=tuple(peer.id for peer in peers), peers=peers)
-    return Beginning(SnapshotMeta(FIRST_INDEX, FIRST_TERM, members), data, HardState(FIRST_TERM))
+    return InitialLog(SnapshotMeta(FIRST_INDEX, FIRST_TERM, members), data, HardState(FIRST_TERM))
 
 
 def raft_config(config: ConsensusConfig) -> RaftConfig:

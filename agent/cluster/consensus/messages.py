@@ -12,7 +12,7 @@ Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Reason = Annotated[str, Meta(max_length=64)]
 
 
-class Ask(Struct, frozen=True, array_like=True, gc=False):
+class ForwardedCommand(Struct, frozen=True, array_like=True, gc=False):
     """A command. `ticket`: the asker's own, comes back in the answer."""
 
     ticket: Number
@@ -31,7 +31,7 @@ class CommandResult(Struct, frozen=True, array_like=True, gc=False):
     leader: Annotated[str, Meta(max_length=253)] = ""
 
 
-class Question(Struct, frozen=True, array_like=True, gc=False):
+class Query(Struct, frozen=True, array_like=True, gc=False):
     """A read of the state machine, as octets that `agent.state` knows. `lease`: as `io.Read`."""
 
     ticket: Number
@@ -40,7 +40,7 @@ class Question(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Commands(Struct, frozen=True, array_like=True, tag=1):
-    items: tuple[Ask, ...]
+    items: tuple[ForwardedCommand, ...]
 
 
 class Outcomes(Struct, frozen=True, array_like=True, tag=2):
@@ -48,7 +48,7 @@ class Outcomes(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Questions(Struct, frozen=True, array_like=True, tag=3):
-    items: tuple[Question, ...]
+    items: tuple[Query, ...]
 
 
 class Answers(Struct, frozen=True, array_like=True, tag=4):
@@ -73,7 +73,7 @@ class Ordered(Struct, frozen=True, array_like=True, tag=6):
     detail: Annotated[bytes, Meta(max_length=8192)] = b""
 
 
-class Carried(Struct, frozen=True, array_like=True, tag=16):
+class GlobalEnvelope(Struct, frozen=True, array_like=True, tag=16):
     """A word about the global group, as `cluster.hierarchy.messages` has it."""
 
     payload: bytes
@@ -100,7 +100,7 @@ class Window(Struct, frozen=True, array_like=True, tag=8):
     wrong: Number = 0
 
 
-Message = Carried | Commands | Outcomes | Questions | Answers | Order | Ordered | Consent | Window
+Message = GlobalEnvelope | Commands | Outcomes | Questions | Answers | Order | Ordered | Consent | Window
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Message)
 UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)

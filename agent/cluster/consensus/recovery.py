@@ -8,7 +8,7 @@ from agent.cluster.consensus.bootstrap import ballot_of
 from agent.cluster.consensus.member_state import MemberState, draw_id
 from agent.core.machine.machine import Machine
 from agent.core.replica.log import HardState, Members, Peer, SnapshotMeta
-from agent.core.wal.opening import Beginning
+from agent.core.wal.opening import InitialLog
 from agent.runtime.log import Logger
 from agent.runtime.wal.store import Wal
 
@@ -25,7 +25,7 @@ def write_group(folder: Path, state: MemberState, machine: Machine, index: int, 
     """Write a sole member's files to a folder that has no log. Raises OSError."""
     ((name, member),) = state.voters
     members = Members(voters=(member,), peers=(Peer(member, name),))
-    beginning = Beginning(SnapshotMeta(index, term, members), b"".join(machine.snapshot()), HardState(term))
+    beginning = InitialLog(SnapshotMeta(index, term, members), b"".join(machine.snapshot()), HardState(term))
     wal, _ = Wal.open(folder / member_state.WAL, f"{state.group}/{state.group_id:x}", lambda: member, Logger("error"), beginning)
     asyncio.run(wal.close())
     member_state.write(folder, state)

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final, Literal, Protocol
 
-from agent.cluster.consensus.messages import Answers, CommandResult, Question, Questions
+from agent.cluster.consensus.messages import Answers, CommandResult, Query, Questions
 
 WAITING_MAX: Final = 10_000
 LOOK_S: Final = 0.1
@@ -27,7 +27,7 @@ class ReadableGroup(Protocol):
     def read(self, consistency: Literal["linearizable", "lease"], ready: Callable[[str, int], None]) -> None: ...
 
 
-class _Asked:
+class _PendingRead:
     __slots__ = ("answer", "deadline", "to")
 
     def __init__(self, answer: Answer, deadline: float, to: str) -> None:
@@ -43,7 +43,7 @@ class RemoteReader:
         self._service = service
         self._loop = asyncio.get_running_loop()
         self.on_question: Callable[[bytes], bytes] = _nobody
-        self._asked: dict[int, _Asked] = {}
+        self._asked: dict[int, _PendingRead] = {}
         self._last = 0
         self._timer: asyncio.TimerHandle | None = None
         self.served = 0
@@ -55,8 +55,8 @@ class RemoteReader:
             self._loop.call_soon(answer, "busy" if name else "timeout", b"")
             return
         self._last += 1
-        self._asked[self._last] = _Asked(answer, time.monotonic() + timeout_s, name)
-        if not self._service.say(name, Questions((Question(self._last, lease, question),))):
+        self._asked[self._last] = _PendingRead(answer, time.monotonic() + timeout_s, name)
+        if not self._service.say(name, Questions((Query(self._last, lease, question),))):
             self._loop.call_soon(self._end, self._last, "timeout", b"")
         if self._timer is None:
             self._timer = self._loop.call_later(LOOK_S, self._look)
@@ -83,7 +83,7 @@ class RemoteReader:
         for item in message.items:
             self._serve(name, item)
 
-    def _serve(self, name: str, item: Question) -> None:
+    def _serve(self, name: str, item: Query) -> None:
         self.served += 1
 
         def ready(reason: str, index: int) -> None:

@@ -291,7 +291,7 @@ class Consensus(GroupState):
             self.forwarder.take_outcomes(message.items)
         elif isinstance(message, messages.Questions | messages.Answers):
             self.asking.take(name, message)
-        elif isinstance(message, messages.Carried):
+        elif isinstance(message, messages.GlobalEnvelope):
             self.on_carried(name, message.payload)
         elif isinstance(message, messages.Consent | messages.Window):
             self.modes.take(name, message)

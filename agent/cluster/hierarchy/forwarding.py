@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from agent.cluster.consensus.forwarder import Forwarder, RemoteJob
 from agent.cluster.consensus.interfaces import Proposer
-from agent.cluster.consensus.messages import Ask, CommandResult
+from agent.cluster.consensus.messages import CommandResult, ForwardedCommand
 from agent.cluster.hierarchy import messages
 from agent.cluster.hierarchy.stats import GlobalStats
 
@@ -51,7 +51,7 @@ class _Bridge:
 
     def say(self, name: str, message: object) -> bool:
         items = message.items  # type: ignore[attr-defined]
-        if items and isinstance(items[0], Ask):
+        if items and isinstance(items[0], ForwardedCommand):
             return self._send(name, messages.Commands(1, items))
         return self._send(name, messages.Outcomes(items))
 
@@ -66,7 +66,7 @@ class GlobalForwarder(Forwarder):
         self._relays: dict[int, _Relay] = {}
         self._swept_at = 0.0
 
-    def take(self, source: str, hops: int, items: tuple[Ask, ...]) -> None:
+    def take(self, source: str, hops: int, items: tuple[ForwardedCommand, ...]) -> None:
         """An agent brings these."""
         host = self._to.host()
         now = time.monotonic()
@@ -85,7 +85,7 @@ class GlobalForwarder(Forwarder):
         for item in items:
             self._last_ticket += 1
             self._relays[self._last_ticket] = _Relay(source, item.ticket, to, now)
-            passed.append(Ask(self._last_ticket, item.session, item.request, item.acked, item.command))
+            passed.append(ForwardedCommand(self._last_ticket, item.session, item.request, item.acked, item.command))
         self._stats.relayed += len(items)
         if not self._to.send(to, messages.Commands(hops + 1, tuple(passed))):
             for ask in passed:

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from agent.cluster.consensus.messages import Ask, CommandResult, Number, Question, Reason
+from agent.cluster.consensus.messages import CommandResult, ForwardedCommand, Number, Query, Reason
 
 HOPS_MAX: Final = 4
 """To the region's leader, to the leading region, there to its leader; and one for who has just changed."""
@@ -18,7 +18,7 @@ class Commands(Struct, frozen=True, array_like=True, tag=1):
     """`hops`: how many agents have handed them on, this saying included."""
 
     hops: Annotated[int, Meta(ge=1, le=HOPS_MAX)]
-    items: tuple[Ask, ...]
+    items: tuple[ForwardedCommand, ...]
 
 
 class Outcomes(Struct, frozen=True, array_like=True, tag=2):
@@ -57,7 +57,7 @@ class StatusResponse(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Questions(Struct, frozen=True, array_like=True, tag=6):
-    items: tuple[Question, ...]
+    items: tuple[Query, ...]
 
 
 class Answers(Struct, frozen=True, array_like=True, tag=7):

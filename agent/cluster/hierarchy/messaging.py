@@ -8,7 +8,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, cast
 
-from agent.cluster.consensus.messages import Answers, Carried, Questions
+from agent.cluster.consensus.messages import Answers, GlobalEnvelope, Questions
 from agent.cluster.hierarchy import messages
 from agent.cluster.hierarchy.group_state import GlobalState
 from agent.cluster.hierarchy.region_replica import RegionReplica
@@ -61,7 +61,7 @@ class GlobalMessenger:
             return self._region_transport.say(self._region_transport.way_to(address[1:]), payload)
         if address.startswith("@"):
             return self._region_transport.say(address[1:], payload)
-        return self._shared.consensus.say(address, Carried(payload))
+        return self._shared.consensus.say(address, GlobalEnvelope(payload))
 
     def across(self, member: int, message: object) -> None:
         """A message of the protocol, for whoever acts for that region."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from agent.core.peer_cache.leases import LEASED, WAIT
-from agent.core.peer_cache.messages import FILL, RELEASE, Answer, Ask, Unreadable, decode, encode
+from agent.core.peer_cache.messages import FILL, RELEASE, PeerRequest, PeerResponse, Unreadable, decode, encode
 from agent.core.routing.breaker import CircuitBreaker
 from agent.core.routing.config import Breaker
 from agent.core.swim.messages import Place
@@ -29,7 +29,7 @@ GIVEN_UP_MAX: Final = 4_096
 BREAKER: Final = Breaker(window=1.0, requests_min=4, error_rate=0.5, open_for=0.5, probes=1)
 """Four questions that came to nothing within a second, and the peer is asked no more for half a second; then one tries."""
 
-Reply = Callable[[Answer], None]
+Reply = Callable[[PeerResponse], None]
 
 
 class PeerRequestError(Exception):
@@ -40,12 +40,12 @@ class PeerRequestError(Exception):
         self.reason = reason
 
 
-class _Asked:
+class _PendingRequest:
     __slots__ = ("answer", "heard", "peer")
 
     def __init__(self, peer: str, loop: asyncio.AbstractEventLoop) -> None:
         self.peer = peer
-        self.answer: asyncio.Future[Answer] = loop.create_future()
+        self.answer: asyncio.Future[PeerResponse] = loop.create_future()
         self.heard: asyncio.Future[None] = loop.create_future()
         """The peer has the question, and says that it takes a while."""
 
@@ -57,7 +57,7 @@ class Channel:
         self,
         cluster: str,
         name: str,
-        serve: Callable[[str, Ask, Reply], None],
+        serve: Callable[[str, PeerRequest, Reply], None],
         gone: Callable[[str], None],
         log: Logger,
         random: Random,
@@ -73,8 +73,8 @@ class Channel:
         self._places: dict[str, Place] = {}
         self._used: OrderedDict[str, None] = OrderedDict()
         """Peers to keep a connection to, the latest asked last."""
-        self._asked: dict[int, _Asked] = {}
-        self._given_up: OrderedDict[int, Ask] = OrderedDict()
+        self._asked: dict[int, _PendingRequest] = {}
+        self._given_up: OrderedDict[int, PeerRequest] = OrderedDict()
         """Wishes that nobody waits for any more: where leave to load comes all the same, it has to be given back, or all others would wait
         for what nobody loads."""
         self._in_flight: dict[str, int] = {}
@@ -122,7 +122,7 @@ class Channel:
 
     # -- asking
 
-    async def ask(self, peer: str, question: Ask, first_s: float, whole_s: float = 0.0) -> Answer:
+    async def ask(self, peer: str, question: PeerRequest, first_s: float, whole_s: float = 0.0) -> PeerResponse:
         """The peer's answer. first_s: until it must have said something, if only that it takes a while; whole_s: until it must have said
         all. Raises AskError."""
         now = self._loop.time()
@@ -137,7 +137,7 @@ class Channel:
             raise PeerRequestError("open")
         self._last += 1
         number = self._last
-        asked = self._asked[number] = _Asked(peer, self._loop)
+        asked = self._asked[number] = _PendingRequest(peer, self._loop)
         self._in_flight[peer] = self._in_flight.get(peer, 0) + 1
         taken = False
         try:
@@ -160,23 +160,23 @@ class Channel:
             if not self._in_flight[peer]:
                 del self._in_flight[peer]
 
-    def _give_up(self, number: int, question: Ask, asked: _Asked) -> None:
+    def _give_up(self, number: int, question: PeerRequest, asked: _PendingRequest) -> None:
         self._given_up[number] = question
         if len(self._given_up) > GIVEN_UP_MAX:
             self._given_up.popitem(last=False)
         if asked.answer.done() and not asked.answer.cancelled() and asked.answer.exception() is None:
             self._come_late(asked.peer, replace(asked.answer.result(), number=number))  # at the very moment in which the asker left
 
-    def _come_late(self, peer: str, answer: Answer) -> None:
+    def _come_late(self, peer: str, answer: PeerResponse) -> None:
         """Nobody waits for this answer."""
         if answer.outcome == WAIT:
             return  # there will be another
         question = self._given_up.pop(answer.number, None)
         if question is not None and answer.outcome == LEASED:
-            release = Ask(0, RELEASE, question.space, question.key, answer.token)
+            release = PeerRequest(0, RELEASE, question.space, question.key, answer.token)
             self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(release)))
 
-    async def _ask(self, asked: _Asked, question: Ask, first_at: float, whole_at: float) -> Answer:
+    async def _ask(self, asked: _PendingRequest, question: PeerRequest, first_at: float, whole_at: float) -> PeerResponse:
         peer = asked.peer
         try:
             async with asyncio.timeout_at(first_at):
@@ -191,7 +191,7 @@ class Channel:
         except TimeoutError:
             raise PeerRequestError("timeout") from None
 
-    async def _connected(self, peer: str, asked: _Asked) -> None:
+    async def _connected(self, peer: str, asked: _PendingRequest) -> None:
         self._used[peer] = None
         self._used.move_to_end(peer)
         if self.transport.connected(peer):
@@ -238,12 +238,12 @@ class Channel:
             except Unreadable:
                 self.unreadable += 1
                 continue
-            if isinstance(message, Ask):
+            if isinstance(message, PeerRequest):
                 self._serve(peer, message, lambda answer, peer=peer, number=message.number: self._reply(peer, number, answer))  # type: ignore[misc]
             else:
                 self._take(peer, message)
 
-    def _take(self, peer: str, answer: Answer) -> None:
+    def _take(self, peer: str, answer: PeerResponse) -> None:
         asked = self._asked.get(answer.number)
         if asked is None:
             self._come_late(peer, answer)
@@ -256,5 +256,5 @@ class Channel:
         else:
             asked.answer.set_result(answer)
 
-    def _reply(self, peer: str, number: int, answer: Answer) -> None:
+    def _reply(self, peer: str, number: int, answer: PeerResponse) -> None:
         self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(replace(answer, number=number))))

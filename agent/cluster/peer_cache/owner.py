@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT, FillLeases, Verdict
-from agent.core.peer_cache.messages import FILL, HOTTEST, LOOK, NOTHING, OFFER, STORED, VOID, Answer, Ask, encode_page
+from agent.core.peer_cache.messages import FILL, HOTTEST, LOOK, NOTHING, OFFER, STORED, VOID, PeerRequest, PeerResponse, encode_page
 
 LOOK_S: Final = 0.05
 """Leases and waits are looked at so often while there are any."""
@@ -14,10 +14,10 @@ WAITING_MAX: Final = 16_384
 PAGE_BYTES_MAX: Final = 512 * 1024
 PAGE_KEYS_MAX: Final = 512
 
-Reply = Callable[[Answer], None]
+Reply = Callable[[PeerResponse], None]
 
 
-class Space(Protocol):
+class CacheSpace(Protocol):
     """A kind of cached things, each under a key, and their octets as they go between agents. Nothing here may raise or wait."""
 
     def home_key(self, key: bytes) -> bytes:
@@ -38,7 +38,7 @@ class KeyOwner:
 
     def __init__(
         self,
-        spaces: dict[str, Space],
+        spaces: dict[str, CacheSpace],
         mine: Callable[[str, bytes], bool],
         owner_of: Callable[[str, bytes], tuple[str, int]],
         lease_s: float,
@@ -65,7 +65,7 @@ class KeyOwner:
         for number in list(self._waiting):
             self._answer(Verdict(number, OVER))
 
-    def serve(self, peer: str, ask: Ask, reply: Reply) -> None:
+    def serve(self, peer: str, ask: PeerRequest, reply: Reply) -> None:
         """Answer a question, now or (FILL) later."""
         space = self._spaces.get(ask.space)
         if space is None:
@@ -86,7 +86,7 @@ class KeyOwner:
             self.released(ask.space, ask.key, ask.token, unshared=ask.unshared)
             self._send(reply, STORED)
 
-    def _fill(self, space: Space, peer: str, ask: Ask, reply: Reply) -> None:
+    def _fill(self, space: CacheSpace, peer: str, ask: PeerRequest, reply: Reply) -> None:
         body = space.look(ask.key)
         if body is not None:
             self._send(reply, FOUND, body)
@@ -106,7 +106,7 @@ class KeyOwner:
         self._watch()
         if verdict.outcome == WAIT:
             self._count(WAIT)
-            reply(Answer(0, WAIT))
+            reply(PeerResponse(0, WAIT))
         else:
             self._answer(verdict)
         return number
@@ -186,7 +186,7 @@ class KeyOwner:
     ) -> None:
         self._count(outcome)
         self.bytes_out += len(body)
-        reply(Answer(0, outcome, body, token, lease_ms, time.time(), held_ms, view, owner, key, before))
+        reply(PeerResponse(0, outcome, body, token, lease_ms, time.time(), held_ms, view, owner, key, before))
 
     def _count(self, outcome: int) -> None:
         self.answered[outcome] = self.answered.get(outcome, 0) + 1

@@ -7,12 +7,24 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from agent.cluster.peer_cache.channel import Channel, PeerRequestError
-from agent.cluster.peer_cache.owner import KeyOwner, Space
+from agent.cluster.peer_cache.owner import CacheSpace, KeyOwner
 from agent.cluster.peer_cache.stats import PeerCacheStats
-from agent.core.gossip.facts import Shares, encode
+from agent.core.gossip.facts import CacheSharing, encode
 from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS, WAIT
-from agent.core.peer_cache.messages import BODY_BYTES_MAX, FILL, HOTTEST, LOOK, OFFER, RELEASE, STORED, Answer, Ask, Unreadable, decode_page
+from agent.core.peer_cache.messages import (
+    BODY_BYTES_MAX,
+    FILL,
+    HOTTEST,
+    LOOK,
+    OFFER,
+    RELEASE,
+    STORED,
+    PeerRequest,
+    PeerResponse,
+    Unreadable,
+    decode_page,
+)
 from agent.core.peer_cache.ring import Ring
 from agent.core.swim.messages import Place
 
@@ -37,7 +49,7 @@ class PeerCache:
         self._node = node
         self._own_place = own_place
         self._loop = asyncio.get_running_loop()
-        self.spaces: dict[str, Space] = {}
+        self.spaces: dict[str, CacheSpace] = {}
         self.stats = PeerCacheStats()
         self.home = KeyOwner(self.spaces, self._mine, self._owner_of, config.lease, lambda: random.getrandbits(52) | 1)
         cluster = node.config.name
@@ -89,7 +101,7 @@ class PeerCache:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.channel.stop()
 
-    def share(self, spaces: dict[str, Space]) -> None:
+    def share(self, spaces: dict[str, CacheSpace]) -> None:
         """These are shared from now on."""
         before = set(self.spaces)
         self.spaces.clear()
@@ -104,7 +116,7 @@ class PeerCache:
     def _tell(self) -> None:
         host, port = self._own_place(self.channel.transport.place[1])
         names = () if self._withdrawn else tuple(sorted(self.spaces)[:64])
-        self._node.publisher.tell_shares(encode(Shares(host, port, names)))
+        self._node.publisher.tell_shares(encode(CacheSharing(host, port, names)))
 
     async def _watch(self) -> None:
         while True:
@@ -121,7 +133,7 @@ class PeerCache:
         members: dict[str, set[str]] = {space: set() if self._withdrawn else {self.name} for space in self.spaces}
         for name, profile in peers.live.items():
             shares = peers.facts(name).get("shares")
-            if isinstance(shares, Shares) and profile.region == region:
+            if isinstance(shares, CacheSharing) and profile.region == region:
                 places[name] = (shares.address, shares.port)
                 for space in shares.spaces:
                     if space in members:
@@ -193,9 +205,9 @@ class PeerCache:
         here = self.spaces[space].look(key)
         if here is not None:
             return Outcome(FOUND, self.name, here)  # it has come since it was missed
-        answered: asyncio.Future[Answer] = self._loop.create_future()
+        answered: asyncio.Future[PeerResponse] = self._loop.create_future()
 
-        def reply(answer: Answer) -> None:
+        def reply(answer: PeerResponse) -> None:
             if answer.outcome != WAIT and not answered.done():
                 answered.set_result(answer)
 
@@ -210,7 +222,7 @@ class PeerCache:
         return Outcome(answer.outcome, self.name, answer.body, 0.0, answer.token, answer.before)
 
     async def _fill_there(self, peer: str, space: str, key: bytes, wait_s: float, *, stand_in: bool) -> Outcome:
-        ask = Ask(0, FILL, space, key, wait_ms=int(wait_s * 1000), stand_in=stand_in)
+        ask = PeerRequest(0, FILL, space, key, wait_ms=int(wait_s * 1000), stand_in=stand_in)
         asked_at, began = time.time(), time.monotonic()
         answer = await self.channel.ask(peer, ask, self.config.timeout, wait_s + self.config.timeout)
         self.stats.answered(FILL, answer, time.monotonic() - began)
@@ -227,7 +239,7 @@ class PeerCache:
         """Whether one certain peer has it. Raises nothing."""
         asked_at, began = time.time(), time.monotonic()
         try:
-            answer = await self.channel.ask(peer, Ask(0, LOOK, space, key), self.config.timeout)
+            answer = await self.channel.ask(peer, PeerRequest(0, LOOK, space, key), self.config.timeout)
         except PeerRequestError as error:
             self.stats.asked(LOOK, error.reason)
             return Outcome(UNHEARD)
@@ -238,7 +250,7 @@ class PeerCache:
         """A page of what a peer is asked for most: things by key, where to go on (empty: that was all), and what to add to their times.
         Raises AskError."""
         asked_at, began = time.time(), time.monotonic()
-        answer = await self.channel.ask(peer, Ask(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
+        answer = await self.channel.ask(peer, PeerRequest(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
         self.stats.answered(HOTTEST, answer, time.monotonic() - began)
         if answer.outcome != FOUND:
             return [], b"", 0.0
@@ -256,7 +268,7 @@ class PeerCache:
         elif len(body) > BODY_BYTES_MAX:
             self.release(outcome, space, key, unshared=True)
         else:
-            self._later(outcome.peer, Ask(0, OFFER, space, key, outcome.token, now=time.time(), body=body))
+            self._later(outcome.peer, PeerRequest(0, OFFER, space, key, outcome.token, now=time.time(), body=body))
 
     def tell_home(self, space: str, key: bytes, body: bytes) -> None:
         """Something newer than the key's home may have has come here, without a lease. Does not wait."""
@@ -264,16 +276,16 @@ class PeerCache:
         if owner == self.name:
             self.home.came(space, key, body)
         elif owner and len(body) <= BODY_BYTES_MAX and self.channel.may_ask(owner):
-            self._later(owner, Ask(0, OFFER, space, key, now=time.time(), body=body))
+            self._later(owner, PeerRequest(0, OFFER, space, key, now=time.time(), body=body))
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
         """There is nothing to hand over: the load failed, or (unshared) what came is for us alone. Does not wait."""
         if outcome.peer == self.name:
             self.home.released(space, key, outcome.token, unshared=unshared)
         elif outcome.peer:
-            self._later(outcome.peer, Ask(0, RELEASE, space, key, outcome.token, unshared=unshared))
+            self._later(outcome.peer, PeerRequest(0, RELEASE, space, key, outcome.token, unshared=unshared))
 
-    def _later(self, peer: str, ask: Ask) -> None:
+    def _later(self, peer: str, ask: PeerRequest) -> None:
         if len(self._tasks) >= TASKS_MAX:
             self.stats.asked(ask.kind, "busy")
             return
@@ -281,7 +293,7 @@ class PeerCache:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _say(self, peer: str, ask: Ask) -> None:
+    async def _say(self, peer: str, ask: PeerRequest) -> None:
         began = time.monotonic()
         try:
             answer = await self.channel.ask(peer, ask, max(self.config.timeout, 1.0))
@@ -293,13 +305,13 @@ class PeerCache:
                 self.stats.bytes_out += len(ask.body)
 
 
-def _shift_s(answer: Answer, asked_at: float) -> float:
+def _shift_s(answer: PeerResponse, asked_at: float) -> float:
     """What to add to times by the peer's clock. It may have answered as early as it got the question, so the way back counts as age
     (RFC 9111 section 4.2.3: response_delay); how long it held the question does not."""
     return asked_at + answer.held_ms / 1000.0 - answer.now if answer.now else 0.0
 
 
-def _outcome(peer: str, answer: Answer, asked_at: float) -> Outcome:
+def _outcome(peer: str, answer: PeerResponse, asked_at: float) -> Outcome:
     if answer.outcome == FOUND:
         return Outcome(FOUND, peer, answer.body, _shift_s(answer, asked_at))
     if answer.outcome in (LEASED, PASS, NOT_MINE):

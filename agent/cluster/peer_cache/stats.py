@@ -3,7 +3,7 @@
 from typing import Final
 
 from agent.core.histogram import Histogram
-from agent.core.peer_cache.messages import OUTCOMES, Answer
+from agent.core.peer_cache.messages import OUTCOMES, PeerResponse
 
 BOUNDS_S: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
@@ -22,7 +22,7 @@ class PeerCacheStats:
     def asked(self, kind: int, outcome: str) -> None:
         self.asks[kind, outcome] = self.asks.get((kind, outcome), 0) + 1
 
-    def answered(self, kind: int, answer: Answer, seconds: float) -> None:
+    def answered(self, kind: int, answer: PeerResponse, seconds: float) -> None:
         self.asked(kind, OUTCOMES[answer.outcome])
         self.bytes_in += len(answer.body)
         histogram = self.latency.get(kind)

@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from agent.coordinator.audit import Note
+from agent.coordinator.audit import AuditEvent
 from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.insights.reports import insights_of, service_of
 from agent.coordinator.insights.restart import RestartError, preflight, restart
@@ -163,7 +163,7 @@ class RecoveryPart(Part):
         oldest = sorted(self._recoveries.values(), key=lambda one: one.started_at)[:-KEEP]
         expired = {_key(one) for one in oldest[:50] if not one.running and now - one.started_at > HOUR_S} - {key}
         after = {"service": recovery.service, "signal": recovery.signal, "evidence": recovery.evidence}
-        note = Note(self.name, f"recovery.{phase}", recovery.agent, after=after, reason=reason or recovery.evidence)
+        note = AuditEvent(self.name, f"recovery.{phase}", recovery.agent, after=after, reason=reason or recovery.evidence)
         await self.context.audit.commit(note, {key: msgspec.json.encode(recovery)}, expired, term=term)
         self._recoveries = {name: one for name, one in self._recoveries.items() if name not in expired} | {key: recovery}
         self._counts[phase] += 1

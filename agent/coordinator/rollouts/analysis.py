@@ -7,7 +7,7 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.model import Rollout
 from agent.core.rollout.counts import Meter, Window, not_sent, slow_bucket, totals
 from agent.core.rollout.evidence import Evidence, at_most
-from agent.core.rollout.steps import Look, bar
+from agent.core.rollout.steps import StepObservation, bar
 
 BEGIN_REQUESTS: Final = 100
 """Of the old version, before what is slow is fixed by what they took."""
@@ -64,14 +64,14 @@ class CanaryAnalysis:
             return -1
         return max(slow_bucket(sums, self._bounds_s, answered), sum(bound <= SLOW_MIN_S for bound in self._bounds_s))
 
-    def look(self, rollout: Rollout, fleet: Fleet, now: float) -> Look:
+    def look(self, rollout: Rollout, fleet: Fleet, now: float) -> StepObservation:
         """Take in what came since the last look."""
         if self.slow_from < 0:
             self.slow_from = self.fix_slow(rollout, fleet)
             if self.slow_from >= 0:
                 self._old, self._new = Meter(), Meter()  # so far nothing was slow
             elif not rollout.share:
-                return Look(hindrance=f"{rollout.service} has had fewer than {BEGIN_REQUESTS} requests: nothing to compare with")
+                return StepObservation(hindrance=f"{rollout.service} has had fewer than {BEGIN_REQUESTS} requests: nothing to compare with")
         old, new = Window(), Window()
         alive = {name: record for name, record in fleet.agents.items() if record.state in ("alive", "suspect")}
         for record in alive.values():
@@ -81,15 +81,17 @@ class CanaryAnalysis:
         self._new.keep(alive)
         self._seen += old
         if self.since is None:
-            return Look(hindrance="not every agent has the step yet")
+            return StepObservation(hindrance="not every agent has the step yet")
         wanted = ALONE_REQUESTS if rollout.plan.shares()[0] == 1.0 and now - self.since < rollout.plan.step_for else BEGIN_REQUESTS
         if not rollout.share and self._seen.requests < wanted:
-            return Look(hindrance=f"collecting a baseline of {wanted} requests to {rollout.service}: {self._seen.requests} so far")
+            return StepObservation(
+                hindrance=f"collecting a baseline of {wanted} requests to {rollout.service}: {self._seen.requests} so far"
+            )
         if now > self.since:  # else they came before the step
             self._weigh(rollout, new, old, now - self.since >= rollout.plan.warm_s())
         slow_s = self._bounds_s[min(self._slow(), len(self._bounds_s)) - 1] if self.slow_from else 0.0
         rates = (rollout.old_errors, rollout.old_slow)
-        return Look(self.errors.log_value, self.slow.log_value, *self.sides, *self.whole, rates, slow_s, now - self.since)
+        return StepObservation(self.errors.log_value, self.slow.log_value, *self.sides, *self.whole, rates, slow_s, now - self.since)
 
     def _slow(self) -> int:
         """Nothing is, as long as the old version has not shown what is: somebody took the first step by hand. Errors are judged all the

@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from agent.coordinator.audit import Note
+from agent.coordinator.audit import AuditEvent
 from agent.coordinator.fleet import AgentCommandError
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentState
@@ -16,7 +16,7 @@ from agent.coordinator.rollouts.api import SCHEMAS, RolloutRoutes
 from agent.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.coordinator.store.interfaces import Term
-from agent.core.rollout.steps import Look, Move, Plan, judge, problems
+from agent.core.rollout.steps import Move, Plan, StepObservation, judge, problems
 from agent.core.routing.shift import Shift
 from agent.core.schema import Schema
 from agent.runtime.api.errors import NO, ApiError
@@ -39,7 +39,7 @@ class RolloutsPart(Part):
         self.turn = asyncio.Lock()
         """Held from a decision until it is published."""
         self.rollouts: dict[str, Rollout] = {}
-        self.looks: dict[str, tuple[Look, str]] = {}
+        self.looks: dict[str, tuple[StepObservation, str]] = {}
         """What was found at the last look, and what follows."""
         self.restart: Restart | None = None
         self._judges: dict[str, CanaryAnalysis] = {}
@@ -106,7 +106,7 @@ class RolloutsPart(Part):
         elif move == "pause":
             await self.change(rollout, "paused", rollout.share, "paused", why, COORDINATOR)
 
-    def _begins(self, rollout: Rollout, found: Look) -> tuple[Move, str]:
+    def _begins(self, rollout: Rollout, found: StepObservation) -> tuple[Move, str]:
         """Before the first request goes over."""
         if not found.hindrance:
             return "next", "both versions are available, and the baseline is measured"
@@ -141,7 +141,7 @@ class RolloutsPart(Part):
         happened = RolloutEvent(self.context.wall(), share, what, why, who)
         changed = replace(rollout, phase=phase, history=(*rollout.history, happened)[-HISTORY_MAX:])
         before = self.rollouts.get(rollout.service)
-        note = Note(who, f"rollout.{what.split()[0]}", rollout.service, _told(before) if before else None, _told(changed), why)
+        note = AuditEvent(who, f"rollout.{what.split()[0]}", rollout.service, _told(before) if before else None, _told(changed), why)
         await self.context.audit.commit(note, {ROLLOUTS + rollout.service: msgspec.json.encode(changed)}, term=self.fence())
         anew = before is not None and (before.share != share or what == RESUMED)  # else what paused it would do so again, at once
         if anew and rollout.service in self._judges:
@@ -223,7 +223,7 @@ class RolloutsPart(Part):
 
     async def keep(self, restart: Restart, who: str, what: str, why: str) -> Restart:
         """Store it. In the audit log is what began, ended or stopped, and who went."""
-        note = Note(who, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why)
+        note = AuditEvent(who, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why)
         await self.context.audit.commit(note, {RESTART: msgspec.json.encode(restart)}, term=self.fence())
         self.restart = restart
         return restart

@@ -6,9 +6,9 @@ from msgspec import Struct
 
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
-from agent.coordinator.scaling.rollouts import Floor
+from agent.coordinator.scaling.rollouts import ReplicaFloor
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.scaling.daily_forecast import Day
+from agent.core.scaling.daily_forecast import DailyForecaster
 from agent.core.scaling.engine import Decision, Engine, Seen, horizon
 from agent.core.scaling.forecast import Forecaster, Seasonal
 from agent.core.scaling.learned_forecast import LearnedForecast, forecast_model
@@ -17,7 +17,7 @@ from agent.core.scaling.targets import whole
 
 HISTORY_MAX: Final = 50
 NOBODY_KNOWS: Final = -1
-NO_FLOOR: Final = Floor(0, "")
+NO_FLOOR: Final = ReplicaFloor(0, "")
 HOURS_MAX: Final = 48
 """Of loads that are stored in one commit."""
 
@@ -58,7 +58,7 @@ class Autoscaler:
         """Whether the service gets a learned forecast."""
         self.policy = policy
         self.standing = standing
-        self.day = Day()
+        self.day = DailyForecaster()
         self.minutes: dict[int, float] = {}
         """Loads of this hour, and older ones that are not stored yet."""
         self.news = 0
@@ -122,7 +122,7 @@ class Autoscaler:
         return not same
 
     def decide(
-        self, now: float, wall: float, observations: Observations, current: int | None, each: float = 1.0, floor: Floor = NO_FLOOR
+        self, now: float, wall: float, observations: Observations, current: int | None, each: float = 1.0, floor: ReplicaFloor = NO_FLOOR
     ) -> Decision:
         """current: replicas that there should be, as the place where they run has it. None: it does not say; those that report are
         counted. each: how many of them one that reports counts as. floor: by a rollout."""

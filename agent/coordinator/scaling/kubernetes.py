@@ -15,7 +15,7 @@ from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
 TIMEOUT_S: Final = 4.0
 
 
-class Scales:
+class ScaleClient:
     """`close` ends it."""
 
     def __init__(self, config: KubernetesApi, environment: Mapping[str, str] = os.environ) -> None:

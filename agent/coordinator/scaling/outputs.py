@@ -12,7 +12,7 @@ from agent.coordinator.part import Context
 from agent.coordinator.scaling.autoscaler import NOBODY_KNOWS, Autoscaler
 from agent.coordinator.scaling.config import CoordinatorScaling, ExternalMetrics
 from agent.coordinator.scaling.external import application
-from agent.coordinator.scaling.kubernetes import Scales, replicas_of
+from agent.coordinator.scaling.kubernetes import ScaleClient, replicas_of
 from agent.coordinator.scaling.status_cache import StatusCache
 from agent.coordinator.scaling.webhook import tell
 from agent.coordinator.tls import ApiTls
@@ -28,7 +28,7 @@ class Actuator:
 
     def __init__(self, config: CoordinatorScaling) -> None:
         self._config = config
-        self._scales = Scales(config.kubernetes)
+        self._scales = ScaleClient(config.kubernetes)
 
     async def close(self) -> None:
         await self._scales.close()

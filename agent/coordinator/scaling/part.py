@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.coordinator.audit import Note
+from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.rollouts.model import ROLLOUTS, Rollout
 from agent.coordinator.scaling.api import SCHEMAS, ScalingRoutes
@@ -15,7 +15,7 @@ from agent.coordinator.scaling.autoscaler import NO_FLOOR, Autoscaler
 from agent.coordinator.scaling.observations import Observations
 from agent.coordinator.scaling.outputs import Actuator, ScalerServers
 from agent.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
-from agent.coordinator.scaling.rollouts import Floor, floors
+from agent.coordinator.scaling.rollouts import ReplicaFloor, floors
 from agent.coordinator.scaling.status_cache import STANDINGS
 from agent.coordinator.scaling.stored_statuses import StoredStatuses
 from agent.coordinator.scaling.webhook import WebhookError
@@ -164,14 +164,14 @@ class ScalingPart(Part):
 
     # -- deciding
 
-    async def _floors(self, keepers: dict[str, Autoscaler], observations: Observations) -> dict[str, Floor]:
+    async def _floors(self, keepers: dict[str, Autoscaler], observations: Observations) -> dict[str, ReplicaFloor]:
         """What rollouts ask for; as they were when the store last said it."""
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
         return floors(self._rollouts, lambda name: keepers[name].standing.current if name in keepers else observations.count(name))
 
-    async def _look(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: Floor) -> None:
+    async def _look(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: ReplicaFloor) -> None:
         """Raises TermOver. Whatever else fails is this service's own trouble."""
         try:
             async with self._turns:
@@ -232,7 +232,9 @@ class ScalingPart(Part):
                 await self.context.store.commit(puts, term=self.fence())
             else:
                 after = {"replicas": told.replicas, "applied": told.applied, "error": told.error}
-                note = Note("coordinator", "scaling.decide", autoscaler.name, {"replicas": told.before}, after, "; ".join(told.reasons))
+                note = AuditEvent(
+                    "coordinator", "scaling.decide", autoscaler.name, {"replicas": told.before}, after, "; ".join(told.reasons)
+                )
                 await self.context.audit.commit(note, puts, term=self.fence())
             if changed:
                 self._stored.record(autoscaler.name, standing)
@@ -256,7 +258,7 @@ class ScalingPart(Part):
         autoscaler = keepers.get(name)
         before = msgspec.to_builtins(autoscaler.policy) if autoscaler is not None else None
         after = msgspec.to_builtins(policy) if policy is not None else None
-        note = Note(actor, "scaling.policy", name, before, after)
+        note = AuditEvent(actor, "scaling.policy", name, before, after)
         if policy is None:
             if autoscaler is not None:
                 await self._forget(keepers, name, note, term)
@@ -270,7 +272,7 @@ class ScalingPart(Part):
             return
         self._learning = asyncio.create_task(self._learn([autoscaler], self._learning))
 
-    async def _forget(self, keepers: dict[str, Autoscaler], name: str, note: Note, term: Term) -> None:
+    async def _forget(self, keepers: dict[str, Autoscaler], name: str, note: AuditEvent, term: Term) -> None:
         """All that is stored of a service. What is being decided on it ends first: it would store it anew."""
         store = self.context.store
         autoscaler = keepers.pop(name)

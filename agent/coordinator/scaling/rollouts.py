@@ -12,23 +12,25 @@ from agent.coordinator.rollouts.model import Rollout
 from agent.core.scaling.targets import whole
 
 
-class Floor(Struct, frozen=True):
+class ReplicaFloor(Struct, frozen=True):
     """Fewer replicas there must not be. least: None: than there are."""
 
     least: int | None
     why: str
 
 
-def floors(rollouts: Iterable[Rollout], count: Callable[[str], int]) -> dict[str, Floor]:
+def floors(rollouts: Iterable[Rollout], count: Callable[[str], int]) -> dict[str, ReplicaFloor]:
     """By service; count: the replicas that one has."""
-    found: dict[str, Floor] = {}
+    found: dict[str, ReplicaFloor] = {}
     for rollout in rollouts:
         service, to, share = rollout.service, rollout.plan.to, rollout.share
         coming = _coming(rollout)
         if coming:
-            found.setdefault(to, Floor(whole(count(service) * coming), f"up to {coming:.0%} of the requests to {service} will shift here"))
+            found.setdefault(
+                to, ReplicaFloor(whole(count(service) * coming), f"up to {coming:.0%} of the requests to {service} will shift here")
+            )
         if share:
-            found[service] = Floor(None, f"{to} has {share:.0%} of its requests, which may come back")
+            found[service] = ReplicaFloor(None, f"{to} has {share:.0%} of its requests, which may come back")
     return found
 
 

@@ -9,7 +9,7 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.shards.planner import Owner
 from agent.core.control.sections import ShardReport
 from agent.core.placement.document import ShardMap
-from agent.core.placement.handover import Held
+from agent.core.placement.handover import HeldSlots
 from agent.core.placement.model import Member
 
 SECTION: Final = "shards"
@@ -37,7 +37,7 @@ def owners(agents: Mapping[str, AgentRecord], known: ShardMap | None, name: str,
         if report is not None:
             said = msgspec.convert(report, ShardReport)
             member = Member(agent, record.zone, said.address, said.weight, record.draining)
-            found[agent] = Owner(member, record.state, said.up, Held(said.version, said.busy), knows.get(agent, 0))
+            found[agent] = Owner(member, record.state, said.up, HeldSlots(said.version, said.busy), knows.get(agent, 0))
         elif place is not None and place.address and not record.sections:
-            found[agent] = Owner(Member(agent, place.zone, place.address), record.state, True, Held(), knows.get(agent, 0))
+            found[agent] = Owner(Member(agent, place.zone, place.address), record.state, True, HeldSlots(), knows.get(agent, 0))
     return found

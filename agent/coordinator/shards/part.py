@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.coordinator.audit import Note
+from agent.coordinator.audit import AuditEvent
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord, Happening
 from agent.coordinator.shards.api import SCHEMAS, ShardRoutes
@@ -188,7 +188,7 @@ class ShardsPart(Part):
             shown.append(AppliedPlan(self.context.wall(), change.map.version, change.plan))
             del shown[:-PLANS_MAX]
 
-    async def _store(self, planner: ShardPlanner, puts: dict[str, bytes], note: Note | None = None) -> None:
+    async def _store(self, planner: ShardPlanner, puts: dict[str, bytes], note: AuditEvent | None = None) -> None:
         """And deaths that are not stored yet. Waits for as long as the store cannot say that it has it: it might have, and nothing else may
         be decided on that ground. Raises TermOver and TooLarge."""
         term, waits = self.fence(), False
@@ -219,7 +219,7 @@ class ShardsPart(Part):
                 )
             controller.know(name, ShardPolicy(), None, PlacementHistory())
         planner = controller.keepers[name]
-        note = Note(actor, "shards.policy", name, msgspec.to_builtins(planner.policy), msgspec.to_builtins(policy))
+        note = AuditEvent(actor, "shards.policy", name, msgspec.to_builtins(planner.policy), msgspec.to_builtins(policy))
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=self.fence())
         planner.policy = policy
         self._spread_at[name] = 0.0
@@ -228,7 +228,9 @@ class ShardsPart(Part):
     async def forgive(self, planner: ShardPlanner, actor: str) -> None:
         """Forget what a set's slots did to their hosts."""
         await self.context.audit.commit(
-            Note(actor, "shards.forgive", planner.name), {PASTS + planner.name: msgspec.json.encode(PlacementHistory())}, term=self.fence()
+            AuditEvent(actor, "shards.forgive", planner.name),
+            {PASTS + planner.name: msgspec.json.encode(PlacementHistory())},
+            term=self.fence(),
         )
         planner.remembered = PlacementHistory()
         self._wake.set()
@@ -245,7 +247,7 @@ class ShardsPart(Part):
         now = self.context.wall()
         before = controller.overrides
         overrides = OperatorOverrides(_with(before.drained, agent, drained, now), _with(before.buried, agent, buried, now))
-        note = Note(actor, "shards.agent", agent, _said(before, agent), _said(overrides, agent))
+        note = AuditEvent(actor, "shards.agent", agent, _said(before, agent), _said(overrides, agent))
         await self.context.audit.commit(note, {HANDS: msgspec.json.encode(overrides)}, term=self.fence())
         controller.overrides = overrides
         self._wake.set()
@@ -274,7 +276,7 @@ def _said(overrides: OperatorOverrides, agent: str) -> dict[str, bool]:
     return {"drained": agent in overrides.drained, "buried": agent in overrides.buried}
 
 
-def _note(change: Change, actor: str) -> Note | None:
+def _note(change: Change, actor: str) -> AuditEvent | None:
     """For the audit log; a step of what was planned before is none."""
     plan = change.plan
     if plan is None:
@@ -287,4 +289,4 @@ def _note(change: Change, actor: str) -> Note | None:
         "moves": [[move.start, move.end, list(move.before), list(move.after)] for move in plan.moves[:50]],
     }
     before = {"version": change.map.version - 1, "imbalance": plan.imbalance_before}
-    return Note(actor, "shards.plan", change.map.name, before, after, plan.why)
+    return AuditEvent(actor, "shards.plan", change.map.name, before, after, plan.why)

@@ -10,10 +10,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
-from agent.core.placement.document import Place, ShardMap, rows_of
-from agent.core.placement.handover import Held, joined, settle
+from agent.core.placement.document import MemberAddress, ShardMap, rows_of
+from agent.core.placement.handover import HeldSlots, joined, settle
 from agent.core.placement.model import Loads, Member, Move, Plan, Slice, imbalance
-from agent.core.placement.poison_keys import Death, deadly, recent
+from agent.core.placement.poison_keys import OwnerCrash, deadly, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slicer import plan_slices
 from agent.core.placement.slots import SLOTS
@@ -32,7 +32,7 @@ class Owner(Struct, frozen=True):
     member: Member
     state: str
     up: bool = True
-    held: Held = Held()
+    held: HeldSlots = HeldSlots()
     knows: int = 0
 
     @property
@@ -149,7 +149,7 @@ class ShardPlanner:
 
     def _map(self, slices: Collection[Slice], owners: Mapping[str, Owner], version: int) -> ShardMap:
         policy = self.policy
-        members: dict[str, Member | Place] = {place.id: place for place in self.map.places} if self.map is not None else {}
+        members: dict[str, Member | MemberAddress] = {place.id: place for place in self.map.places} if self.map is not None else {}
         members.update({name: owner.member for name, owner in owners.items()})
         places, rows = rows_of(slices, members)
         keeps = policy.mode == "exclusive" and policy.silent_owners == "keep"
@@ -203,7 +203,7 @@ class ShardPlanner:
             up = owner.up and owner.state != "dead"
             if self._up.get(name, False) and not up and owner.state != "left" and self.map is not None:
                 held = tuple((one.start, one.end) for one in self.map.slices() if name in one.owners and one.generation <= owner.knows)
-                found.append(Death(name, wall, held))
+                found.append(OwnerCrash(name, wall, held))
             self._up[name] = up
         if found:
             deaths = recent((*self.remembered.deaths, *found), wall, self.policy.deadly_window)

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from agent.core.placement.document import Mode
 from agent.core.placement.model import Rules
-from agent.core.placement.poison_keys import Death
+from agent.core.placement.poison_keys import OwnerCrash
 from agent.core.units import Duration, Positive, Share
 
 
@@ -52,7 +52,7 @@ class ShardPolicy(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 class PlacementHistory(Struct, frozen=True):
     """Of a set, besides its map."""
 
-    deaths: tuple[Death, ...] = ()
+    deaths: tuple[OwnerCrash, ...] = ()
     version: int = 1
 
 

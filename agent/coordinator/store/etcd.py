@@ -20,7 +20,7 @@ PAUSE_S_MAX: Final = 2.0
 """Before a watch is made anew."""
 
 
-class Granted(NamedTuple):
+class GrantedLease(NamedTuple):
     """A lease. `began`: monotonic, before it was asked for."""
 
     id: str
@@ -30,7 +30,7 @@ class Granted(NamedTuple):
 class EtcdTerm(Term):
     """Keeps its lease until that is lost."""
 
-    def __init__(self, name: str, candidate: str, number: int, gateway: EtcdClient, lease: Granted) -> None:
+    def __init__(self, name: str, candidate: str, number: int, gateway: EtcdClient, lease: GrantedLease) -> None:
         super().__init__(name, candidate, number)
         self._gateway = gateway
         self._lease = lease.id
@@ -64,7 +64,7 @@ class EtcdTerm(Term):
             return
 
 
-class EtcdStore(RemoteStore[Granted]):
+class EtcdStore(RemoteStore[GrantedLease]):
     """Raises ssl.SSLError or OSError where files of the configuration cannot be read."""
 
     def __init__(self, config: CoordinatorStore) -> None:
@@ -109,7 +109,7 @@ class EtcdStore(RemoteStore[Granted]):
             start = coded(base64.b64decode(items[-1]["key"]) + b"\0")
 
     async def _transact(
-        self, wanted: Mapping[str, int], puts: Mapping[str, bytes], deletes: Collection[str] = (), lease: Granted | None = None
+        self, wanted: Mapping[str, int], puts: Mapping[str, bytes], deletes: Collection[str] = (), lease: GrantedLease | None = None
     ) -> tuple[int, dict[str, int]]:
         held = {"lease": lease.id} if lease is not None else {}
         then: list[dict[str, Any]] = [{"request_put": {"key": coded(key), "value": coded(value), **held}} for key, value in puts.items()]
@@ -147,14 +147,14 @@ class EtcdStore(RemoteStore[Granted]):
             await asyncio.sleep(pause)
             pause = min(pause * 2, PAUSE_S_MAX)
 
-    async def _grant(self) -> Granted:
+    async def _grant(self) -> GrantedLease:
         began = time.monotonic()
-        return Granted((await self._gateway.call("/v3/lease/grant", {"TTL": str(int(TERM_TTL_S))}))["ID"], began)
+        return GrantedLease((await self._gateway.call("/v3/lease/grant", {"TTL": str(int(TERM_TTL_S))}))["ID"], began)
 
-    async def _revoke(self, lease: Granted) -> None:
+    async def _revoke(self, lease: GrantedLease) -> None:
         await self._gateway.call("/v3/lease/revoke", {"ID": lease.id})
 
-    def _term(self, name: str, candidate: str, number: int, lease: Granted) -> Term:
+    def _term(self, name: str, candidate: str, number: int, lease: GrantedLease) -> Term:
         return EtcdTerm(name, candidate, number, self._gateway, lease)
 
     async def close(self) -> None:

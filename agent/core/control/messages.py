@@ -1,6 +1,6 @@
 """Messages between an agent and the coordinator, one per frame (`agent.runtime.peers.wire`).
 
-The agent sends `Enter` first. The coordinator replies `Welcome`, or `Elsewhere` and closes. Then, in any order:
+The agent sends `Register` first. The coordinator replies `Welcome`, or `Redirect` and closes. Then, in any order:
 
     agent        Beat  Report  Follow  Took  Done  Leave
     coordinator  Pulse  Pace  Again  Document  Order
@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 VERSION: Final = 1
-"""Of these words; a coordinator answers `Elsewhere` to others."""
+"""Of these words; a coordinator answers `Redirect` to others."""
 LABEL: Final = "pilotfish-control"
 """What both ends say at the handshake that they are of (`peers.wire.Hello.cluster`)."""
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -32,14 +32,14 @@ Seconds = Annotated[float, Meta(ge=0.0, le=86_400.0)]
 Digest = Annotated[bytes, Meta(max_length=16)]
 
 
-class Follow(Struct, frozen=True, array_like=True, tag=1, gc=False):
+class Subscribe(Struct, frozen=True, array_like=True, tag=1, gc=False):
     """The agent wants the topic's documents. digest: of the one that it has, empty for none; it is not sent again."""
 
     topic: Name
     digest: Digest = b""
 
 
-class Enter(Struct, frozen=True, array_like=True, tag=2, gc=False):
+class Register(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """instance: of this life of the agent's process, a random number. started_at: wall clock, seconds. addresses: kind → where it listens.
     term: the highest of a leader that it has heard. lost: the coordinator that it has just lost; it is not sent back there."""
 
@@ -50,13 +50,13 @@ class Enter(Struct, frozen=True, array_like=True, tag=2, gc=False):
     build: Name = ""
     started_at: Annotated[float, Meta(ge=0.0)] = 0.0
     addresses: Annotated[dict[Name, Name], Meta(max_length=16)] = {}
-    follows: Annotated[tuple[Follow, ...], Meta(max_length=TOPICS_MAX)] = ()
+    follows: Annotated[tuple[Subscribe, ...], Meta(max_length=TOPICS_MAX)] = ()
     term: Natural = 0
     lost: Name = ""
 
 
-class Beat(Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """I am here. The `Pulse` of the same number extends the agent's lease, from when it said this."""
+class Heartbeat(Struct, frozen=True, array_like=True, tag=3, gc=False):
+    """I am here. The `HeartbeatAck` of the same number extends the agent's lease, from when it said this."""
 
     number: Natural
 
@@ -69,7 +69,7 @@ class Report(Struct, frozen=True, array_like=True, tag=4, gc=False):
     changes: bytes
 
 
-class Took(Struct, frozen=True, array_like=True, tag=5, gc=False):
+class DocumentAck(Struct, frozen=True, array_like=True, tag=5, gc=False):
     """The agent has applied that version of a topic's document; or not, and why."""
 
     topic: Name
@@ -77,7 +77,7 @@ class Took(Struct, frozen=True, array_like=True, tag=5, gc=False):
     error: Text = ""
 
 
-class Done(Struct, frozen=True, array_like=True, tag=6, gc=False):
+class CommandAck(Struct, frozen=True, array_like=True, tag=6, gc=False):
     """The order of that number is being carried out; or not, and why."""
 
     number: Natural
@@ -91,8 +91,8 @@ class Leave(Struct, frozen=True, array_like=True, tag=7, gc=False):
 
 
 class Welcome(Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Who leads, in which term. beat_s: how often to say `Beat`; lease_s: how long a lease is, counted from the beat that was answered.
-    counts: `Enter` was such a beat."""
+    """Who leads, in which term. beat_s: how often to say `Heartbeat`; lease_s: how long a lease is, counted from the beat that
+    was answered. counts: `Register` was such a beat."""
 
     coordinator: Name
     term: Natural
@@ -101,7 +101,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=16, gc=False):
     counts: bool = False
 
 
-class Elsewhere(Struct, frozen=True, array_like=True, tag=17, gc=False):
+class Redirect(Struct, frozen=True, array_like=True, tag=17, gc=False):
     """Not here. reason: not_leader, full, version, twice, stale. places: of who leads, where that is known. after_s: not before."""
 
     reason: Name
@@ -109,25 +109,25 @@ class Elsewhere(Struct, frozen=True, array_like=True, tag=17, gc=False):
     after_s: Seconds = 0.0
 
 
-class Pulse(Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """The answer to the `Beat` of that number, which extends the lease; 0: it was heard, and extends nothing now."""
+class HeartbeatAck(Struct, frozen=True, array_like=True, tag=18, gc=False):
+    """The answer to the `Heartbeat` of that number, which extends the lease; 0: it was heard, and extends nothing now."""
 
     number: Natural
 
 
-class Pace(Struct, frozen=True, array_like=True, tag=22, gc=False):
+class ReportInterval(Struct, frozen=True, array_like=True, tag=22, gc=False):
     """So large is the fleet: report at most each report_s, and when this connection breaks, wait up to spread_s before the next."""
 
     report_s: Seconds
     spread_s: Seconds
 
 
-class Again(Struct, frozen=True, array_like=True, tag=19, gc=False):
+class FullReportRequest(Struct, frozen=True, array_like=True, tag=19, gc=False):
     """The next report is to hold all: the one that came did not fit what was known."""
 
 
 class Document(Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """The latest of a topic. digest: of the body, to say at the next `Enter` what one has."""
+    """The latest of a topic. digest: of the body, to say at the next `Register` what one has."""
 
     topic: Name
     version: Natural
@@ -136,15 +136,15 @@ class Document(Struct, frozen=True, array_like=True, tag=20, gc=False):
 
 
 class Order(Struct, frozen=True, array_like=True, tag=21, gc=False):
-    """To be done once by this life of the agent's; answered by `Done`. action: drain."""
+    """To be done once by this life of the agent's; answered by `CommandAck`. action: drain."""
 
     number: Natural
     action: Name
     arguments: Annotated[dict[Name, Text], Meta(max_length=16)] = {}
 
 
-FromAgent = Enter | Beat | Report | Follow | Took | Done | Leave
-FromCoordinator = Welcome | Elsewhere | Pulse | Pace | Again | Document | Order
+FromAgent = Register | Heartbeat | Report | Subscribe | DocumentAck | CommandAck | Leave
+FromCoordinator = Welcome | Redirect | HeartbeatAck | ReportInterval | FullReportRequest | Document | Order
 
 
 class Unreadable(Exception):

@@ -1,7 +1,7 @@
 """Delta encoding of agent reports, section by section.
 
 A report is a dictionary of JSON-like values. Nested dictionaries are compared down to `DEPTH_MAX`; other changed values are sent
-whole. The receiver either reconstructs the sender's exact report or requests a full one with `Again`.
+whole. The receiver either reconstructs the sender's exact report or requests a full one with `FullReportRequest`.
 """
 
 from typing import Annotated, Any, Final

@@ -130,7 +130,7 @@ def misread(picture: dict[str, Any]) -> dict[str, str]:
     return found
 
 
-class Said(Struct, frozen=True, kw_only=True):
+class ApplicationMetrics(Struct, frozen=True, kw_only=True):
     """What the application measures of itself, and until when it counts (monotonic)."""
 
     metrics: dict[str, float] = {}

@@ -12,8 +12,8 @@ The host must:
    arrivals as `Received`. Drop undeliverable messages.
 5. Include `push_pull(now)` in every push/pull and feed the peer's as `PushPullIn`. Set `join` on the response to our own join: its
    stream positions are the baseline for an empty cache.
-6. On `Changed` and `Forgot`, update the data path's view, decoding values with `facts`. Stop using a departed member without waiting
-   for `Forgot`.
+6. On `Changed` and `NodeForgotten`, update the data path's view, decoding values with `facts`. Stop using a departed member without waiting
+   for `NodeForgotten`.
 7. On `Apply`, purge the local cache. On `MarkStale(older_than, hosts)`, require revalidation of every entry and in-flight fill (of
    those hosts, if given) whose upstream *request* predates that time, converted to the store's clock.
 8. Apply a local purge or unsafe method first, then feed `Invalidate`. Return `Issued.context` to the caller (`encode_context`), who

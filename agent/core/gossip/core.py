@@ -12,11 +12,11 @@ from agent.core.gossip.io import (
     Broadcast,
     Changed,
     Effect,
-    Forgot,
     Input,
     Invalidate,
     MemberGone,
     MemberUp,
+    NodeForgotten,
     Publish,
     PushPullIn,
     Received,
@@ -28,16 +28,16 @@ from agent.core.gossip.messages import (
     BROADCAST_BYTES,
     PACKET_BYTES,
     Acknowledge,
-    Ask,
     Delta,
     Digest,
     Exchange,
     Invalidations,
     Item,
-    Lost,
     Message,
     NodeDelta,
     Position,
+    RepairRequest,
+    RepairUnavailable,
     Streams,
     UnreadableError,
     decode,
@@ -136,7 +136,7 @@ class GossipCore:
                 self._send(peers, Digest(self.name, 2, self.nodes.digest(now, self._digest_bytes)))
         if now >= self._housekeep_at:
             self._housekeep_at = now + HOUSEKEEP_S
-            self._effects.extend(Forgot(name) for name in self.nodes.housekeep(now))
+            self._effects.extend(NodeForgotten(name) for name in self.nodes.housekeep(now))
             self._prune(now)
         self.invalidations.wake(now)
 
@@ -227,9 +227,9 @@ class GossipCore:
             self._on_digest(message, now)
         elif isinstance(message, Acknowledge):
             self.invalidations.on_ack(message)
-        elif isinstance(message, Ask):
+        elif isinstance(message, RepairRequest):
             self.invalidations.on_ask(message)
-        elif isinstance(message, Lost):
+        elif isinstance(message, RepairUnavailable):
             self.invalidations.on_lost(message, now)
         elif isinstance(message, Streams):
             self.invalidations.on_streams(message, now)

@@ -49,7 +49,7 @@ def shown(origin: str) -> str:
     return origin.replace(BORDER, "/")
 
 
-class Carried(Struct, frozen=True):
+class BridgedInput(Struct, frozen=True):
     """An input for the core of one side."""
 
     to_wan: bool
@@ -57,7 +57,7 @@ class Carried(Struct, frozen=True):
 
 
 class Bridge:
-    """One gateway's. name: of the agent. The host gives each `Carried` to the core of that side."""
+    """One gateway's. name: of the agent. The host gives each `BridgedInput` to the core of that side."""
 
     def __init__(self, region: str, name: str) -> None:
         self.region = region
@@ -67,20 +67,20 @@ class Bridge:
         self.made_up = 0
         """Numbers that one side had missed."""
 
-    def carry_out(self, item: Invalidation) -> Carried | None:
+    def carry_out(self, item: Invalidation) -> BridgedInput | None:
         """The region hears it; None: it came from outside."""
         if BORDER in item.origin:
             return None
-        return Carried(True, _repeat(item, outside(item.origin, self.region)))
+        return BridgedInput(True, _repeat(item, outside(item.origin, self.region)))
 
-    def carry_in(self, item: Invalidation) -> Carried | None:
+    def carry_in(self, item: Invalidation) -> BridgedInput | None:
         """The gateways hear it. What another gateway of this region said is news only where the region has fallen apart."""
         name = inside(item.origin, self.region)
-        return Carried(False, _repeat(item, name)) if BORDER in item.origin and name != self.name else None
+        return BridgedInput(False, _repeat(item, name)) if BORDER in item.origin and name != self.name else None
 
-    def compare(self, now: float, lan: "Invalidator", wan: "Invalidator") -> list[Carried]:
+    def compare(self, now: float, lan: "Invalidator", wan: "Invalidator") -> list[BridgedInput]:
         """To be called each second: what one side is ahead by at two looks running is made up for."""
-        found: list[Carried] = []
+        found: list[BridgedInput] = []
         ahead: dict[tuple[bool, str, int], int] = {}
         for to_wan, stream, other in self._pairs(lan, wan):
             theirs = (wan if to_wan else lan).streams.get((other, stream.generation))
@@ -108,7 +108,7 @@ class Bridge:
         """An earlier life than those that are told apart there."""
         return there.stream_key(other, stream.generation) is None
 
-    def _make_up(self, to_wan: bool, stream: StreamState, known: int, other: str, here: "Invalidator") -> Iterator[Carried]:
+    def _make_up(self, to_wan: bool, stream: StreamState, known: int, other: str, here: "Invalidator") -> Iterator[BridgedInput]:
         numbers = range(known + 1, stream.highest + 1)
         self.made_up += len(numbers)
         fetch: list[int] = []
@@ -116,12 +116,12 @@ class Bridge:
             for number in numbers:
                 item = here.ring.get(stream.origin, stream.generation, number)
                 if item is not None:
-                    yield Carried(to_wan, _repeat(item, other))
+                    yield BridgedInput(to_wan, _repeat(item, other))
                 else:
                     fetch.append(number)
         if fetch:
-            yield Carried(not to_wan, Want(stream.origin, stream.generation, tuple(fetch)))
-        yield Carried(to_wan, Received(encode(Streams("", (Stream(other, stream.generation, stream.highest),)))))
+            yield BridgedInput(not to_wan, Want(stream.origin, stream.generation, tuple(fetch)))
+        yield BridgedInput(to_wan, Received(encode(Streams("", (Stream(other, stream.generation, stream.highest),)))))
 
 
 def _repeat(item: Invalidation, origin: str) -> Received:

@@ -50,7 +50,7 @@ class Member:
         self.marks = {said[at : at + MARK_BYTES] for at in range(0, len(said) - MARK_BYTES + 1, MARK_BYTES)}
 
 
-class Departed:
+class DepartedOrigins:
     """Of one agent's vector."""
 
     def __init__(self, core: StreamTable, started: float) -> None:

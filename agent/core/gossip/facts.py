@@ -66,7 +66,7 @@ class EndpointReports(Struct, frozen=True, array_like=True):
     endpoints: Annotated[dict[Short, EndpointState], Meta(max_length=64)] = {}
 
 
-class Announced(Struct, frozen=True, array_like=True):
+class EndpointFact(Struct, frozen=True, array_like=True):
     """Key `endpoint:<service>:<port>`. An application that this agent stands beside. Urgent."""
 
     service: Short
@@ -82,7 +82,7 @@ class Announced(Struct, frozen=True, array_like=True):
 class RemoteEndpoints(Struct, frozen=True, array_like=True):
     """Key `far:<region>:<part>`. Endpoints of a whole region, as its gateways tell other regions and those tell their agents. Urgent."""
 
-    endpoints: Annotated[tuple[Announced, ...], Meta(max_length=256)] = ()
+    endpoints: Annotated[tuple[EndpointFact, ...], Meta(max_length=256)] = ()
 
 
 class RemoteRegions(Struct, frozen=True, array_like=True):
@@ -101,7 +101,7 @@ class HotKeys(Struct, frozen=True, array_like=True):
     keys: Count = 0
 
 
-class Asked(Struct, frozen=True, array_like=True):
+class HotObjects(Struct, frozen=True, array_like=True):
     """Key `asked`. The objects that an agent is asked for most: namespace, zero octet and key → reads a second."""
 
     rates: Annotated[dict[Annotated[bytes, Meta(max_length=1024)], Share], Meta(max_length=32)] = {}
@@ -177,7 +177,7 @@ class RegionEndpoints(Struct, frozen=True, array_like=True):
     doors: Annotated[tuple[RegionEndpoint, ...], Meta(max_length=16)] = ()
 
 
-class Shares(Struct, frozen=True, array_like=True):
+class CacheSharing(Struct, frozen=True, array_like=True):
     """Key `shares`. What an agent shares of what it has cached with the agents of its region, and where it hears their questions. spaces:
     names such as `http.web`. Urgent."""
 
@@ -198,17 +198,17 @@ Fact = (
     Health
     | Load
     | EndpointReports
-    | Announced
+    | EndpointFact
     | RemoteEndpoints
     | RemoteRegions
     | HotKeys
-    | Asked
+    | HotObjects
     | CacheUse
     | RoundTrips
     | MemberInfo
     | RegionEndpoint
     | RegionEndpoints
-    | Shares
+    | CacheSharing
     | CoordinatorEndpoint
 )
 T = TypeVar(
@@ -216,17 +216,17 @@ T = TypeVar(
     Health,
     Load,
     EndpointReports,
-    Announced,
+    EndpointFact,
     RemoteEndpoints,
     RemoteRegions,
     HotKeys,
-    Asked,
+    HotObjects,
     CacheUse,
     RoundTrips,
     MemberInfo,
     RegionEndpoint,
     RegionEndpoints,
-    Shares,
+    CacheSharing,
     CoordinatorEndpoint,
 )
 
@@ -234,17 +234,17 @@ _KINDS: Final[dict[str, type[Fact]]] = {
     "health": Health,
     "load": Load,
     "judge": EndpointReports,
-    "endpoint": Announced,
+    "endpoint": EndpointFact,
     "far": RemoteEndpoints,
     "regions": RemoteRegions,
     "hot": HotKeys,
-    "asked": Asked,
+    "asked": HotObjects,
     "cache": CacheUse,
     "peers": RoundTrips,
     "seat": MemberInfo,
     "door": RegionEndpoint,
     "doors": RegionEndpoints,
-    "shares": Shares,
+    "shares": CacheSharing,
     "chair": CoordinatorEndpoint,
 }
 _encoder = msgspec.msgpack.Encoder()

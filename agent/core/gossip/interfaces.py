@@ -2,18 +2,18 @@
 
 from msgspec import Struct
 
-from agent.core.gossip.facts import Announced, EndpointReports, Health, HotKeys, Load
+from agent.core.gossip.facts import EndpointFact, EndpointReports, Health, HotKeys, Load
 
 
 class AnnouncedEndpoint(Struct, frozen=True):
     """An endpoint, and the member that announces it. far: of another region; the member is the gateway that tells of it."""
 
     member: str
-    fact: Announced
+    fact: EndpointFact
     far: bool = False
 
 
-class Reported(Struct, frozen=True):
+class ReportedLoad(Struct, frozen=True):
     """The load that a member told last, and how long ago."""
 
     load: Load
@@ -27,7 +27,7 @@ class LocalFacts(Struct, frozen=True):
     load: Load = Load()
     judgements: dict[str, EndpointReports] = {}
     """By service; those alone of which there is anything to say."""
-    endpoints: tuple[Announced, ...] = ()
+    endpoints: tuple[EndpointFact, ...] = ()
     """Of the local application; the healthy ones alone."""
     hot: HotKeys | None = None
 

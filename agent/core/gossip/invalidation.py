@@ -12,24 +12,24 @@ import msgspec
 from msgspec import Struct
 
 from agent.core.gossip.contexts import CONTEXT_BYTES_MAX, CONTEXT_MAX, context_bytes
-from agent.core.gossip.departed import Departed
+from agent.core.gossip.departed import DepartedOrigins
 from agent.core.gossip.io import Apply, Broadcast, Effect, Invalidate, Issued, MarkStale, SendPacket, Want
 from agent.core.gossip.messages import (
     BROADCAST_BYTES,
     NUMBER_MAX,
     Acknowledge,
-    Ask,
     Invalidation,
     Invalidations,
-    Lost,
     Message,
+    RepairRequest,
+    RepairUnavailable,
     Stream,
     Streams,
     encode,
 )
 from agent.core.gossip.repair import Repairs
 from agent.core.gossip.rng import Rng, pick
-from agent.core.gossip.streams import Ring, Shed, StreamState, batches, invalidation_bytes
+from agent.core.gossip.streams import EvictedSummary, Ring, StreamState, batches, invalidation_bytes
 from agent.core.gossip.tree import children
 from agent.core.gossip.waits import Wait, Waits
 
@@ -91,8 +91,8 @@ class Invalidator:
         self.newest: dict[str, int] = {name: generation}
         """Origin → the highest generation of it that is known."""
         self.ring = Ring(config.ring_entries, config.ring_bytes)
-        self.shed = Shed()
-        self.departed = Departed(self, now)
+        self.shed = EvictedSummary()
+        self.departed = DepartedOrigins(self, now)
         self.repairs = Repairs(self)
         self.waits = Waits()
         self.duplicates = 0
@@ -270,7 +270,7 @@ class Invalidator:
         said = self.ring.of(self.name, self.own.generation)
         del self.streams[(self.name, self.own.generation)]
         self.own = StreamState(self.name, generation, now)
-        self.shed = Shed()
+        self.shed = EvictedSummary()
         self.streams[(self.name, generation)] = self.own
         self.newest[self.name] = generation
         self.effects.extend(wait.answer() for wait in self.waits.by_sequence.values())
@@ -383,10 +383,10 @@ class Invalidator:
 
     # -- repair and digests
 
-    def on_ask(self, ask: Ask) -> None:
+    def on_ask(self, ask: RepairRequest) -> None:
         self.repairs.on_ask(ask)
 
-    def on_lost(self, lost: Lost, now: float) -> None:
+    def on_lost(self, lost: RepairUnavailable, now: float) -> None:
         self.repairs.on_lost(lost, now)
 
     def on_streams(self, digest: Streams, now: float) -> None:

@@ -98,7 +98,7 @@ class Changed(Struct, frozen=True, gc=False):
     value: bytes | None
 
 
-class Forgot(Struct, frozen=True, gc=False):
+class NodeForgotten(Struct, frozen=True, gc=False):
     """Nothing is known of that node any more; all its keys are gone."""
 
     node: str
@@ -148,4 +148,4 @@ class PurgeAnswer(Struct, frozen=True):
         return words
 
 
-Effect = SendPacket | Broadcast | SendStream | Changed | Forgot | Apply | MarkStale | Issued | PurgeAnswer
+Effect = SendPacket | Broadcast | SendStream | Changed | NodeForgotten | Apply | MarkStale | Issued | PurgeAnswer

@@ -121,7 +121,7 @@ class Acknowledge(Struct, frozen=True, array_like=True, tag=4):
     early: tuple[Number, ...] = ()
 
 
-class Ask(Struct, frozen=True, array_like=True, tag=5):
+class RepairRequest(Struct, frozen=True, array_like=True, tag=5):
     """Send me these numbers of that stream."""
 
     sender: Name
@@ -130,7 +130,7 @@ class Ask(Struct, frozen=True, array_like=True, tag=5):
     sequences: tuple[Number, ...]
 
 
-class Lost(Struct, frozen=True, array_like=True, tag=6):
+class RepairUnavailable(Struct, frozen=True, array_like=True, tag=6):
     """I do not have these numbers of that stream (any more). final: I am its origin, so nobody need be asked again. hosts: those were about
     these alone; none: they may have been about anything."""
 
@@ -158,7 +158,7 @@ class Exchange(Struct, frozen=True, array_like=True, tag=8):
     sender: Name = ""
 
 
-Message = Digest | Delta | Invalidations | Acknowledge | Ask | Lost | Streams | Exchange
+Message = Digest | Delta | Invalidations | Acknowledge | RepairRequest | RepairUnavailable | Streams | Exchange
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.core.gossip.messages import PACKET_BYTES, Ask, Invalidation, Invalidations, Lost, Stream, Streams
+from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Invalidations, RepairRequest, RepairUnavailable, Stream, Streams
 from agent.core.gossip.rng import pick
 from agent.core.gossip.streams import BORDER, StreamState, batches
 
@@ -72,7 +72,7 @@ class Repairs:
         due = [number for number in due if number in stream.missing][:ASKED_MAX]
         if due and target:
             self.asked += 1
-            core.send([target], Ask(core.name, stream.origin, stream.generation, tuple(due)))
+            core.send([target], RepairRequest(core.name, stream.origin, stream.generation, tuple(due)))
         stream.asks += 1
         stream.next_ask_at = now + config.ask_again * (1.0 + 0.5 * stream.asks)
 
@@ -88,7 +88,7 @@ class Repairs:
 
     # -- answering
 
-    def on_ask(self, ask: Ask) -> None:
+    def on_ask(self, ask: RepairRequest) -> None:
         core = self.core
         found: list[Invalidation] = []
         lacking: list[int] = []
@@ -102,9 +102,12 @@ class Repairs:
             core.send([ask.sender], Invalidations(batch))
         if lacking:
             final = (ask.origin, ask.generation) == (core.name, core.own.generation)
-            core.send([ask.sender], Lost(ask.origin, ask.generation, tuple(lacking), final, core.shed.hosts(lacking) if final else ()))
+            core.send(
+                [ask.sender],
+                RepairUnavailable(ask.origin, ask.generation, tuple(lacking), final, core.shed.hosts(lacking) if final else ()),
+            )
 
-    def on_lost(self, lost: Lost, now: float) -> None:
+    def on_lost(self, lost: RepairUnavailable, now: float) -> None:
         stream = self.core.streams.get((lost.origin, lost.generation))
         if stream is None or not stream.missing:
             return

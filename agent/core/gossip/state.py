@@ -13,7 +13,7 @@ from msgspec import Struct
 from agent.core.gossip.messages import Item, NodeDelta, Position, item_bytes
 
 
-class Held(Struct, gc=False):
+class StoredValue(Struct, gc=False):
     """A value as it is held. since: when it was learnt, in the host's seconds."""
 
     value: bytes | None
@@ -35,7 +35,7 @@ class NodeState:
         self.generation = generation
         self.floor = 0
         self.collected = 0
-        self.items: dict[str, Held] = {}
+        self.items: dict[str, StoredValue] = {}
         self.changed_at = now
         self.absent_since = -1.0
         """When the member was last known to be there, once it is not; -1 while it is."""
@@ -72,7 +72,7 @@ class NodeState:
         if (held.value if held is not None else None) == value:
             return False
         self.floor += 1
-        self.items[key] = Held(value, self.floor, now)
+        self.items[key] = StoredValue(value, self.floor, now)
         self.changed_at = now
         return True
 
@@ -154,7 +154,7 @@ class NodeState:
             return False
         before = held.value if held is not None else None
         # Every member's keys are the same few; as octets come, each would be another string.
-        self.items[intern(item.key)] = Held(item.value, item.version, now)
+        self.items[intern(item.key)] = StoredValue(item.value, item.version, now)
         return before != item.value
 
     def _begin(self, generation: int) -> None:

@@ -123,7 +123,7 @@ class Ring:
         return self._items.get((origin, generation, sequence))
 
 
-class Shed:
+class EvictedSummary:
     """What an origin remembers of its own invalidations that its ring has no more: between which numbers each host was named.
 
     So that those who missed them need not doubt everything that they hold.

@@ -15,7 +15,7 @@ FADED_AT: Final = 700.0
 """…and after so long nothing is left of them."""
 
 
-class Hot(NamedTuple):
+class HotKey(NamedTuple):
     """A key and how often it is asked for, a second. error: by how much that may be too high."""
 
     key: bytes
@@ -91,11 +91,11 @@ class SpaceSaving:
         self._began = now
         return 1.0
 
-    def top(self, limit: int, now: float, least_rate: float = 0.0) -> list[Hot]:
+    def top(self, limit: int, now: float, least_rate: float = 0.0) -> list[HotKey]:
         """Up to `limit` keys, the most often asked for first, of those asked for at least so often a second."""
         unit = self._lambda / self._scale(now)
         best = nlargest(limit, self._places.values(), key=lambda place: (place.count, place.key))
-        return [Hot(place.key, place.count * unit, place.error * unit) for place in best if place.count * unit >= least_rate]
+        return [HotKey(place.key, place.count * unit, place.error * unit) for place in best if place.count * unit >= least_rate]
 
     def rate(self, key: bytes, now: float) -> float:
         """How often a second a key is asked for; 0.0 where it is not in the table."""

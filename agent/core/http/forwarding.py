@@ -100,7 +100,7 @@ def _add_tail(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, clien
 TAILS_MAX: Final = 1024
 
 
-class Tails:
+class HeaderSuffixes:
     """What is added to requests over HTTP/1.1 that come without Via and forwarding fields: it depends on the client and the
     authority alone, and is remembered for the policy in force."""
 
@@ -131,7 +131,7 @@ class Tails:
         return tail
 
 
-_tails: Final = Tails()
+_tails: Final = HeaderSuffixes()
 
 
 def _kept_in_request(field: Field, policy: HeaderPolicy, chunked: bool) -> bool:

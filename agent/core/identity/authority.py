@@ -21,7 +21,7 @@ CLOCK_SKEW_S: Final = 300.0
 _PEM: Final = serialization.Encoding.PEM
 
 
-class Issued(Struct, frozen=True):
+class IssuedCertificate(Struct, frozen=True):
     """The issuer's response, in PEM."""
 
     certificate: str

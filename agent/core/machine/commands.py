@@ -140,7 +140,7 @@ class SessionEnd(Struct, frozen=True, array_like=True, gc=False, tag="session.en
     session: Count
 
 
-class Once(Struct, frozen=True, array_like=True, gc=False, tag="once", forbid_unknown_fields=True):
+class Idempotent(Struct, frozen=True, array_like=True, gc=False, tag="once", forbid_unknown_fields=True):
     """The outcome of the command within, executed once for the key: exactly-once for those who have no session."""
 
     key: str

@@ -12,7 +12,7 @@ from msgspec import Raw, Struct
 from agent.core.machine.commands import Count, Tick
 
 
-class Sealed(Struct, frozen=True, array_like=True, gc=False):
+class OpaqueEnvelope(Struct, frozen=True, array_like=True, gc=False):
     """An envelope whose command is not looked at. session, request: 0 where exactly-once is not asked for. acked: the session has the
     outcomes of its requests up to this one."""
 
@@ -24,7 +24,7 @@ class Sealed(Struct, frozen=True, array_like=True, gc=False):
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(Sealed)
+_decoder: Final = msgspec.msgpack.Decoder(OpaqueEnvelope)
 
 UNREADABLE: Final = (msgspec.MsgspecError, ValueError, TypeError, RecursionError)
 """What msgspec raises for octets that are not what is wanted: text that is not UTF-8 is a UnicodeDecodeError, for one."""
@@ -40,9 +40,9 @@ def encode_command(command: Struct) -> bytes:
 
 def seal(time_ms: int, session: int, request: int, acked: int, command: bytes) -> bytes:
     """An envelope around the octets of a command."""
-    return _encoder.encode(Sealed(time_ms, session, request, acked, Raw(command)))
+    return _encoder.encode(OpaqueEnvelope(time_ms, session, request, acked, Raw(command)))
 
 
-def unseal(data: bytes) -> Sealed:
+def unseal(data: bytes) -> OpaqueEnvelope:
     """An envelope as far as it can be read without knowing the command. Raises one of `UNREADABLE`."""
     return _decoder.decode(data)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.machine.commands import Once
+from agent.core.machine.commands import Idempotent
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
 from agent.core.machine.shared import NEVER_MS, Shared
@@ -19,7 +19,7 @@ DIGEST_BYTES: Final = 16
 """Enough to find that a key came with another command; nobody gains by making them collide but with themselves."""
 
 
-class Kept:
+class StoredOutcome:
     __slots__ = ("digest", "expires_ms", "outcome")
 
     def __init__(self, expires_ms: int, digest: bytes, outcome: Outcome) -> None:
@@ -33,11 +33,11 @@ class IdempotencyTable(Part):
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
-        self.table: dict[str, Kept] = {}
+        self.table: dict[str, StoredOutcome] = {}
         self.execute: Callable[[bytes], Outcome] = _not_yet
         self._heap: list[tuple[int, str]] = []
 
-    def on_once(self, command: Once) -> Outcome:
+    def on_once(self, command: Idempotent) -> Outcome:
         shared = self.shared
         limits = shared.limits
         key = command.key
@@ -57,7 +57,7 @@ class IdempotencyTable(Part):
             return Outcome("full", shared.revision, f"idempotency_keys: at most {limits.idempotency_keys}")
         outcome = self.execute(data)
         expires_ms = shared.time_ms + command.ttl_ms
-        self.table[key] = Kept(expires_ms, digest, outcome)
+        self.table[key] = StoredOutcome(expires_ms, digest, outcome)
         heappush(self._heap, (expires_ms, key))
         shared.until(expires_ms)
         return outcome
@@ -81,7 +81,7 @@ class IdempotencyTable(Part):
     def load(self, version: int, rows: Iterator[Any]) -> None:
         for row in rows:
             key, expires_ms, digest, outcome = msgspec.convert(row, tuple[str, int, bytes, Outcome])
-            self.table[key] = Kept(expires_ms, digest, outcome)
+            self.table[key] = StoredOutcome(expires_ms, digest, outcome)
         self._heap = [(kept.expires_ms, key) for key, kept in self.table.items()]
         heapify(self._heap)
         self.shared.until(self._heap[0][0] if self._heap else NEVER_MS)
@@ -96,4 +96,4 @@ def _not_yet(data: bytes) -> Outcome:
     raise AssertionError("no machine has taken this table")
 
 
-ONCE: Final = PartType("once", VERSION, IdempotencyTable, (CommandType(Once, IdempotencyTable.on_once),))
+ONCE: Final = PartType("once", VERSION, IdempotencyTable, (CommandType(Idempotent, IdempotencyTable.on_once),))

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from agent.core.machine.barriers import BARRIERS_PART, Barriers
 from agent.core.machine.bounds import BOUNDS, Bounds
-from agent.core.machine.commands import Once
+from agent.core.machine.commands import Idempotent
 from agent.core.machine.config import Limits
 from agent.core.machine.counters import COUNTERS_PART, Counters
 from agent.core.machine.envelope import UNREADABLE, unseal
@@ -187,7 +187,7 @@ class Machine:
         except UNREADABLE:
             self._stop_if_unknown(data)
             return Outcome("malformed", self.shared.revision)
-        if isinstance(command, Once):
+        if isinstance(command, Idempotent):
             return Outcome("malformed", self.shared.revision)
         return self._apply[type(command)](command)
 

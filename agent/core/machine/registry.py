@@ -10,7 +10,7 @@ from typing import Any, Final, Union
 import msgspec
 from msgspec import Struct, defstruct
 
-from agent.core.machine.commands import Count, Once
+from agent.core.machine.commands import Count, Idempotent
 from agent.core.machine.envelope import UNREADABLE
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.shared import Shared
@@ -157,7 +157,7 @@ class Registry:
         return self.footprint_of(made)
 
     def footprint_of(self, command: Any) -> Footprint:
-        if isinstance(command, Once):
+        if isinstance(command, Idempotent):
             return None
         return self.by_structure[type(command)].keys(command)
 

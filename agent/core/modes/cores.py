@@ -13,7 +13,7 @@ from agent.core.modes.initial_state import LED, RESTARTED, Make
 from agent.core.pbft.config import PbftConfig
 from agent.core.pbft.context import Sign, Verify
 from agent.core.pbft.core import Pbft
-from agent.core.pbft.normal import Acceptable, anything
+from agent.core.pbft.normal_case import Acceptable, anything
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.context import Rng
 from agent.core.raft.core import Raft

@@ -150,7 +150,7 @@ MARK: Final = b"\xc1epochs1"
 """Begins `HardState.extra` (0xc1 is no msgpack): what is without it is of a replica that knew no epochs, in epoch 0."""
 
 
-class Kept(Struct, frozen=True, array_like=True):
+class StoredEpoch(Struct, frozen=True, array_like=True):
     """`blank`: the state after `state.index` is still to be fetched. `inner`: the protocol's own. `closed`: nothing more is taken the fast
     way in this epoch (the entry that says so may be behind a snapshot)."""
 
@@ -160,17 +160,17 @@ class Kept(Struct, frozen=True, array_like=True):
     closed: bool = False
 
 
-_kept: Final = msgspec.msgpack.Decoder(Kept)
+_kept: Final = msgspec.msgpack.Decoder(StoredEpoch)
 
 
-def encode_kept(kept: Kept) -> bytes:
+def encode_kept(kept: StoredEpoch) -> bytes:
     return MARK + _encoder.encode(kept)
 
 
-def decode_kept(extra: bytes, members: Members) -> Kept:
+def decode_kept(extra: bytes, members: Members) -> StoredEpoch:
     """Raises ValueError for what nobody wrote. `members`: those of a group that has no epochs yet."""
     if not extra.startswith(MARK):
-        return Kept(EpochState(members=members), False, extra)
+        return StoredEpoch(EpochState(members=members), False, extra)
     try:
         return _kept.decode(extra[len(MARK) :])
     except msgspec.MsgspecError as error:

@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.core.modes.ends import Ends
-from agent.core.modes.epoch import BYZANTINE, MARK, ORDERED, EpochState, Kept, decode_kept, encode_kept, first_term
+from agent.core.modes.end_tracker import EndTracker
+from agent.core.modes.epoch import BYZANTINE, MARK, ORDERED, EpochState, StoredEpoch, decode_kept, encode_kept, first_term
 from agent.core.replica.io import Persist
 from agent.core.replica.log import Entry, HardState, Recovered
 
@@ -23,11 +23,11 @@ class EpochStorage:
     def __init__(self, recovered: Recovered, first: EpochState | None) -> None:
         kept = decode_kept(recovered.hard.extra, recovered.snapshot.members)
         if first is not None and not kept.state.number and not recovered.hard.extra:
-            kept = Kept(first, False, b"")
+            kept = StoredEpoch(first, False, b"")
         self.state = kept.state
         self.blank = kept.blank
         self.closed = kept.closed
-        self.ends = Ends(kept.state.number + 1)
+        self.ends = EndTracker(kept.state.number + 1)
         self.hard = replace(recovered.hard, extra=kept.inner)
         self.dirty = not (self.is_plain or recovered.hard.extra.startswith(MARK))
         self.committed = recovered.hard.commit
@@ -119,5 +119,5 @@ class EpochStorage:
 
     def _wrap(self, inner: bytes) -> bytes:
         if not self._wrapped[1] or self._wrapped[0] != inner:
-            self._wrapped = (inner, encode_kept(Kept(self.state, self.blank, inner, self.closed)))
+            self._wrapped = (inner, encode_kept(StoredEpoch(self.state, self.blank, inner, self.closed)))
         return self._wrapped[1]

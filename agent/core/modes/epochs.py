@@ -4,7 +4,7 @@ Epoch N ends at the first valid `Epoch` entry (`epoch.wrong_with`), at the same 
 drops N's core, persists the new epoch and position in one batch, and starts the next core from the state after i. Messages are tagged
 with their epoch and reach only its core.
 
-Lagging members receive `Ended`, from each member that switches and in reply to messages of the old epoch. A crash-tolerant epoch
+Lagging members receive `EpochEnded`, from each member that switches and in reply to messages of the old epoch. A crash-tolerant epoch
 trusts any member's notice. A Byzantine epoch requires a quorum's `EndProof`, so replicas leave it only once they hold one. The
 lagging member then fetches state like an empty member.
 
@@ -48,11 +48,11 @@ from agent.core.modes.initial_state import (
     unwritten,
     up_to_end,
 )
-from agent.core.modes.messages import Ask, Ended, Tagged
+from agent.core.modes.messages import EpochEnded, EpochMessage, EpochRequest
 from agent.core.modes.passthrough import passed, passes
 from agent.core.raft.messages import FastRecord
 from agent.core.replica import io
-from agent.core.replica.io import Began, Changed, Deliver, Effect, FastPropose, Persist, Propose, Proposed, Receive, Refused, Send
+from agent.core.replica.io import Changed, Deliver, Effect, EpochStarted, FastPropose, Persist, Propose, Proposed, Receive, Refused, Send
 from agent.core.replica.log import EPOCH, MEMBERS, NOOP, Entry, Members, Recovered, SnapshotMeta
 
 _members: Final = msgspec.msgpack.Decoder(Members)
@@ -75,7 +75,7 @@ class Epochs:
         """A Byzantine epoch's end that is not proved yet."""
         self._closing: tuple[int, Epoch] | None = None
         """The ticket of an end that waits for the fast path to be closed."""
-        self._tagged: Tagged | None = None
+        self._tagged: EpochMessage | None = None
         """The last one: the same message often goes to several."""
         self._later: list[io.Input] = []
         self._end_notices = EndNotices()
@@ -178,7 +178,7 @@ class Epochs:
         if not epoch_storage.blank and self._snapshot_due:
             self._out.append(io.TakeSnapshot(state.index, state.members, state.number))
             self._snapshot_due = False
-        self._out.append(Began(state.number, state.mode, state.index, switched, epoch_storage.blank, state.why))
+        self._out.append(EpochStarted(state.number, state.mode, state.index, switched, epoch_storage.blank, state.why))
         if state.mode == BYZANTINE:
             self._out.append(first_view(state, self.me, self.core.leader))
 
@@ -194,24 +194,24 @@ class Epochs:
 
     def _receive(self, now: float, event: Receive) -> None:
         message, state = event.message, self._epoch_storage.state
-        if isinstance(message, Tagged):
+        if isinstance(message, EpochMessage):
             if message.epoch == state.number and message.mode == state.mode:
                 if not isinstance(message.message, FastRecord) or self._may_order():
                     self._feed(now, Receive(event.sender, message.message))
             elif message.epoch < state.number:
-                self._tell(now, event.sender, Ended(state))
+                self._tell(now, event.sender, EpochEnded(state))
             elif message.epoch > state.number:
-                self._tell(now, event.sender, Ask(state.number))
-        elif isinstance(message, Ended):
+                self._tell(now, event.sender, EpochRequest(state.number))
+        elif isinstance(message, EpochEnded):
             if message.state.number > state.number:
                 (self._ended_by_proof if state.mode == BYZANTINE else self._ended)(now, event.sender, message.state)
-        elif state.number > (message.number if isinstance(message, Ask) else 0):
+        elif state.number > (message.number if isinstance(message, EpochRequest) else 0):
             # Without a tag: of the first epoch, ordered.
-            self._tell(now, event.sender, Ended(state))
-        elif state.mode == ORDERED and not isinstance(message, Ask):
+            self._tell(now, event.sender, EpochEnded(state))
+        elif state.mode == ORDERED and not isinstance(message, EpochRequest):
             self._feed(now, event)
 
-    def _tell(self, now: float, to: int, message: Ended | Ask) -> None:
+    def _tell(self, now: float, to: int, message: EpochEnded | EpochRequest) -> None:
         if self._end_notices.may_tell(now, to):
             self._out.append(Send(to, message))
 
@@ -293,7 +293,7 @@ class Epochs:
 
     def _tag(self, state: EpochState, effect: Send) -> Send:
         if self._tagged is None or self._tagged.message is not effect.message or self._tagged.epoch != state.number:
-            self._tagged = Tagged(state.number, state.mode, effect.message)
+            self._tagged = EpochMessage(state.number, state.mode, effect.message)
         return Send(effect.to, self._tagged)
 
     def _closing_refused(self, effect: io.Effect) -> None:
@@ -375,7 +375,7 @@ class Epochs:
         self._snapshot_due = True
         self._began(switched=True)
         for member in sorted({*state.members.voters, *state.members.learners} - {self.me}):
-            self._out.append(Send(member, Ended(state)))
+            self._out.append(Send(member, EpochEnded(state)))
         self._carry(now, self.core.step(now, io.Wake()))
 
     def _ended(self, now: float, sender: int, state: EpochState) -> None:

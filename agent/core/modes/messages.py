@@ -17,7 +17,7 @@ from agent.core.raft import wire as raft
 PROOF_BYTES_MAX: Final = 256 * 1024
 
 
-class Tagged(Struct, frozen=True, gc=False):
+class EpochMessage(Struct, frozen=True, gc=False):
     """A message of this epoch's protocol; `mode` tells which that is."""
 
     epoch: int
@@ -25,21 +25,21 @@ class Tagged(Struct, frozen=True, gc=False):
     message: Any
 
 
-class Ended(Struct, frozen=True, array_like=True, tag=1):
+class EpochEnded(Struct, frozen=True, array_like=True, tag=1):
     """The sender's epoch: every one before it is over."""
 
     state: EpochState
 
 
-class Ask(Struct, frozen=True, array_like=True, tag=2):
+class EpochRequest(Struct, frozen=True, array_like=True, tag=2):
     """The sender is in this epoch, and has heard of a later one."""
 
     number: int
 
 
-Message = Tagged | Ended | Ask | raft_messages.Message
+Message = EpochMessage | EpochEnded | EpochRequest | raft_messages.Message
 _encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(Ended | Ask)
+_decoder: Final = msgspec.msgpack.Decoder(EpochEnded | EpochRequest)
 TAGGED: Final = b"\x01"
 OTHER: Final = b"\x02"
 HEAD_BYTES: Final = 8
@@ -55,9 +55,9 @@ WireError = raft.WireError
 
 def encode(message: Message) -> bytes:
     kind = type(message)
-    if kind is not Tagged and kind is not Ended and kind is not Ask:
+    if kind is not EpochMessage and kind is not EpochEnded and kind is not EpochRequest:
         return raft.encode(message)  # type: ignore[arg-type]
-    if isinstance(message, Tagged):
+    if isinstance(message, EpochMessage):
         head = TAGGED + message.mode.to_bytes(1, "big") + message.epoch.to_bytes(6, "big")
         return head + CODECS[message.mode == BYZANTINE][0](message.message)
     return OTHER + _encoder.encode(message)
@@ -74,7 +74,7 @@ def decode(data: bytes) -> Message:
             if mode > BYZANTINE:
                 raise WireError(f"a message of mode {mode}")
             inner = CODECS[mode == BYZANTINE][1](data[HEAD_BYTES:])
-            return Tagged(int.from_bytes(data[2:HEAD_BYTES], "big"), mode, inner)
+            return EpochMessage(int.from_bytes(data[2:HEAD_BYTES], "big"), mode, inner)
         if first == OTHER and len(data) <= PROOF_BYTES_MAX:
             return check(_decoder.decode(data[1:]))
         raise WireError("no message of a group with epochs")
@@ -82,9 +82,9 @@ def decode(data: bytes) -> Message:
         raise WireError(str(error)) from None
 
 
-def check(message: Ended | Ask) -> Ended | Ask:
+def check(message: EpochEnded | EpochRequest) -> EpochEnded | EpochRequest:
     """A message of the right types: is it within bounds? Raises ValueError."""
-    if isinstance(message, Ended):
+    if isinstance(message, EpochEnded):
         state = message.state
         if state.mode not in range(len(NAMES)) or state.tuning != state.tuning.bounded() or len(state.why) > WHY_CHARS:
             raise WireError("an epoch that no entry begins")

@@ -6,13 +6,13 @@ This is the common case, and inspecting everything would add a fifth to the core
 from typing import Final
 
 from agent.core.modes.epoch_storage import EpochStorage
-from agent.core.modes.messages import Ask, Ended, Tagged
+from agent.core.modes.messages import EpochEnded, EpochMessage, EpochRequest
 from agent.core.replica import io
 from agent.core.replica.io import Deliver, Effect, Persist, Propose, Receive
 from agent.core.replica.log import MEMBERS, Entry
 
 _PASSING: Final[frozenset[type]] = frozenset((io.Wake, io.Stored, io.Storage, io.Applied, io.SnapshotTaken, io.Chunk, io.Unreachable))
-_OF_EPOCHS: Final[frozenset[type]] = frozenset((Tagged, Ended, Ask))
+_OF_EPOCHS: Final[frozenset[type]] = frozenset((EpochMessage, EpochEnded, EpochRequest))
 _ASKED: Final[frozenset[type]] = frozenset((io.Read, io.Change, io.Transfer))
 _ANSWERS: Final[frozenset[type]] = frozenset((io.Proposed, io.Refused, io.ReadReady))
 

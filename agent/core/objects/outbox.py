@@ -4,7 +4,7 @@ from agent.core.cache.outbox import Outbox
 from agent.core.objects.version import Version, covers
 
 
-class Written:
+class PendingInvalidation:
     """One thing to be said. A whole namespace where `version` is None."""
 
     __slots__ = ("key", "namespace", "version")
@@ -42,16 +42,16 @@ class WrittenOutbox:
         if before is None or not covers(before, version):
             waiting[key] = version
 
-    def due(self, now: float) -> list[Written]:
+    def due(self, now: float) -> list[PendingInvalidation]:
         """What may be said now."""
-        found: list[Written] = []
+        found: list[PendingInvalidation] = []
         for order in self.outbox.due(now):
             if order.wide:
                 self._wide.discard(order.service)
-                found.append(Written(order.service, b"", None))
+                found.append(PendingInvalidation(order.service, b"", None))
                 continue
             waiting = self._versions[order.service]
-            found.append(Written(order.service, order.target, waiting.pop(order.target)))
+            found.append(PendingInvalidation(order.service, order.target, waiting.pop(order.target)))
             if not waiting:
                 del self._versions[order.service]
         return found

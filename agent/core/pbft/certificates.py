@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from agent.core.pbft.context import PbftContext
-from agent.core.pbft.messages import NULL, Checkpoint, Decision, NewView, Prepared, Proposal, ViewChange, Vouch
+from agent.core.pbft.messages import NULL, Checkpoint, Decision, NewView, Prepared, Proposal, SnapshotAttestation, ViewChange
 
 
 class Plan(Struct, frozen=True):
@@ -28,7 +28,7 @@ def wrong_with_proof(context: PbftContext, proof: tuple[Checkpoint, ...]) -> str
     return wrong_with_signers(context, proof)
 
 
-def wrong_with_vouches(context: PbftContext, vouches: tuple[Vouch, ...]) -> str:
+def wrong_with_vouches(context: PbftContext, vouches: tuple[SnapshotAttestation, ...]) -> str:
     """A snapshot's digest: f + 1 signed it, one of which is correct (OSDI 1999, 4.6; TOCS 2002, 4.6)."""
     if len({one.sender for one in vouches}) < context.f + 1:
         return "fewer vouches than f + 1"
@@ -37,7 +37,7 @@ def wrong_with_vouches(context: PbftContext, vouches: tuple[Vouch, ...]) -> str:
     return wrong_with_signers(context, vouches)
 
 
-def wrong_with_signers(context: PbftContext, signed: tuple[Checkpoint, ...] | tuple[Vouch, ...]) -> str:
+def wrong_with_signers(context: PbftContext, signed: tuple[Checkpoint, ...] | tuple[SnapshotAttestation, ...]) -> str:
     for one in signed:
         if one.sender not in context.voters:
             return "a signer who is no voter"

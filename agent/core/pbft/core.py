@@ -13,9 +13,9 @@ from agent.core.pbft import messages as m
 from agent.core.pbft.config import PbftConfig
 from agent.core.pbft.context import PbftContext, Sign, Verify
 from agent.core.pbft.durable import decode_extra, encode_extra, restore
-from agent.core.pbft.ending import EndProof, checked_end, encode_end
+from agent.core.pbft.end_proof import EndProof, checked_end, encode_end
 from agent.core.pbft.evidence import Suspicions
-from agent.core.pbft.normal import Acceptable, Normal, anything
+from agent.core.pbft.normal_case import Acceptable, NormalCase, anything
 from agent.core.pbft.reads import Reads
 from agent.core.pbft.replica_state import Diverged, ReplicaState
 from agent.core.pbft.requests import Requests
@@ -65,7 +65,7 @@ class Pbft:
         self.state_receiver = StateReceiver(replica_state, members, self._adopt, self._on_stable)
         self.giver = StateSender(replica_state)
         self.views = Views(replica_state, members, self.state_receiver.behind, self._on_stable, self._on_entered)
-        self.normal = Normal(replica_state, self.views.give_up, self._on_executed, acceptable)
+        self.normal = NormalCase(replica_state, self.views.give_up, self._on_executed, acceptable)
         self.normal.try_stable = self._try_stable
         self.requests = Requests(replica_state, self.normal, self.views)
         self.reads = Reads(replica_state, nonce)
@@ -93,11 +93,11 @@ class Pbft:
             m.BatchIs: normal.on_batch,
             m.FetchEntries: giver.on_fetch_entries,
             m.EntriesAre: state_receiver.on_entries,
-            m.Vouch: giver.on_vouch,
+            m.SnapshotAttestation: giver.on_vouch,
             m.Offer: state_receiver.on_offer,
             m.FetchChunk: self._on_fetch_chunk,
             m.Part: state_receiver.on_part,
-            m.ReadAsk: self.reads.on_ask,
+            m.ReadRequest: self.reads.on_ask,
             m.ReadAnswer: self.reads.on_answer,
         }
 

@@ -168,7 +168,7 @@ class EntriesAre(Struct, frozen=True, array_like=True, tag=13):
     table: tuple[Row, ...] | None = None
 
 
-class Vouch(Struct, frozen=True, array_like=True, tag=14):
+class SnapshotAttestation(Struct, frozen=True, array_like=True, tag=14):
     """The snapshot at this checkpoint has these octets."""
 
     seq: int
@@ -191,7 +191,7 @@ class Vouch(Struct, frozen=True, array_like=True, tag=14):
 class Offer(Struct, frozen=True, array_like=True, tag=15):
     """A snapshot instead of entries that are forgotten; f + 1 members vouch for it."""
 
-    vouches: tuple[Vouch, ...]
+    vouches: tuple[SnapshotAttestation, ...]
     table: tuple[Row, ...]
 
 
@@ -206,7 +206,7 @@ class Part(Struct, frozen=True, array_like=True, tag=17):
     data: bytes
 
 
-class ReadAsk(Struct, frozen=True, array_like=True, tag=18):
+class ReadRequest(Struct, frozen=True, array_like=True, tag=18):
     nonce: int
 
 
@@ -245,15 +245,15 @@ Message = (
     | BatchIs
     | FetchEntries
     | EntriesAre
-    | Vouch
+    | SnapshotAttestation
     | Offer
     | FetchChunk
     | Part
-    | ReadAsk
+    | ReadRequest
     | ReadAnswer
     | Decision
 )
-Signed = Request | Proposal | Prepare | Commit | Checkpoint | ViewChange | NewView | Vouch | ReadAnswer
+Signed = Request | Proposal | Prepare | Commit | Checkpoint | ViewChange | NewView | SnapshotAttestation | ReadAnswer
 
 NULL: Final = bytes(32)
 """The digest of the null request, which the paper's new view puts where nothing was prepared."""

@@ -10,7 +10,7 @@ from agent.core.pbft.messages import Batch, Request
 from agent.core.pbft.wire import request_digest
 
 
-class Waiting(Struct, gc=False):
+class PendingRequest(Struct, gc=False):
     """`since`: when it was first seen, or when the view began in which it still waits. `shown`: when its origin last showed it to all."""
 
     request: Request
@@ -35,12 +35,12 @@ class Pending:
 
     def __init__(self, config: PbftConfig) -> None:
         self._config = config
-        self._waiting: dict[tuple[int, int], Waiting] = {}
+        self._waiting: dict[tuple[int, int], PendingRequest] = {}
         self._counts: dict[int, int] = {}
         self._queue: deque[tuple[int, int]] = deque()
         """What a primary has not proposed yet, in the order in which it came."""
 
-    def get(self, origin: int, number: int) -> Waiting | None:
+    def get(self, origin: int, number: int) -> PendingRequest | None:
         return self._waiting.get((origin, number))
 
     def knows(self, request: Request) -> bool:
@@ -54,17 +54,17 @@ class Pending:
     def room(self, origin: int) -> bool:
         return self._counts.get(origin, 0) < self._config.pending_max
 
-    def add(self, request: Request, now: float, tickets: tuple[int, ...] = ()) -> Waiting | None:
+    def add(self, request: Request, now: float, tickets: tuple[int, ...] = ()) -> PendingRequest | None:
         """None where it is known, or where its origin has too many."""
         key = (request.origin, request.number)
         if key in self._waiting or not self.room(request.origin):
             return None
-        waiting = self._waiting[key] = Waiting(request, size_of(request), now, tickets=tickets)
+        waiting = self._waiting[key] = PendingRequest(request, size_of(request), now, tickets=tickets)
         self._counts[request.origin] = self._counts.get(request.origin, 0) + 1
         self._queue.append(key)
         return waiting
 
-    def done(self, origin: int, number: int) -> Waiting | None:
+    def done(self, origin: int, number: int) -> PendingRequest | None:
         waiting = self._waiting.pop((origin, number), None)
         if waiting is not None:
             self._counts[origin] -= 1
@@ -99,10 +99,10 @@ class Pending:
             if waiting is not None:
                 waiting.proposed = view
 
-    def mine(self, me: int) -> list[Waiting]:
+    def mine(self, me: int) -> list[PendingRequest]:
         return [waiting for (origin, _), waiting in self._waiting.items() if origin == me]
 
-    def all(self) -> list[Waiting]:
+    def all(self) -> list[PendingRequest]:
         return list(self._waiting.values())
 
     def oldest(self) -> float:

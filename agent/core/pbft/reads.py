@@ -12,12 +12,12 @@ from math import inf
 
 from msgspec import Struct
 
-from agent.core.pbft.messages import ReadAnswer, ReadAsk
+from agent.core.pbft.messages import ReadAnswer, ReadRequest
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.replica.io import ReadReady, Refused
 
 
-class Asked(Struct, gc=False):
+class PendingRead(Struct, gc=False):
     """`index`: what was decided and is not executed yet; -1 before."""
 
     tickets: list[int]
@@ -45,7 +45,7 @@ class Reads:
         self._replica_state = replica_state
         self._context = replica_state.context
         self._nonce = first_nonce
-        self._asked: dict[int, Asked] = {}
+        self._asked: dict[int, PendingRead] = {}
         self._gathering: list[int] = []
         self._tickets = 0
 
@@ -60,14 +60,14 @@ class Reads:
         """At the end of a step: one question for all that was asked in it."""
         if self._gathering:
             self._nonce += 1
-            self._asked[self._nonce] = Asked(self._gathering, self._context.now + self._replica_state.config.read_s, {})
+            self._asked[self._nonce] = PendingRead(self._gathering, self._context.now + self._replica_state.config.read_s, {})
             self._gathering = []
-            self._context.send_all(ReadAsk(self._nonce))
+            self._context.send_all(ReadRequest(self._nonce))
             own = self._replica_state.prepared_index() if self._context.voting else None
             if own is not None:
                 self._note(self._nonce, self._context.me, own)
 
-    def on_ask(self, sender: int, message: ReadAsk) -> None:
+    def on_ask(self, sender: int, message: ReadRequest) -> None:
         index = self._replica_state.prepared_index()
         if index is not None and self._context.voting:
             self._context.send(sender, self._context.signed(ReadAnswer(message.nonce, index, self._context.me)))

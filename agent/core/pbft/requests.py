@@ -8,7 +8,7 @@ from collections.abc import Callable
 from math import inf
 
 from agent.core.pbft.messages import PrePrepare, Request, StableProof, Status
-from agent.core.pbft.normal import Normal
+from agent.core.pbft.normal_case import NormalCase
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import Placed, State, is_done
 from agent.core.pbft.transfer import StateSender
@@ -25,7 +25,7 @@ COMMAND_BYTES = 32
 
 
 class Requests:
-    def __init__(self, replica_state: ReplicaState, normal: Normal, views: Views) -> None:
+    def __init__(self, replica_state: ReplicaState, normal: NormalCase, views: Views) -> None:
         self._replica_state = replica_state
         self._context = replica_state.context
         self._normal = normal

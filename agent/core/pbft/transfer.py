@@ -10,7 +10,7 @@ from math import inf
 from msgspec.structs import replace
 
 from agent.core.pbft.certificates import wrong_with_proof, wrong_with_vouches
-from agent.core.pbft.messages import Checkpoint, EntriesAre, FetchChunk, FetchEntries, Offer, Part, StableProof, Vouch
+from agent.core.pbft.messages import Checkpoint, EntriesAre, FetchChunk, FetchEntries, Offer, Part, SnapshotAttestation, StableProof
 from agent.core.pbft.replica_state import ReplicaState
 from agent.core.pbft.state import State, link, table_of
 from agent.core.pbft.wire import table_digest
@@ -250,7 +250,7 @@ class StateSender:
     def __init__(self, replica_state: ReplicaState) -> None:
         self._replica_state = replica_state
         self._context = replica_state.context
-        self._vouches: dict[int, dict[int, Vouch]] = {}
+        self._vouches: dict[int, dict[int, SnapshotAttestation]] = {}
         """Of each voter its last two, by index."""
         self.own: dict[int, SnapshotMeta] = {}
         """One's own snapshots, by index."""
@@ -282,7 +282,7 @@ class StateSender:
 
     # -- snapshots
 
-    def on_vouch(self, sender: int, message: Vouch) -> None:
+    def on_vouch(self, sender: int, message: SnapshotAttestation) -> None:
         mine = self._vouches.setdefault(message.sender, {}) if message.sender in self._context.voters else None
         if mine is None or message.index in mine:
             return
@@ -302,11 +302,11 @@ class StateSender:
             del self.own[index]
         state = next((one for one in (*replica_state.marks, replica_state.stable) if one.index == meta.index), None)
         if state is not None and self._context.voting:
-            vouch = self._context.signed(Vouch(*state.body(), meta.digest, meta.size, self._context.me))
+            vouch = self._context.signed(SnapshotAttestation(*state.body(), meta.digest, meta.size, self._context.me))
             self.on_vouch(self._context.me, vouch)
             self._context.send_all(vouch)
 
-    def proven(self, index: int) -> tuple[Vouch, ...]:
+    def proven(self, index: int) -> tuple[SnapshotAttestation, ...]:
         """f + 1 vouches that agree with one's own of the snapshot at this index."""
         own = self._vouches.get(self._context.me, {}).get(index)
         if own is None:

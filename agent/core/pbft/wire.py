@@ -123,11 +123,11 @@ def _pre_prepare(one: m.PrePrepare) -> None:
     _batch(one.batch)
 
 
-def _checkpoint(one: m.Checkpoint | m.Vouch) -> None:
+def _checkpoint(one: m.Checkpoint | m.SnapshotAttestation) -> None:
     _number(one.seq, one.index, one.term, one.sender)
     _digest(one.chain, one.table)
     _sig(one.sig)
-    if isinstance(one, m.Vouch):
+    if isinstance(one, m.SnapshotAttestation):
         _number(one.size)
         _digest(one.digest)
 
@@ -232,11 +232,11 @@ _CHECKS: Final[dict[type, Callable[[Any], None]]] = {
     m.BatchIs: _batch_is,
     m.FetchEntries: lambda one: _number(one.index, one.seq),
     m.EntriesAre: _entries,
-    m.Vouch: _checkpoint,
+    m.SnapshotAttestation: _checkpoint,
     m.Offer: _offer,
     m.FetchChunk: lambda one: _number(one.index, one.offset),
     m.Part: lambda one: _number(one.index, one.offset),
-    m.ReadAsk: lambda one: _number(one.nonce),
+    m.ReadRequest: lambda one: _number(one.nonce),
     m.ReadAnswer: _read_answer,
     m.Decision: _decision,
 }

@@ -47,7 +47,7 @@ Space = Annotated[str, Meta(max_length=SPACE_BYTES_MAX)]
 Natural = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
-class Ask(Struct, frozen=True, array_like=True, tag=1, gc=False):
+class PeerRequest(Struct, frozen=True, array_like=True, tag=1, gc=False):
     """number: of the question, its asker's own. wait_ms: how long it may be held (FILL). unshared: of a RELEASE, that what came is for the
     loader alone. stand_in: the key's home cannot be reached, so you are asked in its place. now: the sender's wall clock, seconds."""
 
@@ -63,7 +63,7 @@ class Ask(Struct, frozen=True, array_like=True, tag=1, gc=False):
     body: Octets = b""
 
 
-class Answer(Struct, frozen=True, array_like=True, tag=2, gc=False):
+class PeerResponse(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """now: the sender's wall clock (seconds) as it answered; held_ms: how long it had the question. lease_ms: with LEASED. view, owner:
     with NOT_MINE, whom the sender takes for the key's home, among which members. key: where the next page of HOTTEST begins. before:
     with LEASED, the token of whoever had it before and brought nothing."""
@@ -86,19 +86,19 @@ class Unreadable(Exception):
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(Ask | Answer)
+_decoder: Final = msgspec.msgpack.Decoder(PeerRequest | PeerResponse)
 _pages: Final = msgspec.msgpack.Decoder(list[tuple[Key, Octets]])
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, MemoryError)
 
 
-def encode(message: Ask | Answer) -> bytes:
+def encode(message: PeerRequest | PeerResponse) -> bytes:
     return _encoder.encode(message)
 
 
-def decode(payload: bytes) -> Ask | Answer:
+def decode(payload: bytes) -> PeerRequest | PeerResponse:
     """Raises Unreadable."""
     try:
-        message: Ask | Answer = _decoder.decode(payload)
+        message: PeerRequest | PeerResponse = _decoder.decode(payload)
     except _UNREADABLE as error:
         raise Unreadable(str(error)) from None
     return message

@@ -27,7 +27,7 @@ class MapError(Exception):
     """A document that is no shard map, or contradicts itself."""
 
 
-class Place(Struct, frozen=True, array_like=True):
+class MemberAddress(Struct, frozen=True, array_like=True):
     """A member as others reach it."""
 
     id: str
@@ -50,7 +50,7 @@ class ShardMap(Struct, frozen=True, omit_defaults=True):
     name: str
     mode: Mode
     version: int
-    places: tuple[Place, ...] = ()
+    places: tuple[MemberAddress, ...] = ()
     rows: tuple[Row, ...] = ()
     hold_s: float = 10.0
     """How long requests wait for a slice that is between owners."""
@@ -73,7 +73,7 @@ class ShardMap(Struct, frozen=True, omit_defaults=True):
         return tuple(found)
 
 
-def rows_of(slices: Iterable[Slice], members: Mapping[str, Member | Place]) -> tuple[tuple[Place, ...], tuple[Row, ...]]:
+def rows_of(slices: Iterable[Slice], members: Mapping[str, Member | MemberAddress]) -> tuple[tuple[MemberAddress, ...], tuple[Row, ...]]:
     """Places and rows of a map; an owner that is no member any more stands there without an address."""
     numbers: dict[str, int] = {}
     rows = []
@@ -84,7 +84,7 @@ def rows_of(slices: Iterable[Slice], members: Mapping[str, Member | Place]) -> t
     places = []
     for name in numbers:
         member = members.get(name)
-        places.append(Place(name, member.zone, member.address) if member is not None else Place(name))
+        places.append(MemberAddress(name, member.zone, member.address) if member is not None else MemberAddress(name))
     return tuple(places), tuple(rows)
 
 

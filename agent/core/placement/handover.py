@@ -11,7 +11,7 @@ from msgspec import Struct
 from agent.core.placement.model import Slice
 
 
-class Held(Struct, frozen=True):
+class HeldSlots(Struct, frozen=True):
     """What an agent says of a set: the version of the map that it goes by, and slots for which it still has requests under way though it
     takes no new ones."""
 

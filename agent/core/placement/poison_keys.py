@@ -14,7 +14,7 @@ DEATHS_MAX = 64
 """Kept of a set."""
 
 
-class Death(Struct, frozen=True, array_like=True):
+class OwnerCrash(Struct, frozen=True, array_like=True):
     """at: Unix time. held: start and end of the runs of slots that it served when it died, having lived to serve them."""
 
     member: str
@@ -22,12 +22,12 @@ class Death(Struct, frozen=True, array_like=True):
     held: tuple[tuple[int, int], ...]
 
 
-def recent(deaths: Iterable[Death], now: float, window_s: float) -> tuple[Death, ...]:
+def recent(deaths: Iterable[OwnerCrash], now: float, window_s: float) -> tuple[OwnerCrash, ...]:
     """Those that still count, the latest `DEATHS_MAX`."""
     return tuple(death for death in deaths if now - death.at < window_s)[-DEATHS_MAX:]
 
 
-def deadly(deaths: Collection[Death], hosts_min: int) -> frozenset[int]:
+def deadly(deaths: Collection[OwnerCrash], hosts_min: int) -> frozenset[int]:
     """Slots that so many different members had when they died."""
     if hosts_min < 1 or len({death.member for death in deaths}) < hosts_min:
         return frozenset()

@@ -60,7 +60,7 @@ class Ring:
         return ""
 
 
-class _Board:
+class _SlotOwners:
     """Who has each slot while a plan is made."""
 
     def __init__(self, slices: Iterable[Slice], members: dict[str, Member], loads: Loads) -> None:
@@ -111,7 +111,7 @@ def plan_ring(
     if not spread and _is_settled(slices, present):
         return Plan("nothing to move", slices)
     ring = Ring(present.values())
-    board = _Board(slices, present, loads)
+    board = _SlotOwners(slices, present, loads)
     bound = 1 + 2 * rules.tolerance
     before = imbalance(slices, present, loads)
     forced = 0
@@ -157,7 +157,7 @@ def _why(had: str, present: Collection[str]) -> str:
     return "nearest on the ring with room" if had in present else f"{had} is gone or leaving"
 
 
-def _welcome(board: _Board, homes: Sequence[str], new: Collection[str], pinned: Collection[int]) -> int:
+def _welcome(board: _SlotOwners, homes: Sequence[str], new: Collection[str], pinned: Collection[int]) -> int:
     """New members get the slots that are at home with them, up to their share; how many. No budget holds this up."""
     moved = 0
     for slot, home in enumerate(homes):
@@ -167,7 +167,7 @@ def _welcome(board: _Board, homes: Sequence[str], new: Collection[str], pinned: 
     return moved
 
 
-def _spread(board: _Board, ring: Ring, homes: Sequence[str], bound: float, budget: int, pinned: Collection[int]) -> int:
+def _spread(board: _SlotOwners, ring: Ring, homes: Sequence[str], bound: float, budget: int, pinned: Collection[int]) -> int:
     """Slots go home while home has less than its share, and leave who has more than its bound. Between the two lies the room in which
     nothing moves to and fro."""
     left = budget
@@ -195,7 +195,7 @@ def _spread(board: _Board, ring: Ring, homes: Sequence[str], bound: float, budge
     return budget - left
 
 
-def _runs(board: _Board) -> list[tuple[int, int, str, str]]:
+def _runs(board: _SlotOwners) -> list[tuple[int, int, str, str]]:
     """Start, end, owner before and now of each unbroken run."""
     found: list[tuple[int, int, str, str]] = []
     start = 0

@@ -103,7 +103,7 @@ class Markov:
         return sorted(found.values(), key=lambda guess: (-guess.probability, guess.key))[:limit]
 
 
-class Trails:
+class VisitorHistories:
     """The last keys of each visitor. A visitor that was silent for `gap_s` begins anew; `visitors_max` of them are remembered.
     keys: how many."""
 

@@ -12,7 +12,7 @@ from agent.core.hot.spacesaving import SpaceSaving
 from agent.core.modes.forest import Forest
 from agent.core.prefetch.cooccurrence import MARK, WINDOW, Cooccurrence
 from agent.core.prefetch.cost_model import Budget, Price, gain_ms
-from agent.core.prefetch.markov import Learner, Markov, Trails
+from agent.core.prefetch.markov import Learner, Markov, VisitorHistories
 from agent.core.prefetch.samples import Calibration, Contest, Features, Reservoir
 
 WATCHED_MAX: Final = 4_096
@@ -107,7 +107,7 @@ class Planner:
         self._believed = Calibration()
         """What the chain says."""
         self.chain: Learner = Cooccurrence(contexts_max) if named else Markov(contexts_max)
-        self.trails = Trails(visitors_max, gap_s, WINDOW) if named else Trails(visitors_max, gap_s)
+        self.trails = VisitorHistories(visitors_max, gap_s, WINDOW) if named else VisitorHistories(visitors_max, gap_s)
         self.budget = budget
         self.price = price
         self.keep_s = keep_s

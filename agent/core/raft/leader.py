@@ -8,7 +8,7 @@ from agent.core.raft import quorum
 from agent.core.raft.context import LEADER, RaftContext
 from agent.core.raft.fast.ordering import Ordering
 from agent.core.raft.membership import Membership
-from agent.core.raft.messages import AppendReply, FastRecord, Gone, Heartbeat, HeartbeatReply, Held, SnapshotReply
+from agent.core.raft.messages import AppendReply, FastRecord, Gone, Heartbeat, HeartbeatReply, SnapshotReply, WitnessedCommand
 from agent.core.raft.progress import Progress
 from agent.core.raft.reads import Asker, Reads
 from agent.core.raft.replication import Replication
@@ -45,7 +45,7 @@ class Leader:
 
     # -- terms of office
 
-    def begin(self, held: dict[int, tuple[Held, ...]]) -> None:
+    def begin(self, held: dict[int, tuple[WitnessedCommand, ...]]) -> None:
         """We are elected: a first entry of this term, for everybody, and what our voters hold for us of the fast path."""
         context = self._context
         context.role = LEADER

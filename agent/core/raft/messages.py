@@ -15,7 +15,7 @@ class VoteRequest(Struct, frozen=True, gc=False, array_like=True, tag=1):
     transfer: bool = False
 
 
-class Held(Struct, frozen=True, gc=False, array_like=True):
+class WitnessedCommand(Struct, frozen=True, gc=False, array_like=True):
     """A command that a voter accepted and does not know to be committed (`fast/witness.py`)."""
 
     keys: tuple[int, ...]
@@ -28,7 +28,7 @@ class VoteReply(Struct, frozen=True, gc=False, array_like=True, tag=2):
     term: int
     granted: bool
     pre: bool = False
-    held: tuple[Held, ...] = ()
+    held: tuple[WitnessedCommand, ...] = ()
 
 
 class Append(Struct, frozen=True, gc=False, array_like=True, tag=3):

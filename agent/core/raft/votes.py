@@ -9,7 +9,7 @@ from math import inf
 
 from agent.core.raft import quorum
 from agent.core.raft.context import CANDIDATE, FOLLOWER, LEADER, PRECANDIDATE, RaftContext
-from agent.core.raft.messages import Held, VoteReply, VoteRequest
+from agent.core.raft.messages import VoteReply, VoteRequest, WitnessedCommand
 
 
 class Elections:
@@ -18,13 +18,13 @@ class Elections:
     def __init__(self, context: RaftContext) -> None:
         self._context = context
         self._votes: dict[int, bool] = {}
-        self._held: dict[int, tuple[Held, ...]] = {}
+        self._held: dict[int, tuple[WitnessedCommand, ...]] = {}
         """What those hold who voted for us."""
         self._transfer = False
         self._own_vote = 0
         """The number of the `Persist` that makes the own vote durable; it counts only then."""
         self._lost_leader = 0
-        self.won: Callable[[dict[int, tuple[Held, ...]]], None] = _nobody
+        self.won: Callable[[dict[int, tuple[WitnessedCommand, ...]]], None] = _nobody
         self.lead_ends: Callable[[], None] = _nothing
         self.leader_changed: Callable[[], None] = _nothing
         self.arm()
@@ -210,7 +210,7 @@ class Elections:
             self.stand(True)
 
 
-def _nobody(held: dict[int, tuple[Held, ...]]) -> None:
+def _nobody(held: dict[int, tuple[WitnessedCommand, ...]]) -> None:
     """Before the parts are put together."""
 
 

@@ -15,7 +15,6 @@ from agent.core.raft.messages import (
     Gone,
     Heartbeat,
     HeartbeatReply,
-    Held,
     Message,
     ReadReply,
     ReadRequest,
@@ -24,6 +23,7 @@ from agent.core.raft.messages import (
     SnapshotReply,
     VoteReply,
     VoteRequest,
+    WitnessedCommand,
 )
 from agent.core.replica.log import KINDS, MEMBERS, Entry, Members, SnapshotMeta
 
@@ -109,7 +109,7 @@ def check(message: Message) -> Message:
     return message
 
 
-def _check_held(records: Sequence[Held | Record]) -> None:
+def _check_held(records: Sequence[WitnessedCommand | Record]) -> None:
     for one in records:
         if len(one.keys) > KEYS_MAX:
             raise WireError(f"{len(one.keys)} keys, at most {KEYS_MAX} expected")

@@ -248,7 +248,7 @@ class TakeSnapshot(Struct, frozen=True, gc=False):
     epoch: int = 0
 
 
-class Began(Struct, frozen=True, gc=False):
+class EpochStarted(Struct, frozen=True, gc=False):
     """An epoch (`core/modes`) is in force: after a start of the process, or (`switched`) right now. `mode`: a number of `epoch.NAMES`.
     `index`: where it began. `blank`: its state is still to be fetched."""
 
@@ -283,7 +283,7 @@ Effect = (
     | StoreChunk
     | Compact
     | TakeSnapshot
-    | Began
+    | EpochStarted
     | Changed
 )
 

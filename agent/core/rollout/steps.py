@@ -62,7 +62,7 @@ class Plan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         return self.warm_up or self.step_for * WARM_UP
 
 
-class Look(Struct, frozen=True):
+class StepObservation(Struct, frozen=True):
     """What is known of the present step. errors, slow: `Evidence.log_value`. new, old: what came at each version since the warm-up;
     new_all, old_all: since the step began, as errors count at once. old_rates: what the old version's shares of errors and slow requests
     were at most while it had any. slow_s: what takes longer is slow. since_s: how long the agents have had the step. hindrance: why it
@@ -108,7 +108,7 @@ def bar(plan: Plan) -> float:
     return log(2.0 * len(plan.shares()) / plan.wrong_at_most)
 
 
-def judge(plan: Plan, look: Look) -> tuple[Move, str]:
+def judge(plan: Plan, look: StepObservation) -> tuple[Move, str]:
     """What to do now, and why."""
     worst = max(look.errors, look.slow)
     if worst >= bar(plan):
@@ -122,7 +122,7 @@ def judge(plan: Plan, look: Look) -> tuple[Move, str]:
     return "stay", waits
 
 
-def _worse(look: Look) -> str:
+def _worse(look: StepObservation) -> str:
     """In what, with the figures of both."""
     if look.errors >= look.slow:
         new, old = look.new_all, look.old_all
@@ -137,7 +137,7 @@ def _share(bad: int, of: Window, before: float = 0.0) -> str:
     return f"{bad / of.requests:.2%}" if of.requests else f"{before:.2%} at most"
 
 
-def _waits(plan: Plan, look: Look, worst: float) -> str:
+def _waits(plan: Plan, look: StepObservation, worst: float) -> str:
     if look.hindrance:
         return look.hindrance
     if look.since_s < plan.step_for:

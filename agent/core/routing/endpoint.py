@@ -81,7 +81,7 @@ class EndpointSpec:
         return intern(f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}")
 
 
-class Board:
+class EndpointSignals:
     """What the endpoints of one cluster write on for it: whether it must look again before its next choice."""
 
     def __init__(self) -> None:
@@ -91,7 +91,9 @@ class Board:
 class Endpoint:
     """State of one endpoint. `Cluster` decides by it; the data path tells it how requests went."""
 
-    def __init__(self, spec: EndpointSpec, balance: Balance, breaker: Breaker, outlier: Outlier, board: Board, now: float) -> None:
+    def __init__(
+        self, spec: EndpointSpec, balance: Balance, breaker: Breaker, outlier: Outlier, board: EndpointSignals, now: float
+    ) -> None:
         self.address = spec.address
         self.host = spec.host
         self.port = spec.port

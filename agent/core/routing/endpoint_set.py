@@ -9,7 +9,7 @@ from typing import Any, Final
 from agent.core.routing.balance import Chooser, Random, make_chooser
 from agent.core.routing.breaker import CLOSED, OPEN
 from agent.core.routing.config import Service
-from agent.core.routing.endpoint import Board, Endpoint, EndpointSpec
+from agent.core.routing.endpoint import Endpoint, EndpointSignals, EndpointSpec
 from agent.core.routing.outlier import OutlierDetector
 from agent.core.routing.zones import rings_of
 
@@ -38,7 +38,7 @@ class EndpointSet:
         self.panic = False
         self.events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._random = Random(seed)
-        self._board = Board()
+        self._board = EndpointSignals()
         self._hashing = service.balance.policy in ("ring_hash", "maglev")
         self._usable: list[Endpoint] = []
         self._all_busy = False

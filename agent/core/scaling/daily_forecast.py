@@ -15,7 +15,7 @@ USUAL: Final = 0.5
 """To begin with, a day is half as much again as the one before, or a third less."""
 
 
-class Day:
+class DailyForecaster:
     """Expects half of what was yesterday and half of the usual of the last week, by the hour; each hour that passes says how far off that
     was, and moves the bands so that nine of ten stay below the upper and above the lower."""
 

@@ -8,7 +8,7 @@ from agent.core.replica.log import KINDS
 from agent.core.wal import records, snapshot
 from agent.core.wal.disk import ASIDE, CREATING, Disk, segment_name, segment_sequence, snapshot_place
 from agent.core.wal.errors import WalCorrupt
-from agent.core.wal.records import Batch, Head, Place
+from agent.core.wal.records import Batch, EntryPosition, Head
 from agent.core.wal.recover import Recovery, recover
 from agent.core.wal.segment import SegmentReader
 
@@ -113,7 +113,7 @@ def dump(disk: Disk, name: str) -> Iterator[str]:
 
 
 def _shown(record: records.Record) -> str:
-    if isinstance(record, Place):
+    if isinstance(record, EntryPosition):
         return f"snapshot  index {record.index}, term {record.term}"
     if not isinstance(record, Batch):
         return f"?         {type(record).__name__}"

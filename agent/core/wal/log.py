@@ -27,7 +27,7 @@ from agent.core.wal.disk import (
     segment_name,
     snapshot_name,
 )
-from agent.core.wal.records import BATCH, FORMAT, HEAD, MARK, Batch, Head, Place
+from agent.core.wal.records import BATCH, FORMAT, HEAD, MARK, Batch, EntryPosition, Head
 from agent.core.wal.recover import Recovery, SegmentInfo
 
 MIB: Final = 1 << 20
@@ -54,8 +54,8 @@ class Position(Struct, frozen=True, gc=False):
     crc: int
     filled: int
     hard: HardState
-    last: Place
-    terms: tuple[Place, ...]
+    last: EntryPosition
+    terms: tuple[EntryPosition, ...]
 
 
 class Log:
@@ -80,14 +80,14 @@ class Log:
         """Go on from what was recovered, once `cut_bytes` are cut off."""
         recovered = recovery.recovered
         snapshot, entries = recovered.snapshot, recovered.entries
-        base = Place(snapshot.index, snapshot.term)
+        base = EntryPosition(snapshot.index, snapshot.term)
         last, terms = extended(base, (base,), entries) if entries else (base, (base,))
         filled = recovery.end if recovery.cut_bytes else recovery.size
         at = Position(recovery.sequence, recovery.salt, recovery.end, recovery.crc, filled, recovered.hard, last, terms)
         return cls(group, recovery.me, at, recovery.segments, config)
 
     @property
-    def last(self) -> Place:
+    def last(self) -> EntryPosition:
         """The last entry's place, as far as plans are done."""
         return self._at.last
 
@@ -106,7 +106,7 @@ class Log:
         parts: list[bytes] = []
         for batch in batches:
             if isinstance(batch, SnapshotMeta):
-                place = Place(batch.index, batch.term)
+                place = EntryPosition(batch.index, batch.term)
                 kind, payload = MARK, records.encode(place)
                 if begins_anew(place, last, terms):
                     last, terms = place, (place,)
@@ -178,7 +178,9 @@ class Log:
         return tuple(ops)
 
 
-def extended(last: Place, terms: tuple[Place, ...], entries: tuple[Entry, ...]) -> tuple[Place, tuple[Place, ...]]:
+def extended(
+    last: EntryPosition, terms: tuple[EntryPosition, ...], entries: tuple[Entry, ...]
+) -> tuple[EntryPosition, tuple[EntryPosition, ...]]:
     """The last place and the terms after these entries. Raises ValueError where they would leave a gap."""
     first = entries[0].index
     if not terms[0].index < first <= last.index + 1:
@@ -187,18 +189,18 @@ def extended(last: Place, terms: tuple[Place, ...], entries: tuple[Entry, ...]) 
         terms = terms[:-1]
     for entry in entries:
         if entry.term != terms[-1].term:
-            terms = (*terms, Place(entry.index, entry.term))
-    return Place(entries[-1].index, entries[-1].term), terms
+            terms = (*terms, EntryPosition(entry.index, entry.term))
+    return EntryPosition(entries[-1].index, entries[-1].term), terms
 
 
-def begins_anew(snapshot: Place, last: Place, terms: tuple[Place, ...]) -> bool:
+def begins_anew(snapshot: EntryPosition, last: EntryPosition, terms: tuple[EntryPosition, ...]) -> bool:
     """Has the log no such entry, so that it begins anew behind the snapshot (`recover.Rebuilt.mark`)?"""
     if snapshot.index <= terms[0].index:
         return False
     return snapshot.index > last.index or next(run.term for run in reversed(terms) if run.index <= snapshot.index) != snapshot.term
 
 
-def begin_segment(head: Head, terms: tuple[Place, ...], config: WalConfig) -> tuple[Position, tuple[Op, ...]]:
+def begin_segment(head: Head, terms: tuple[EntryPosition, ...], config: WalConfig) -> tuple[Position, tuple[Op, ...]]:
     """Written aside and renamed: a segment under its own name begins with a whole head."""
     data, crc = frame.encode(HEAD, records.encode(head), 0, 0, 0, 0)
     name = segment_name(head.sequence)

@@ -22,11 +22,11 @@ from agent.core.wal.disk import (
     snapshot_name,
 )
 from agent.core.wal.log import Log, WalConfig, begin_segment, plan_snapshot
-from agent.core.wal.records import FORMAT, Head, Place
+from agent.core.wal.records import FORMAT, EntryPosition, Head
 from agent.core.wal.recover import Recovery, recover
 
 
-class Beginning(Struct, frozen=True):
+class InitialLog(Struct, frozen=True):
     """What a new log begins from: a group's first voters all from the same state. `meta` needs no size and no digest."""
 
     meta: SnapshotMeta
@@ -34,7 +34,7 @@ class Beginning(Struct, frozen=True):
     hard: HardState = HardState()
 
 
-class Opened(Struct, frozen=True):
+class OpenedLog(Struct, frozen=True):
     """An open log. `me`: the member's id. `snapshots`: the good ones, newest first. `recovery` None: the log is new."""
 
     log: Log
@@ -44,7 +44,7 @@ class Opened(Struct, frozen=True):
     recovery: Recovery | None = None
 
 
-def open_log(disk: Disk, group: str, draw_id: Callable[[], int], config: WalConfig, beginning: Beginning | None = None) -> Opened:
+def open_log(disk: Disk, group: str, draw_id: Callable[[], int], config: WalConfig, beginning: InitialLog | None = None) -> OpenedLog:
     """`draw_id` and `beginning` are used for a new log only. Raises WalCorrupt (nothing has been changed then) and OSError."""
     if CREATING in disk.names():
         _wipe(disk)
@@ -58,7 +58,7 @@ def open_log(disk: Disk, group: str, draw_id: Callable[[], int], config: WalConf
         for op in log.plan_append([recovery.recovered.snapshot]):
             disk.run(op)
         log.done()
-    return Opened(log, recovery.me, recovery.recovered, recovery.snapshots, recovery)
+    return OpenedLog(log, recovery.me, recovery.recovered, recovery.snapshots, recovery)
 
 
 def _wipe(disk: Disk) -> None:
@@ -84,7 +84,7 @@ def _repairs(disk: Disk, recovery: Recovery) -> list[Op]:
     return ops
 
 
-def _create(disk: Disk, group: str, me: int, config: WalConfig, beginning: Beginning | None) -> Opened:
+def _create(disk: Disk, group: str, me: int, config: WalConfig, beginning: InitialLog | None) -> OpenedLog:
     for name in disk.names():
         if name.endswith(ASIDE):
             disk.run(Remove(name))
@@ -98,13 +98,13 @@ def _create(disk: Disk, group: str, me: int, config: WalConfig, beginning: Begin
         disk.run(Write(name, 0, beginning.data + snapshot.trailer(group, meta)))
         for op in plan_snapshot(meta):
             disk.run(op)
-    base = Place(meta.index, meta.term)
+    base = EntryPosition(meta.index, meta.term)
     head = Head(FORMAT, group, me, 1, 0, hard, base)
     position, ops = begin_segment(head, (base,), config)
     for op in (*ops, Remove(CREATING), SyncFolder()):
         disk.run(op)
     log = Log.beginning(group, me, position, config)
-    return Opened(log, me, Recovered(hard, meta), (meta,) if beginning is not None else ())
+    return OpenedLog(log, me, Recovered(hard, meta), (meta,) if beginning is not None else ())
 
 
 def finished(meta: SnapshotMeta, size: int, digest: bytes) -> SnapshotMeta:

@@ -16,7 +16,7 @@ FORMAT: Final = 1
 """The version of this format. A log of another one is refused."""
 
 
-class Place(Struct, frozen=True, gc=False, array_like=True):
+class EntryPosition(Struct, frozen=True, gc=False, array_like=True):
     """An entry's place, without the entry."""
 
     index: int = 0
@@ -34,7 +34,7 @@ class Head(Struct, frozen=True, gc=False, array_like=True):
     sequence: int
     previous: int
     hard: HardState
-    last: Place
+    last: EntryPosition
 
 
 class Batch(Struct, frozen=True, gc=False, array_like=True):
@@ -55,11 +55,11 @@ class SnapshotEnd(Struct, frozen=True, gc=False, array_like=True):
 _encode = Encoder().encode
 _head = Decoder(Head)
 _batch = Decoder(Batch)
-_place = Decoder(Place)
+_place = Decoder(EntryPosition)
 _snapshot = Decoder(SnapshotEnd)
 
-Record = Head | Batch | Place | SnapshotEnd
-DECODERS: Final[dict[int, Decoder[Head] | Decoder[Batch] | Decoder[Place] | Decoder[SnapshotEnd]]] = {
+Record = Head | Batch | EntryPosition | SnapshotEnd
+DECODERS: Final[dict[int, Decoder[Head] | Decoder[Batch] | Decoder[EntryPosition] | Decoder[SnapshotEnd]]] = {
     HEAD: _head,
     BATCH: _batch,
     MARK: _place,

@@ -13,7 +13,7 @@ from agent.core.replica.log import Entry, HardState, Recovered, SnapshotMeta
 from agent.core.wal import records, snapshot
 from agent.core.wal.disk import Disk, segment_name, segment_sequence, snapshot_place
 from agent.core.wal.errors import WalCorrupt
-from agent.core.wal.records import BATCH, MARK, Batch, Head, Place
+from agent.core.wal.records import BATCH, MARK, Batch, EntryPosition, Head
 from agent.core.wal.segment import SegmentReader
 
 NO_SNAPSHOT: Final = SnapshotMeta()
@@ -24,7 +24,7 @@ class SegmentInfo(Struct, frozen=True, gc=False):
     """A segment that belongs to the log. `before`: the log's last entry when it was begun."""
 
     sequence: int
-    before: Place
+    before: EntryPosition
     size: int
 
 
@@ -47,23 +47,23 @@ class Recovery(Struct, frozen=True):
     bad_snapshots: tuple[snapshot.Verdict, ...]
 
 
-class Rebuilt:
+class RebuiltLog:
     """The log as the records build it up."""
 
     def __init__(self) -> None:
         self.hard = HardState()
-        self.base = Place()
+        self.base = EntryPosition()
         """The place before the first of `entries`."""
         self.entries: list[Entry] = []
         self._marked = 0
         """Up to here a mark says that there is a snapshot: what that holds is never replaced."""
-        self._doubtful: Place | None = None
+        self._doubtful: EntryPosition | None = None
         """The place of a mark behind which the log may have begun anew."""
 
     @property
-    def last(self) -> Place:
+    def last(self) -> EntryPosition:
         """The last entry's place."""
-        return Place(self.entries[-1].index, self.entries[-1].term) if self.entries else self.base
+        return EntryPosition(self.entries[-1].index, self.entries[-1].term) if self.entries else self.base
 
     def begin(self, head: Head) -> None:
         """What the first segment says of those that are gone."""
@@ -84,7 +84,7 @@ class Rebuilt:
             return f"index {first}, which was committed before"
         if first <= self.base.index:
             # It replaces entries of a segment that was deleted since: they were in no log any more, and never committed.
-            self.base, self.entries = Place(first - 1, UNKNOWN_TERM), []
+            self.base, self.entries = EntryPosition(first - 1, UNKNOWN_TERM), []
         for number, entry in enumerate(batch.entries):
             if entry.index != first + number:
                 return f"index {entry.index} after {first + number - 1}"
@@ -92,7 +92,7 @@ class Rebuilt:
         self.entries.extend(batch.entries)
         return ""
 
-    def mark(self, place: Place) -> bool:
+    def mark(self, place: EntryPosition) -> bool:
         """There is a snapshot at this place. False where the log begins anew behind it."""
         if place.index <= self.base.index:
             self._doubtful = place
@@ -105,7 +105,7 @@ class Rebuilt:
         self._marked = place.index
         return False
 
-    def follows(self, last: Place) -> bool:
+    def follows(self, last: EntryPosition) -> bool:
         """Whether a segment whose head says that the log ended there is the next. Where the entry at a mark's place was in a segment that
         is gone, only this head tells that the log began anew there: the entry was another."""
         if last == self._doubtful:
@@ -114,7 +114,7 @@ class Rebuilt:
             self._marked = last.index
         return last == self.last
 
-    def trim(self, place: Place) -> None:
+    def trim(self, place: EntryPosition) -> None:
         """Forget the entries up to this place, which the log has."""
         del self.entries[: place.index - self.base.index]
         self.base = place
@@ -172,8 +172,8 @@ def _last_run(sequences: Sequence[int]) -> list[int]:
     return run[::-1]
 
 
-def _read_run(disk: Disk, group: str, run: list[int]) -> tuple[Rebuilt, list[SegmentInfo], SegmentReader, int]:
-    rebuilt = Rebuilt()
+def _read_run(disk: Disk, group: str, run: list[int]) -> tuple[RebuiltLog, list[SegmentInfo], SegmentReader, int]:
+    rebuilt = RebuiltLog()
     infos: list[SegmentInfo] = []
     me = crc = 0
     for number in run:
@@ -200,7 +200,7 @@ def _read_run(disk: Disk, group: str, run: list[int]) -> tuple[Rebuilt, list[Seg
     return rebuilt, infos, reader, me
 
 
-def _apply(reader: SegmentReader, rebuilt: Rebuilt) -> None:
+def _apply(reader: SegmentReader, rebuilt: RebuiltLog) -> None:
     for offset, frame in reader.records():
         try:
             record = records.decode(frame.kind, frame.payload)
@@ -210,15 +210,15 @@ def _apply(reader: SegmentReader, rebuilt: Rebuilt) -> None:
             wrong = rebuilt.batch(record)
             if wrong:
                 raise WalCorrupt("gap", reader.name, offset, wrong, "entries that follow the log or replace its end")
-        elif isinstance(record, Place) and frame.kind == MARK:
+        elif isinstance(record, EntryPosition) and frame.kind == MARK:
             rebuilt.mark(record)
         else:
             raise WalCorrupt("undecodable", reader.name, offset, f"a record of kind {frame.kind}", f"kind {BATCH} or {MARK}")
 
 
-def _put_on(rebuilt: Rebuilt, newest: SnapshotMeta, first: SegmentInfo, bad: tuple[snapshot.Verdict, ...], missing: bool) -> bool:
+def _put_on(rebuilt: RebuiltLog, newest: SnapshotMeta, first: SegmentInfo, bad: tuple[snapshot.Verdict, ...], missing: bool) -> bool:
     """The log on the newest good snapshot. Whether the log reaches it; raises WalCorrupt where entries between are gone."""
-    place = Place(newest.index, newest.term)
+    place = EntryPosition(newest.index, newest.term)
     if rebuilt.base.index > newest.index:
         if bad:
             raise WalCorrupt("snapshot", bad[0].name, 0, bad[0].why, f"a good snapshot at index {rebuilt.base.index} or later")

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.outbox import Outbox
 from agent.core.cache.rules import key_of
-from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Health, Load
-from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, Reported
+from agent.core.gossip.facts import EndpointFact, EndpointReports, EndpointState, Health, Load
+from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, ReportedLoad
 from agent.core.gossip.invalidation import OBJECT_KINDS
 from agent.core.gossip.messages import Invalidation
 from agent.core.routing.breaker import CLOSED, OPEN
@@ -47,7 +47,7 @@ class MeshNode(Protocol):
     on_endpoints: Callable[[dict[str, tuple[AnnouncedEndpoint, ...]]], None]
     on_invalidation: Callable[[Invalidation], None]
     on_mark_stale: Callable[[float, tuple[bytes, ...]], None]
-    on_loads: Callable[[dict[str, Reported]], None]
+    on_loads: Callable[[dict[str, ReportedLoad]], None]
     on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None]
     facts: Callable[[], LocalFacts]
     running: bool
@@ -187,10 +187,10 @@ class Mesh:
 
     # -- what this agent says
 
-    def _own(self) -> list[Announced]:
+    def _own(self) -> list[EndpointFact]:
         identity = self.agent.settings.agent
         return [
-            Announced(one.service, spec.host, spec.port, one.zone or identity.zone, identity.region, one.tags, one.weight)
+            EndpointFact(one.service, spec.host, spec.port, one.zone or identity.zone, identity.region, one.tags, one.weight)
             for one, spec in self.announcer.healthy()
         ]
 
@@ -237,7 +237,7 @@ class Mesh:
 
     # -- what others say
 
-    def on_loads(self, loads: dict[str, Reported]) -> None:
+    def on_loads(self, loads: dict[str, ReportedLoad]) -> None:
         """Loads of live members, each as last reported."""
         now = self.agent.loop.time()
         for member, reported in loads.items():

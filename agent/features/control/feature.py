@@ -9,7 +9,7 @@ from agent import __version__
 from agent.cluster.directory import GossipDirectory
 from agent.control.client import ControlClient, Identity
 from agent.control.document_cache import DocumentCache
-from agent.core.control.sections import Said
+from agent.core.control.sections import ApplicationMetrics
 from agent.core.swim.messages import Place
 from agent.features.cluster.spec import CLUSTER, MESH
 from agent.features.control.metrics import control_metrics
@@ -22,7 +22,7 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
 from agent.runtime.discovery import parse_place
-from agent.runtime.resource_usage import Vitals
+from agent.runtime.resource_usage import ResourceUsage
 
 if TYPE_CHECKING:
     from agent.control.config import ControlConfig
@@ -39,7 +39,7 @@ class ControlFeature(Feature):
     def _on_load(self, load: LoadReport) -> None:
         standard = {"ai": load.ai, "in_flight": load.in_flight, "queue": load.queue}
         metrics = {name: float(value) for name, value in standard.items() if value is not None}
-        self.control.said = Said(metrics={**metrics, **load.metrics}, until=monotonic() + load.ttl_s)
+        self.control.said = ApplicationMetrics(metrics={**metrics, **load.metrics}, until=monotonic() + load.ttl_s)
 
     def started(self) -> None:
         agent = self.agent
@@ -77,7 +77,7 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
     document_cache = DocumentCache(Path(config.directory), agent.log) if config.directory else None
     control = ControlClient(identity, places, interval_s, agent.log, keys, tls, document_cache=document_cache)
     mesh = agent.get(MESH)
-    reports = Reports(agent, Vitals().read if mesh is None else lambda: mesh.meter.vitals.last)
+    reports = Reports(agent, ResourceUsage().read if mesh is None else lambda: mesh.meter.vitals.last)
     for section in ("vitals", "services", "replica", "cache", "config", "state"):
         control.report(section, getattr(reports, section))
     return control

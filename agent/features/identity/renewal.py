@@ -10,7 +10,7 @@ from typing import Final
 import aiohttp
 import msgspec
 
-from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, Issued, new_request
+from agent.core.identity.authority import CERTIFICATES_PATH, ISSUER_NAME, IssuedCertificate, new_request
 from agent.core.identity.config import IssuerClientConfig
 from agent.proxy.upstream.dialer import Connector
 from agent.runtime import atomic_file
@@ -56,7 +56,7 @@ class Renewal:
                 wait_s, retry_s = issued.renew_after_s, RETRY_MIN_S
             await asyncio.sleep(wait_s * uniform(0.7, 1.0))
 
-    async def _request(self, request: bytes) -> Issued:
+    async def _request(self, request: bytes) -> IssuedCertificate:
         token, context = await asyncio.to_thread(self._credentials)
         url = self._config.url.rstrip("/") + CERTIFICATES_PATH
         async with (
@@ -66,7 +66,7 @@ class Renewal:
             body = await response.read()
         if response.status != 200:
             raise OSError(f"the issuer responded {response.status}: {body[:300].decode(errors='replace')}")
-        return msgspec.json.decode(body, type=Issued)
+        return msgspec.json.decode(body, type=IssuedCertificate)
 
     def _credentials(self) -> tuple[str, ssl.SSLContext]:
         return Path(self._config.token_file).read_text().strip(), self.issuer_context()
@@ -76,7 +76,7 @@ class Renewal:
         context.load_verify_locations(cadata=self._bundle.read_text() if self._bundle.exists() else self._config.trust_bundle)
         return context
 
-    def _store(self, key: bytes, issued: Issued) -> WorkloadTls:
+    def _store(self, key: bytes, issued: IssuedCertificate) -> WorkloadTls:
         self._pair.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         atomic_file.write(self._bundle, issued.trust_bundle.encode())
         atomic_file.write(self._pair, issued.certificate.encode() + key)

@@ -22,7 +22,7 @@ RAISES_MAX: Final = 8
 KNOWN_MAX: Final = 1_024
 
 
-class Floor:
+class VersionFloor:
     """What the group said of a key. revision: of its entry; 0: there is none."""
 
     __slots__ = ("revision", "version")
@@ -39,9 +39,9 @@ class ConsensusOracle:
         self._state = state
         self._service = state.service
         self._loop = asyncio.get_running_loop()
-        self._known: dict[bytes, Floor] = {}
+        self._known: dict[bytes, VersionFloor] = {}
         """Of keys that were read a moment ago: where a write of them begins."""
-        self._reading: list[tuple[bytes, asyncio.Future[Floor]]] = []
+        self._reading: list[tuple[bytes, asyncio.Future[VersionFloor]]] = []
 
     async def floor(self, namespace: str, key: bytes) -> Version | None:
         return (await self._read(_name(namespace, key))).version
@@ -61,7 +61,7 @@ class ConsensusOracle:
         known = self._known.pop(name, None) or await self._read(name)
         return known.version == floor and await self._put(name, known, version)
 
-    async def _put(self, name: bytes, known: Floor, version: Version) -> bool:
+    async def _put(self, name: bytes, known: VersionFloor, version: Version) -> bool:
         """In place of what is known. False: there is something else now. Raises Refused."""
         check = Check(MOD_REVISION, number=known.revision)
         outcome = await self._write(Put(name, v.text(version).encode(), checks=(check,)))
@@ -73,8 +73,8 @@ class ConsensusOracle:
 
     # -- reading
 
-    async def _read(self, name: bytes) -> Floor:
-        asked: asyncio.Future[Floor] = self._loop.create_future()
+    async def _read(self, name: bytes) -> VersionFloor:
+        asked: asyncio.Future[VersionFloor] = self._loop.create_future()
         if self._service.client_only:
             self._state.questions.say("GET /v1/kv/{name}", name, {}, TIMEOUT_S, lambda reason, told: _heard(asked, reason, told))
         else:
@@ -97,11 +97,11 @@ class ConsensusOracle:
                     asked.set_exception(_unavailable(reason))
                     continue
                 record = machine.kv.records.get(name)
-                asked.set_result(_of_entry(record.value, record.mod) if record is not None else Floor(None, 0))
+                asked.set_result(_of_entry(record.value, record.mod) if record is not None else VersionFloor(None, 0))
 
         self._service.read("lease", ready, TIMEOUT_S)
 
-    def _know(self, name: bytes, floor: Floor) -> None:
+    def _know(self, name: bytes, floor: VersionFloor) -> None:
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
         self._known[name] = floor
@@ -130,27 +130,27 @@ def _name(namespace: str, key: bytes) -> bytes:
     return PREFIX + namespace.encode() + b"/" + key
 
 
-def _of_entry(value: bytes, revision: int) -> Floor:
+def _of_entry(value: bytes, revision: int) -> VersionFloor:
     """An entry that somebody else put there is none of ours: what is written next replaces it."""
     try:
-        return Floor(v.parse(value.decode("ascii")), revision)
+        return VersionFloor(v.parse(value.decode("ascii")), revision)
     except (VersionError, UnicodeDecodeError):
-        return Floor(None, revision)
+        return VersionFloor(None, revision)
 
 
-def _of_item(item: Any) -> Floor:
+def _of_item(item: Any) -> VersionFloor:
     """Of a comparison that failed: (key, value, create, mod, version, lease), or None."""
-    return Floor(None, 0) if item is None else _of_entry(bytes(item[1]), int(item[3]))
+    return VersionFloor(None, 0) if item is None else _of_entry(bytes(item[1]), int(item[3]))
 
 
-def _heard(asked: "asyncio.Future[Floor]", reason: str, told: ReadResponse | None) -> None:
+def _heard(asked: "asyncio.Future[VersionFloor]", reason: str, told: ReadResponse | None) -> None:
     if asked.done():
         return
     if told is None or told.status not in (200, 404):
         asked.set_exception(_unavailable(reason or f"status {told.status}" if told is not None else reason))
         return
     if told.status == 404:
-        asked.set_result(Floor(None, 0))
+        asked.set_result(VersionFloor(None, 0))
         return
     body = json.loads(told.body)
     value = b64decode(body["value_base64"]) if "value_base64" in body else str(body.get("value", "")).encode()

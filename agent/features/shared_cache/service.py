@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from agent.cluster.config import ClusterWarm
 from agent.cluster.identity import WILDCARDS, advertised
-from agent.cluster.peer_cache.owner import Space
+from agent.cluster.peer_cache.owner import CacheSpace
 from agent.cluster.peer_cache.service import PeerCache
 from agent.core.cache.config import CachePolicy
 from agent.core.cache.rules import key_of
@@ -80,7 +80,7 @@ class SharedCache:
         shelves = self.remote_cache.shelves()
         self._agent.path.remote_cache = self.remote_cache if shelves else None
         if self.fleet is not None and self.peers is not None:
-            spaces: dict[str, Space] = dict(shelves)
+            spaces: dict[str, CacheSpace] = dict(shelves)
             objects = self._objects
             if objects is not None:
                 from agent.objects.peer_store import PeerObjectStore

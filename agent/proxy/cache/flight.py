@@ -13,7 +13,7 @@ from agent.core.cache.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.proxy import flags
-from agent.proxy.cache.release import Leaver, ReleaseGate
+from agent.proxy.cache.release import ReleaseGate, WaiterDispatcher
 from agent.proxy.cache.serve import start_streaming
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.exchange import Exchange, Source
@@ -33,7 +33,7 @@ STALL_S: Final = 30.0
 class Flight(Source):
     """A response on its way to several readers, and into the cache."""
 
-    def __init__(self, path: DataPath, leaver: Leaver, flight: bytes, head: RequestHead, key: bytes, policy: RoutePolicy) -> None:
+    def __init__(self, path: DataPath, leaver: WaiterDispatcher, flight: bytes, head: RequestHead, key: bytes, policy: RoutePolicy) -> None:
         self.path = path
         self.leaver = leaver
         self.flight = flight

@@ -14,7 +14,7 @@ from agent.core.http.head import RequestHead
 from agent.proxy import flags
 from agent.proxy.cache.fill import Fill
 from agent.proxy.cache.hit_for_pass import passes_now
-from agent.proxy.cache.release import Leaver
+from agent.proxy.cache.release import WaiterDispatcher
 from agent.proxy.cache.serve import serve_entry
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange, Source
@@ -29,7 +29,7 @@ _OWN_WISHES: Final = f.CACHE_CONTROL | f.PRAGMA
 """What a client wants of the response's age is not told to others."""
 
 
-class Lookup(Leaver):
+class Lookup(WaiterDispatcher):
     """Stateless but for its name: everything it needs hangs on the exchange."""
 
     def run(self, exchange: Exchange, policy: RoutePolicy) -> None:

@@ -34,7 +34,7 @@ TIMEOUT_S: Final = 30.0
 PRIORITY: Final = "9"
 
 
-class Way(NamedTuple):
+class RequestTemplate(NamedTuple):
     """How a key is asked for. site: fields that say which site the client used, as that is a part of the key."""
 
     authority: bytes
@@ -56,7 +56,7 @@ class ServicePlan:
         kind, _, self._name = policy.visitor.partition(":")
         self._field = self._name.lower().encode("latin-1") if kind == "header" else b"cookie" if kind == "cookie" else b""
         self._cookie = kind == "cookie"
-        self._ways: dict[bytes, Way] = {}
+        self._ways: dict[bytes, RequestTemplate] = {}
         """By key, the one asked for last at the end."""
         self._head: RequestHead | None = None
         """Of the visit that is looked at."""
@@ -93,7 +93,7 @@ class ServicePlan:
                 return text
         return b""
 
-    def wanted(self, exchange: Exchange, entry: Entry | None, held: bool) -> list[tuple[bytes, Way]]:
+    def wanted(self, exchange: Exchange, entry: Entry | None, held: bool) -> list[tuple[bytes, RequestTemplate]]:
         """What is to be fetched now that this is asked for: keys, and how to ask for them."""
         visitor = self.visitor(exchange)
         if not visitor:
@@ -104,7 +104,7 @@ class ServicePlan:
         if way is None:
             if len(ways) >= KEYS_MAX:
                 del ways[next(iter(ways))]
-            way = Way(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.FORWARDED else ())
+            way = RequestTemplate(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.FORWARDED else ())
         ways[key] = way
         # What was never stored has no cost here, and is not fetched: nobody said that it may be.
         cost_ms = max(entry.cost - BASE_MS, 0.0) if entry is not None else 0.0
@@ -184,7 +184,7 @@ class Prefetcher:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _fetch(self, service: ServicePlan, key: bytes, way: Way, headers: dict[str, str]) -> None:
+    async def _fetch(self, service: ServicePlan, key: bytes, way: RequestTemplate, headers: dict[str, str]) -> None:
         size = 0
         try:
             address = self.address()

@@ -5,7 +5,7 @@ from collections import deque
 from agent.proxy.exchange import Exchange, Source
 
 
-class Leaver:
+class WaiterDispatcher:
     """What a fill needs of the lookup, which it does not know."""
 
     def go_alone(self, exchange: Exchange) -> None:
@@ -20,7 +20,7 @@ class Leaver:
 class ReleaseGate:
     """Releases all waiters, or `cache.release_max` at a time: the next when an earlier one has its response head."""
 
-    def __init__(self, leaver: Leaver, waiters: list[Exchange]) -> None:
+    def __init__(self, leaver: WaiterDispatcher, waiters: list[Exchange]) -> None:
         self._leaver = leaver
         self._waiting = deque(waiters)
         self._limit = 0

@@ -20,7 +20,7 @@ VERSION: Final = b"HTTP/1.1"
 """Each response of ours begins with it."""
 
 
-class Begun:
+class PrefixSentTransport:
     """The client's transport, to which the version of the next response has been written."""
 
     def __init__(self, exchange: Exchange) -> None:
@@ -57,7 +57,7 @@ def look(connection: Downstream, timer: Timed, exchange: Exchange, now: float) -
     if not connection.asked:
         if not exchange.answered:
             connection.asked = True
-            exchange.transport = Begun(exchange)
+            exchange.transport = PrefixSentTransport(exchange)
             transport.write(VERSION)
         elif exchange.chunked_out and not exchange.pending and not exchange.bodyless:
             connection.asked = True

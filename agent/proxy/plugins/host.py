@@ -16,7 +16,7 @@ from agent.core.routing import endpoint as outcome
 from agent.hooks import HOOKS, Answer, CacheStoreView, RequestChanges, RequestView, ResponseChanges, ResponseView, UpstreamResult
 from agent.proxy.plugins.changes import BodyCopy, Decision, names, response_fields
 from agent.proxy.plugins.loader import PluginError, build_plugin
-from agent.proxy.plugins.record import Backlog, Loaded
+from agent.proxy.plugins.record import Backlog, LoadedPlugin
 from agent.proxy.plugins.watchdog import Watchdog
 from agent.proxy.telemetry.request_record import RequestRecord
 
@@ -35,14 +35,14 @@ class PluginHost:
     """All loaded plugins. Each tuple of hooks is empty where no plugin has that hook, so that asking costs one test."""
 
     def __init__(self, log: Log, info: Log | None = None) -> None:
-        self.loaded: list[Loaded] = []
+        self.loaded: list[LoadedPlugin] = []
         self.agent_id = ""
-        self.request_hooks: tuple[Loaded, ...] = ()
-        self.route_hooks: tuple[Loaded, ...] = ()
-        self.response_hooks: tuple[Loaded, ...] = ()
-        self.upstream_hooks: tuple[Loaded, ...] = ()
-        self.store_hooks: tuple[Loaded, ...] = ()
-        self.tick_hooks: tuple[Loaded, ...] = ()
+        self.request_hooks: tuple[LoadedPlugin, ...] = ()
+        self.route_hooks: tuple[LoadedPlugin, ...] = ()
+        self.response_hooks: tuple[LoadedPlugin, ...] = ()
+        self.upstream_hooks: tuple[LoadedPlugin, ...] = ()
+        self.store_hooks: tuple[LoadedPlugin, ...] = ()
+        self.tick_hooks: tuple[LoadedPlugin, ...] = ()
         self.watch: Watchdog | None = None
         self.copied = 0
         """Octets of bodies under way that are kept for plugins."""
@@ -54,7 +54,7 @@ class PluginHost:
 
     def load(self, configs: tuple[Any, ...]) -> None:
         """Build every configured plugin. Raises `PluginError` with all that is wrong."""
-        loaded: list[Loaded] = []
+        loaded: list[LoadedPlugin] = []
         problems: list[PluginError] = []
         for index, config in enumerate(configs):
             try:
@@ -63,7 +63,7 @@ class PluginHost:
                 problems.append(error)
                 continue
             required = config.required or type(plugin).required is True
-            loaded.append(Loaded(config.name, plugin, required, config.budget, config.faults_max))
+            loaded.append(LoadedPlugin(config.name, plugin, required, config.budget, config.faults_max))
         if problems:
             first, *others = problems
             raise PluginError(first.path, "; ".join([first.message, *map(str, others)]))
@@ -110,7 +110,7 @@ class PluginHost:
         if self.watch is not None:
             self.watch.end()
 
-    def enqueue(self, entry: Loaded, work: Callable[..., Awaitable[None]], args: tuple[Any, ...]) -> bool:
+    def enqueue(self, entry: LoadedPlugin, work: Callable[..., Awaitable[None]], args: tuple[Any, ...]) -> bool:
         """Put work behind the requests; False (and counted) where the plugin's queue is full or the plugin is off."""
         if entry.backlog is None:
             entry.backlog = Backlog(entry, self.fault)
@@ -121,7 +121,7 @@ class PluginHost:
 
     # -- one call, one fault
 
-    def call(self, entry: Loaded, hook: Any, *args: Any) -> Any:
+    def call(self, entry: LoadedPlugin, hook: Any, *args: Any) -> Any:
         """One call of one hook: counted, timed, and isolated. Raises `RequiredPluginFault`."""
         started = perf_counter()
         entry.calls += 1
@@ -139,14 +139,14 @@ class PluginHost:
             entry.was_good()
         return result
 
-    def _refuse(self, entry: Loaded, hook: str, error: BaseException) -> None:
+    def _refuse(self, entry: LoadedPlugin, hook: str, error: BaseException) -> None:
         trace = extract_tb(error.__traceback__)  # empty where nothing was raised: the answer was wrong
         what = f"{hook}: {error!r}" + (f" at {trace[-1].filename}:{trace[-1].lineno}" if trace else "")
         self.fault(entry, what)
         if entry.required:
             raise RequiredPluginFault(f"required plugin {entry.name} failed in {hook}") from error
 
-    def fault(self, entry: Loaded, what: str) -> None:
+    def fault(self, entry: LoadedPlugin, what: str) -> None:
         """Count a fault; log the first, the second, the fourth and so on; switch the plugin off at its limit."""
         entry.faults += 1
         entry.strikes += 1
@@ -201,7 +201,7 @@ class PluginHost:
         """Where to put the body that plugins asked for."""
         return BodyCopy(self, decision.view, decision.wants)
 
-    def request_body(self, entry: Loaded, view: RequestView, body: bytes | None) -> None:
+    def request_body(self, entry: LoadedPlugin, view: RequestView, body: bytes | None) -> None:
         if entry.enabled:
             self._isolated(entry, entry.plugin.on_request_body, view, body)
 
@@ -248,7 +248,7 @@ class PluginHost:
         for entry in self.tick_hooks:
             self._isolated(entry, entry.plugin.on_tick, now)
 
-    def _isolated(self, entry: Loaded, hook: Any, *args: Any) -> None:
+    def _isolated(self, entry: LoadedPlugin, hook: Any, *args: Any) -> None:
         """A call behind which there is no request to fail: the fault of a required plugin is counted, and that is all."""
         try:
             self.call(entry, hook, *args)
@@ -279,7 +279,7 @@ class PluginHost:
         ]
 
 
-def _note(record: RequestRecord | None, entry: Loaded, did: str) -> None:
+def _note(record: RequestRecord | None, entry: LoadedPlugin, did: str) -> None:
     if record is not None:
         record.note("plugin", entry.name, did)
 
@@ -287,7 +287,7 @@ def _note(record: RequestRecord | None, entry: Loaded, did: str) -> None:
 class PluginContext:
     """`agent.hooks.Context` for one plugin."""
 
-    def __init__(self, host: PluginHost, entry: Loaded) -> None:
+    def __init__(self, host: PluginHost, entry: LoadedPlugin) -> None:
         self._host = host
         self._entry = entry
         self.agent_id = host.agent_id

@@ -22,7 +22,7 @@ EVENTS_MAX: Final = 32
 """Counters of a plugin's own."""
 
 
-class Loaded:
+class LoadedPlugin:
     """One plugin and its record."""
 
     def __init__(self, name: str, plugin: Plugin, required: bool, budget_s: float, faults_max: int) -> None:
@@ -65,7 +65,7 @@ class Loaded:
         self.events[event] = self.events.get(event, 0) + amount
 
 
-class Steps:
+class StepTimer:
     """Awaits something, and knows the longest time that it took from one wait to the next."""
 
     def __init__(self, work: Awaitable[None]) -> None:
@@ -93,7 +93,7 @@ class Steps:
 class Backlog:
     """The background work of one plugin: at most `BACKGROUND_MAX` waiting, `WORKERS` under way. Made at the first use."""
 
-    def __init__(self, entry: Loaded, fault: Callable[[Loaded, str], None]) -> None:
+    def __init__(self, entry: LoadedPlugin, fault: Callable[[LoadedPlugin, str], None]) -> None:
         self._entry = entry
         self._fault = fault
         self._waiting: deque[tuple[Callable[..., Awaitable[None]], tuple[Any, ...]]] = deque()
@@ -118,13 +118,13 @@ class Backlog:
         """Work until nothing waits."""
         while self._waiting:
             work, args = self._waiting.popleft()
-            steps: Steps | None = None
+            steps: StepTimer | None = None
             try:
                 async with asyncio.timeout(BACKGROUND_S):
                     waits = work(*args)
                     if not isinstance(waits, Awaitable):
                         raise TypeError(f"{getattr(work, '__name__', work)} is not a coroutine function (async def)")
-                    steps = Steps(waits)
+                    steps = StepTimer(waits)
                     await steps
                 self._entry.background_done += 1
             except BaseException as error:  # a plugin's SystemExit or CancelledError is its fault, not ours

@@ -17,7 +17,7 @@ SAME_S: Final = 0.01
 """Two copies that were asked for within this time are one: the wall clock, by which that is told to others, is corrected now and then."""
 
 
-class Copies:
+class ResponseCopies:
     """Of one agent's data path."""
 
     def __init__(self, path: DataPath, stats: RemoteCacheStats) -> None:

@@ -12,7 +12,7 @@ from agent.core.cache.hot import hottest
 from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, first
 from agent.core.peer_cache.response import Copy, purge_names
-from agent.proxy.remote_cache.copies import Copies
+from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.tiers import make_record, maybe_purged, open_record
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
@@ -32,7 +32,7 @@ class HotList:
     """`services`: whose; `ours(service)`: whether it is for this agent to write (one of those that share it does)."""
 
     def __init__(
-        self, copies: Copies, tier: Tier, region: str, origin: str, services: Callable[[], list[str]], ours: Callable[[str], bool]
+        self, copies: ResponseCopies, tier: Tier, region: str, origin: str, services: Callable[[], list[str]], ours: Callable[[str], bool]
     ) -> None:
         self._copies = copies
         self._tier = tier

@@ -5,7 +5,7 @@ from typing import Final
 from agent.core.cache.entry import Entry
 from agent.core.cache.hot import hottest
 from agent.core.peer_cache.response import Copy, encode_vary_marker
-from agent.proxy.remote_cache.copies import Copies
+from agent.proxy.remote_cache.copies import ResponseCopies
 
 HOTTEST_MAX: Final = 4_096
 """Responses that are told to one that warms up."""
@@ -15,7 +15,7 @@ class PeerResponseStore:
     """A space of the fleet's (agent.cluster.peer_cache.owner). A key is a primary key, and for one of several variants a NUL and
     the variant."""
 
-    def __init__(self, copies: Copies, service: str) -> None:
+    def __init__(self, copies: ResponseCopies, service: str) -> None:
         self._copies = copies
         self._service = service
 

@@ -13,7 +13,7 @@ from agent.proxy.cache.lookup import Lookup
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
 from agent.proxy.interfaces import FillLease
-from agent.proxy.remote_cache.copies import Copies
+from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.peer_store import PeerResponseStore
 from agent.proxy.remote_cache.search import Search, Ticket
 from agent.proxy.remote_cache.stats import RemoteCacheStats
@@ -70,7 +70,7 @@ class RemoteCache:
         self.path = path
         self.fellows = fellows
         self.stats = RemoteCacheStats()
-        self.copies = Copies(path, self.stats)
+        self.copies = ResponseCopies(path, self.stats)
         self.remote = ResponseTiers(self.copies, tiers, region, origin, self.services) if tiers else None
         self._log = log
         self._holders = holders

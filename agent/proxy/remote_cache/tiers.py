@@ -20,7 +20,7 @@ from agent.core.cache.entry import Entry
 from agent.core.clocks.hybrid import make
 from agent.core.objects.version import Version, VersionError, decode, encode, first
 from agent.core.peer_cache.response import Copy, encode_vary_marker, purge_names
-from agent.proxy.remote_cache.copies import Copies
+from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 from agent.runtime.redis.layout import FORMAT, MAGIC
 
@@ -65,7 +65,7 @@ class TierResult(Struct, gc=False):
 class ResponseTiers:
     """All tiers, the nearest first. origin: names this agent in versions; region: whose stamps they are."""
 
-    def __init__(self, copies: Copies, tiers: Sequence[Tier], region: str, origin: str, services: Callable[[], list[str]]) -> None:
+    def __init__(self, copies: ResponseCopies, tiers: Sequence[Tier], region: str, origin: str, services: Callable[[], list[str]]) -> None:
         self._copies = copies
         self._tiers = list(tiers)
         self._region = region

@@ -90,7 +90,7 @@ async def check_health(cluster: Cluster, share: Callable[[], float], connector: 
         await asyncio.sleep(check.interval * (1.0 + JITTER * (2.0 * share() - 1.0)))
 
 
-class Names:
+class ResolvedEndpoints:
     """The endpoints of a service with each name replaced by its addresses. A name that stops resolving keeps its last ones,
     whatever becomes of the others."""
 
@@ -134,7 +134,7 @@ async def keep_resolved(
 ) -> None:
     """Resolve a cluster's names again and again, until cancelled. take: is given what was found."""
     loop = asyncio.get_running_loop()
-    names = Names(specs, lookup)
+    names = ResolvedEndpoints(specs, lookup)
     failing: set[str] = set()
     provisional = not cluster.endpoints
     if provisional:

@@ -77,7 +77,7 @@ def unescaped(data: bytes) -> bytes:
     return data.replace(b"%7B", b"{").replace(b"%7D", b"}").replace(b"%25", b"%") if b"%" in data else data
 
 
-class Names:
+class KeyLayout:
     """The names of what a tier has in Redis. The hash tag of a record is its whole key."""
 
     def __init__(self, prefix: str) -> None:

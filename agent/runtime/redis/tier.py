@@ -33,7 +33,7 @@ class RedisTier:
         self.name = name
         self.config = config
         self.stats = TierStats()
-        self.names = layout.Names(config.prefix)
+        self.names = layout.KeyLayout(config.prefix)
         self.client = Client(config, self.names.probe, random)
         self.holding = LeaseRenewer(self.client, self.stats)
         self.script_errors: dict[str, str] = {}

@@ -11,7 +11,7 @@ from functools import partial
 from agent.core.replica.io import Persist
 from agent.core.replica.log import HardState, Recovered, SnapshotMeta
 from agent.core.wal.log import WalConfig
-from agent.core.wal.opening import Beginning, finished
+from agent.core.wal.opening import InitialLog, finished
 from agent.runtime.wal.interfaces import WalHost, WalStats
 
 SNAPSHOTS_KEPT = WalConfig().snapshots_kept
@@ -30,7 +30,7 @@ class MemoryWal:
         self._kept: dict[SnapshotMeta, bytes] = {}
 
     @classmethod
-    def open(cls, draw_id: Callable[[], int], beginning: Beginning | None = None) -> tuple["MemoryWal", Recovered]:
+    def open(cls, draw_id: Callable[[], int], beginning: InitialLog | None = None) -> tuple["MemoryWal", Recovered]:
         """Always a new log."""
         wal = cls(draw_id())
         if beginning is None:

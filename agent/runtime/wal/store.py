@@ -22,7 +22,7 @@ from agent.core.replica.io import Compact, Persist
 from agent.core.replica.log import Recovered, SnapshotMeta
 from agent.core.wal.errors import WalFailed
 from agent.core.wal.log import WalConfig
-from agent.core.wal.opening import Beginning, Opened, open_log
+from agent.core.wal.opening import InitialLog, OpenedLog, open_log
 from agent.runtime.log import Logger
 from agent.runtime.wal.folder import RealFolder, lock, make_folder
 from agent.runtime.wal.interfaces import WalHost, WalStats
@@ -38,7 +38,7 @@ CLOSE_S: Final = 5.0
 class Wal:
     """`LogStore` on a disk. Raises from `open`: WalCorrupt, WalInUse, OSError."""
 
-    def __init__(self, path: Path, opened: Opened, folder: RealFolder, held: int, config: WalConfig, log: Logger) -> None:
+    def __init__(self, path: Path, opened: OpenedLog, folder: RealFolder, held: int, config: WalConfig, log: Logger) -> None:
         self.me = opened.me
         self.stats = WalStats()
         self._log = log
@@ -72,7 +72,7 @@ class Wal:
         group: str,
         draw_id: Callable[[], int],
         log: Logger,
-        beginning: Beginning | None = None,
+        beginning: InitialLog | None = None,
         config: WalConfig = WalConfig(),  # noqa: B008 - frozen
     ) -> tuple["Wal", Recovered]:
         """Open the folder's log, or make one: then `draw_id` gives the member's id, and `beginning` what the log begins from."""
@@ -87,7 +87,7 @@ class Wal:
             raise
         return cls(path, opened, folder, held, config, log), opened.recovered
 
-    def _say_what_was_found(self, opened: Opened) -> None:
+    def _say_what_was_found(self, opened: OpenedLog) -> None:
         found = opened.recovery
         if found is None:
             self._log.info("wal_made", folder=str(self._path), group=opened.log.group, member=opened.me)

@@ -141,7 +141,7 @@ class WrongDigests(Adversary):
             message = self.signed(replace(message, digest=junk))
         elif isinstance(message, m.Checkpoint):
             message = self.signed(replace(message, chain=junk))
-        elif isinstance(message, m.Vouch):
+        elif isinstance(message, m.SnapshotAttestation):
             message = self.signed(replace(message, digest=junk))
         elif isinstance(message, m.BatchIs):
             message = replace(message, batch=m.Batch(message.batch.view, message.batch.requests[1:]))
@@ -221,7 +221,7 @@ class Flooder(Adversary):
                     m.Prepare(0, seq, digest, self.me, b""),
                     m.Checkpoint(seq // 8 * 8, seq, 1, digest, digest, self.me),
                     m.Request(self.me, number, 0, (b"liar's %d" % number,)),
-                    m.Vouch(seq, seq, 1, digest, digest, digest, 10, self.me),
+                    m.SnapshotAttestation(seq, seq, 1, digest, digest, digest, 10, self.me),
                     m.ReadAnswer(number, seq, self.me),
                 )
             )

@@ -14,7 +14,7 @@ class Violation(AssertionError):
     """A promise was broken."""
 
 
-class Asked(Struct, gc=False):
+class ClientRequest(Struct, gc=False):
     data: bytes
     at: float
     answered: float = 0.0
@@ -28,7 +28,7 @@ class Oracle:
         self.decided: dict[int, Entry] = {}
         self.where: dict[bytes, int] = {}
         self.submitted: set[bytes] = set()
-        self.tickets: dict[tuple[int, int], Asked] = {}
+        self.tickets: dict[tuple[int, int], ClientRequest] = {}
         self.reads: dict[tuple[int, int], int] = {}
         self.acknowledged = 0
         self.answered = 0
@@ -37,7 +37,7 @@ class Oracle:
 
     def asked(self, node: Node, ticket: int, data: bytes) -> None:
         self.submitted.add(data)
-        self.tickets[node.me, ticket] = Asked(data, node.engine.now)
+        self.tickets[node.me, ticket] = ClientRequest(data, node.engine.now)
 
     def read(self, node: Node, ticket: int) -> None:
         self.reads[node.me, ticket] = self.acknowledged
@@ -80,11 +80,11 @@ class Oracle:
                 if effect.index < least:
                     raise Violation(f"linearizability: a read at {effect.index}, and {least} was acknowledged before it was asked")
 
-    def _check_answer(self, asked: Asked, effect: io.Proposed) -> None:
+    def _check_answer(self, asked: ClientRequest, effect: io.Proposed) -> None:
         entry = self.decided.get(effect.index)
         if entry is None or entry.data != asked.data or entry.term != effect.term:
             raise Violation(f"answer: {asked.data!r} was to stand at {effect.index}, which is {entry}")
         self.acknowledged = max(self.acknowledged, effect.index)
 
-    def unanswered(self) -> list[Asked]:
+    def unanswered(self) -> list[ClientRequest]:
         return [asked for (member, _), asked in self.tickets.items() if member in self.correct and not asked.answered]

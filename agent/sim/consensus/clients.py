@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from agent.core.machine.outcome import Outcome
 from agent.sim.consensus import machine
-from agent.sim.consensus.host import Answer, Host, Reply
+from agent.sim.consensus.host import Host, Reply, Response
 from agent.sim.consensus.machine import Command, Query
 from agent.sim.consensus.service import LEASE, LINEARIZABLE, STALE
 from agent.sim.engine import Engine
@@ -45,7 +45,7 @@ class Service(Protocol):
     def read(self, host: Host, query: Query, consistency: str, reply: Reply, staleness_s: float) -> None: ...
 
 
-class Asked(Protocol):
+class RequestTarget(Protocol):
     """What clients ask: a group, or several."""
 
     engine: Engine
@@ -57,7 +57,7 @@ class Asked(Protocol):
     def later(self, host: Host, seconds: float, call: Callable[..., None], *args: Any) -> None: ...
 
 
-class Judge(Protocol):
+class ClientOracle(Protocol):
     """Whoever keeps what was promised to clients."""
 
     def acked(self, index: int) -> None: ...
@@ -83,7 +83,7 @@ class Client:
 class Clients:
     """`latencies`: (time of the answer, seconds from the question on) of every command that was answered."""
 
-    def __init__(self, swarm: Asked, oracle: Judge, config: ClientsConfig, random: Random) -> None:
+    def __init__(self, swarm: RequestTarget, oracle: ClientOracle, config: ClientsConfig, random: Random) -> None:
         self.swarm = swarm
         self.oracle = oracle
         self.config = config
@@ -150,13 +150,13 @@ class Clients:
         engine, swarm = self.swarm.engine, self.swarm
         operation = client.operation
 
-        def reply(answer: Answer) -> None:
+        def reply(answer: Response) -> None:
             swarm.later(host, LOCAL_S, self._wrote, client, operation, command, attempt, answer)
 
         swarm.later(host, LOCAL_S, swarm.service.propose, host, command, reply)
         engine.after(self.config.timeout_s, self._try_write, client, command, attempt, self._another(client))
 
-    def _wrote(self, client: Client, operation: Operation, command: Command, attempt: int, answer: Answer) -> None:
+    def _wrote(self, client: Client, operation: Operation, command: Command, attempt: int, answer: Response) -> None:
         if client.operation is not operation:
             return
         if answer.status != "ok":
@@ -199,7 +199,7 @@ class Clients:
         swarm, operation = self.swarm, client.operation
         assert operation is not None
 
-        def reply(answer: Answer) -> None:
+        def reply(answer: Response) -> None:
             if answer.status == "ok" and consistency == STALE:
                 self.oracle.read_at(host, answer.index, operation.start - self.config.staleness_s * CLOCKS)
             swarm.later(host, LOCAL_S, self._has_read, client, operation, query, consistency, attempt, host, answer)
@@ -208,7 +208,7 @@ class Clients:
         swarm.engine.after(self.config.timeout_s, self._try_read, client, query, consistency, attempt, self._another(client))
 
     def _has_read(
-        self, client: Client, operation: Operation, query: Query, consistency: str, attempt: int, host: Host, answer: Answer
+        self, client: Client, operation: Operation, query: Query, consistency: str, attempt: int, host: Host, answer: Response
     ) -> None:
         if client.operation is not operation:
             return

@@ -19,7 +19,7 @@ from agent.core.replica.io import FastDecided, FastPropose, FastUndecided, Propo
 from agent.core.replica.log import Recovered
 from agent.sim.consensus.cores import RAFT_FAST
 from agent.sim.consensus.driver import Driver
-from agent.sim.consensus.host import Answer, Host, Reply, Waiting
+from agent.sim.consensus.host import Host, Reply, Response, Waiter
 from agent.sim.consensus.machine import REGISTRY, Command, envelope
 from agent.sim.consensus.run import Core
 from agent.sim.consensus.service import Service
@@ -47,7 +47,7 @@ class FastService(Service):
             return
         # What is replayed may change places: none may say what its session has the outcomes of.
         data = envelope(replace(command, acked=0), 0)
-        ticket = host.next_ticket(Waiting(reply))
+        ticket = host.next_ticket(Waiter(reply))
         self._driver.feed(host, FastPropose(((ticket, data, keys),)))
 
     def _lasts(self, host: Host, id: int) -> bool:
@@ -61,7 +61,7 @@ class FastService(Service):
         """Who goes the ordered way renews the session."""
         asked = self._driver.engine.now
 
-        def note(answer: Answer) -> None:
+        def note(answer: Response) -> None:
             if answer.status == "ok" and isinstance(answer.value, Outcome) and answer.value.error != "session_not_found":
                 self._renewals.note(command.session, asked, answer.value.revision)
             reply(answer)
@@ -83,12 +83,12 @@ class FastService(Service):
         waiting = host.tickets.pop(effect.ticket, None)
         if waiting is not None:
             self.fast += 1
-            waiting.reply(Answer("ok", Outcome(), 0))
+            waiting.reply(Response("ok", Outcome(), 0))
 
     def on_undecided(self, host: Host, effect: FastUndecided) -> None:
         waiting = host.tickets.pop(effect.ticket, None)
         if waiting is not None:
-            waiting.reply(Answer("unknown"))
+            waiting.reply(Response("unknown"))
 
 
 class FastSwarm(ConsensusSwarm):
@@ -121,7 +121,7 @@ class FastSwarm(ConsensusSwarm):
         self._carry[FastUndecided] = service.on_undecided
 
 
-class Ambush(FastSwarm):
+class CrashAfterFastCommit(FastSwarm):
     """The leader loses its power as soon as something was answered that may be in its log alone; sometimes everybody does."""
 
     entries_late_s = 0.1

@@ -19,7 +19,7 @@ from agent.core.machine.outcome import Outcome
 from agent.core.replica.io import Changed, Input, Propose, Receive, Refused, Wake
 from agent.core.replica.log import Entry, Members, Peer, Recovered
 from agent.sim.consensus.driver import Factory
-from agent.sim.consensus.host import Answer, Host, Reply
+from agent.sim.consensus.host import Host, Reply, Response
 from agent.sim.consensus.machine import Command, Query, fetch, fetched, read
 from agent.sim.consensus.oracle import Oracle
 from agent.sim.consensus.regions import GlobalOracle, Region, RegionReplica, part_of
@@ -148,11 +148,11 @@ class World(Watcher):
             elif isinstance(effect, Answered):
                 reply = replica.tickets.pop(effect.ticket, None)
                 if reply is not None:
-                    reply(Answer("ok", effect.outcome, effect.index) if effect.outcome is not None else Answer("lost"))
+                    reply(Response("ok", effect.outcome, effect.index) if effect.outcome is not None else Response("lost"))
             elif isinstance(effect, Refused):
                 reply = replica.tickets.pop(effect.ticket, None)
                 if reply is not None:
-                    reply(Answer(effect.reason))
+                    reply(Response(effect.reason))
             elif isinstance(effect, Changed):
                 self._on_changed(host, replica, effect)
         self._offer(host, replica)
@@ -174,7 +174,7 @@ class World(Watcher):
         """To the own group, by this node alone: what an older leader wanted must not come in through another."""
         region = self.home[id(host)]
 
-        def answered(answer: Answer) -> None:
+        def answered(answer: Response) -> None:
             if answer.status != "ok":
                 self.later(host, RETRY_S, go)
 
@@ -233,7 +233,7 @@ class World(Watcher):
             return
         asked = self.now(host)
 
-        def answered(answer: Answer) -> None:
+        def answered(answer: Response) -> None:
             if answer.status == "ok" and self.seat_of(host) is replica:
                 replica.acting.note_fresh(asked, answer.index)
 
@@ -259,7 +259,7 @@ class GlobalService:
         elif hops < HOPS_MAX:
             self._forward(host, replica, command, reply, hops + 1)
         else:
-            reply(Answer("no_leader"))
+            reply(Response("no_leader"))
 
     def _forward(self, host: Host, replica: RegionReplica | None, command: Command, reply: Reply, hops: int) -> None:
         """To whoever leads the own region; from there, to the region that leads."""
@@ -274,10 +274,10 @@ class GlobalService:
             target = there.hosts[world.engine.random.randrange(len(there.hosts))] if leading else None
             network, here, far = world.across, region.number, there.number
         if target is None or target is host:
-            reply(Answer("no_leader"))
+            reply(Response("no_leader"))
             return
 
-        def answer(result: Answer) -> None:
+        def answer(result: Response) -> None:
             for delay_s in network.delays(far, here)[:1]:
                 region.later(host, delay_s, reply, result)
 
@@ -291,17 +291,17 @@ class GlobalService:
         if consistency == STALE and replica is not None:
             if replica.acting.staleness(world.now(host)) <= staleness_s:
                 part = part_of(host)
-                reply(Answer("ok", read(part.machine, query), part.applied))
+                reply(Response("ok", read(part.machine, query), part.applied))
             else:
-                reply(Answer("stale"))
+                reply(Response("stale"))
             return
 
-        def fetched_it(answer: Answer) -> None:
+        def fetched_it(answer: Response) -> None:
             outcome = answer.value
-            reply(Answer("ok", fetched(query, outcome), answer.index) if isinstance(outcome, Outcome) else answer)
+            reply(Response("ok", fetched(query, outcome), answer.index) if isinstance(outcome, Outcome) else answer)
 
         self.propose(host, Command(0, 0, 0, fetch(query)), fetched_it)
 
 
-def _ignore(_answer: Answer) -> None:
+def _ignore(_answer: Response) -> None:
     """Whoever asked looks again."""

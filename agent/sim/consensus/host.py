@@ -12,7 +12,7 @@ from agent.core.replica.log import Members, SnapshotMeta
 from agent.sim.consensus.store import Store
 
 
-class Answer(Struct, frozen=True, gc=False):
+class Response(Struct, frozen=True, gc=False):
     """What a node says to a client. `status`: ok, or why not (nothing is known of what becomes of the command then).
 
     `index`: of a write, where it stands in the log; of a read, up to where the state machine had applied.
@@ -23,10 +23,10 @@ class Answer(Struct, frozen=True, gc=False):
     index: int = 0
 
 
-Reply = Callable[[Answer], None]
+Reply = Callable[[Response], None]
 
 
-class Waiting(Struct, frozen=True):
+class Waiter(Struct, frozen=True):
     """Somebody who waits for the end of a command or of a read."""
 
     reply: Reply
@@ -122,17 +122,17 @@ class Host:
         self.writing = False
         self.writing_since = 0.0
         self.ticket = 0
-        self.tickets: dict[int, Waiting] = {}
-        self.places: dict[int, tuple[int, Waiting]] = {}
+        self.tickets: dict[int, Waiter] = {}
+        self.places: dict[int, tuple[int, Waiter]] = {}
         """Commands of waiting clients by their index in the log, each with its term."""
         self.gathered: list[tuple[int, bytes]] = []
-        self.unapplied_reads: list[tuple[int, Waiting]] = []
+        self.unapplied_reads: list[tuple[int, Waiter]] = []
         self.fresh_since = -inf
         self.wake_at = inf
         self.last_now = -inf
         """What the replica was told last of the time."""
 
-    def next_ticket(self, waiting: Waiting) -> int:
+    def next_ticket(self, waiting: Waiter) -> int:
         self.ticket += 1
         self.tickets[self.ticket] = waiting
         return self.ticket

@@ -9,7 +9,7 @@ from random import Random
 
 from agent.core.replica.io import Change, Transfer
 from agent.core.replica.log import Members
-from agent.sim.consensus.host import Answer, Host, Waiting
+from agent.sim.consensus.host import Host, Response, Waiter
 from agent.sim.consensus.swarm import ConsensusSwarm
 
 FEATURES = (
@@ -189,7 +189,7 @@ class Nemesis:
         leader = self.swarm.leader()
         if leader is not None and not leader.paused:
             to = self._one().peer if self.random.random() < 0.7 else 0
-            self.swarm.feed(leader, Transfer(leader.next_ticket(Waiting(_ignore)), to))
+            self.swarm.feed(leader, Transfer(leader.next_ticket(Waiter(_ignore)), to))
 
     def _members(self) -> None:
         hosts = self.swarm.hosts
@@ -225,7 +225,7 @@ class Nemesis:
             return
         wanted = self._wanted(leader)
         if wanted is not None:
-            self.swarm.feed(leader, Change(leader.next_ticket(Waiting(_ignore)), wanted))
+            self.swarm.feed(leader, Change(leader.next_ticket(Waiter(_ignore)), wanted))
 
     def _wanted(self, leader: Host) -> Members | None:
         swarm, members = self.swarm, leader.members
@@ -260,5 +260,5 @@ class Nemesis:
                 swarm.restart(host)
 
 
-def _ignore(_answer: Answer) -> None:
+def _ignore(_answer: Response) -> None:
     """Whoever operates looks again later."""

@@ -14,7 +14,7 @@ from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
 from agent.core.machine.shared import Shared
 from agent.core.replica.log import Entry
-from agent.sim.consensus.host import Answer, Host
+from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.oracle import Violation
 from agent.sim.consensus.swarm import ConsensusSwarm
 from agent.sim.engine import Engine
@@ -28,7 +28,7 @@ class RegionReplica:
         self.life = life
         self.term = term
         self.ticket = 0
-        self.tickets: dict[int, Callable[[Answer], None]] = {}
+        self.tickets: dict[int, Callable[[Response], None]] = {}
         self.offering = False
         self.wake_at = inf
         self.lead_since = 0.0
@@ -48,14 +48,14 @@ class Region(ConsensusSwarm):
 
     def __init__(self, number: int, ears: RegionObserver, *args: Any, **options: Any) -> None:
         self.number = number
-        self.registry = Registry((*BUILT_IN, global_part(partial(Heard, ears=ears))))
+        self.registry = Registry((*BUILT_IN, global_part(partial(ObservedGlobalPart, ears=ears))))
         super().__init__(*args, **options)
 
     def new_machine(self) -> Machine:
         return Machine(self.registry)
 
 
-class Heard(GlobalPart):
+class ObservedGlobalPart(GlobalPart):
     """Images are taken often."""
 
     snapshot_every = 12
@@ -85,7 +85,7 @@ def part_of(host: Host) -> GlobalPart:
     return part
 
 
-class Kept:
+class StoredGlobalLog:
     """What a region has of the global log, by its first replica to know. `place`: (life, serial) of the last command."""
 
     def __init__(self) -> None:
@@ -108,7 +108,7 @@ class GlobalOracle:
         self.committed: dict[int, tuple[int, int]] = {}
         self.last_committed = 1
         self.leaders: dict[int, int] = {}
-        self.regions = {number + 1: Kept() for number in range(regions)}
+        self.regions = {number + 1: StoredGlobalLog() for number in range(regions)}
         self.digests: dict[int, bytes] = {}
         self._acked: list[tuple[float, int]] = [(0.0, 0)]
 

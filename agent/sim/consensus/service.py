@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from agent.core.replica.io import Changed, Propose, Proposed, Read, ReadReady, Refused
 from agent.core.replica.log import Entry
-from agent.sim.consensus.host import Answer, Host, Reply, Waiting
+from agent.sim.consensus.host import Host, Reply, Response, Waiter
 from agent.sim.consensus.machine import Command, Query, envelope, read
 
 if TYPE_CHECKING:
@@ -33,11 +33,11 @@ class Service:
         elif leader and hops < HOPS_MAX:
             self._forward(host, leader, command, reply, hops + 1)
         else:
-            reply(Answer("no_leader"))
+            reply(Response("no_leader"))
 
     def _gather(self, host: Host, command: Command, reply: Reply) -> None:
         driver = self._driver
-        ticket = host.next_ticket(Waiting(reply))
+        ticket = host.next_ticket(Waiter(reply))
         host.gathered.append((ticket, envelope(command, host.machine_time(driver.local_now(host)))))
         if len(host.gathered) == 1:
             driver.later(host, driver.settings.turn_s, self._hand_over, host)
@@ -50,10 +50,10 @@ class Service:
         driver = self._driver
         target = driver.by_peer.get(leader)
         if target is None:
-            reply(Answer("no_leader"))
+            reply(Response("no_leader"))
             return
 
-        def answer(result: Answer) -> None:
+        def answer(result: Response) -> None:
             for delay_s in driver.network.delays(target.index, host.index)[:1]:
                 driver.later(host, delay_s, reply, result)
 
@@ -65,23 +65,23 @@ class Service:
         if waiting is None:
             return
         if not effect.index:
-            waiting.reply(Answer("ok"))
+            waiting.reply(Response("ok"))
             return
         before = host.places.get(effect.index)
         if before is not None:
-            before[1].reply(Answer("lost"))
+            before[1].reply(Response("lost"))
         host.places[effect.index] = (effect.term, waiting)
 
     def on_refused(self, host: Host, effect: Refused) -> None:
         waiting = host.tickets.pop(effect.ticket, None)
         if waiting is not None:
-            waiting.reply(Answer(effect.reason))
+            waiting.reply(Response(effect.reason))
 
     def on_applied(self, host: Host, entry: Entry, value: object) -> None:
         place = host.places.pop(entry.index, None)
         if place is not None:
             term, waiting = place
-            waiting.reply(Answer("ok", value, entry.index) if term == entry.term else Answer("lost"))
+            waiting.reply(Response("ok", value, entry.index) if term == entry.term else Response("lost"))
 
     def on_changed(self, host: Host, effect: Changed) -> None:
         """A new leader's clock for the state machine goes on from where the machine's stands."""
@@ -98,9 +98,9 @@ class Service:
             return
         now = self._driver.local_now(host)
         if consistency == STALE and now - host.fresh_since <= staleness_s:
-            self._answer(host, Waiting(reply, host.fresh_since, query))
+            self._answer(host, Waiter(reply, host.fresh_since, query))
             return
-        ticket = host.next_ticket(Waiting(reply, now, query))
+        ticket = host.next_ticket(Waiter(reply, now, query))
         self._driver.feed(host, Read(ticket, consistency == LEASE))
 
     def on_read_ready(self, host: Host, effect: ReadReady) -> None:
@@ -120,7 +120,7 @@ class Service:
             for waiting in ready:
                 self._answer(host, waiting)
 
-    def _answer(self, host: Host, waiting: Waiting) -> None:
+    def _answer(self, host: Host, waiting: Waiter) -> None:
         assert host.machine is not None and isinstance(waiting.query, Query)
         host.fresh_since = max(host.fresh_since, waiting.asked)
-        waiting.reply(Answer("ok", read(host.machine, waiting.query), host.applied))
+        waiting.reply(Response("ok", read(host.machine, waiting.query), host.applied))

@@ -14,7 +14,7 @@ from agent.core.wal import log as wal
 from agent.core.wal import snapshot
 from agent.core.wal.disk import ASIDE, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write, snapshot_name
 from agent.core.wal.log import Log, WalConfig
-from agent.core.wal.opening import Beginning, open_log
+from agent.core.wal.opening import InitialLog, open_log
 from agent.sim.disk import SimDisk
 from agent.sim.folder import SimFolder
 
@@ -58,7 +58,7 @@ class Store:
         """Good ones, newest first."""
         self._incoming = bytearray()
 
-    def create(self, me: int, beginning: Beginning | None) -> None:
+    def create(self, me: int, beginning: InitialLog | None) -> None:
         """A new log for this member; of a group's first voters, with the state that they all begin from."""
         open_log(self.folder, GROUP, lambda: me, CONFIG, beginning)
 

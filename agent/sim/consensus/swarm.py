@@ -22,9 +22,9 @@ import msgspec
 from agent.core.machine.envelope import TICK
 from agent.core.machine.machine import Machine
 from agent.core.replica.log import MEMBERS, Members, Peer, SnapshotMeta
-from agent.core.wal.opening import Beginning
+from agent.core.wal.opening import InitialLog
 from agent.sim.consensus.driver import WAKE, Driver, Factory
-from agent.sim.consensus.host import Answer, Host
+from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.machine import Command, new_machine, state_of
 from agent.sim.consensus.settings import Settings
 from agent.sim.consensus.store import Store
@@ -60,7 +60,7 @@ class ConsensusSwarm(Driver):
         peers = sorted((self.peer_of(host) for host in self.hosts[: settings.voters]), key=lambda peer: peer.id)
         data = state_of(self.new_machine())
         first = Members(voters=tuple(peer.id for peer in peers), peers=tuple(peers))
-        beginning = Beginning(SnapshotMeta(1, 1, first), data)
+        beginning = InitialLog(SnapshotMeta(1, 1, first), data)
         for host in self.hosts:
             host.store.create(host.peer, beginning if host.index < settings.voters else None)
 
@@ -167,5 +167,5 @@ class ConsensusSwarm(Driver):
             self._schedule(host)
 
 
-def _ignore(_answer: Answer) -> None:
+def _ignore(_answer: Response) -> None:
     """Nobody waits for the time."""

@@ -52,7 +52,7 @@ def member(name: str, zone: str = "a", state: str = "alive", **more: Any) -> dic
     return {**row, **more}
 
 
-class FakeFabric:
+class FakeNode:
     """`rows` are the members, ourselves (`test-1`) first; `emit` makes something happen. Whatever is not the test's answers well."""
 
     def __init__(self) -> None:
@@ -140,7 +140,7 @@ class FakeFabric:
 class AdminThread:
     """An agent and its admin port in a thread. `do` runs a function on its loop. A context manager."""
 
-    def __init__(self, config: Path, node: FakeFabric | None = None) -> None:
+    def __init__(self, config: Path, node: FakeNode | None = None) -> None:
         self._config = config
         self.node = node
         self.address = ""

@@ -1,6 +1,6 @@
 """A stand-in for `agent.cluster.node.ClusterNode` as the data path uses it: members in one process that hear each other at once.
 
-tests/contract/test_fabric_face.py holds it and the real one to the same.
+tests/contract/test_cluster_node.py holds it and the real one to the same.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from msgspec import Struct
 from agent.core.gossip.bloom import may_hold
 from agent.core.gossip.contexts import decode_context, encode_context
 from agent.core.gossip.facts import EndpointReports, Load
-from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, Reported
+from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, ReportedLoad
 from agent.core.gossip.messages import Invalidation, Stream
 
 NAME_BYTES_MAX = 400
@@ -33,11 +33,11 @@ class FakeNet:
     """All members, by name. `states` overrides what the others see of one."""
 
     def __init__(self) -> None:
-        self.nodes: dict[str, FakeFabric] = {}
+        self.nodes: dict[str, LinkedNode] = {}
         self.states: dict[str, str] = {}
 
-    def make(self, name: str) -> "FakeFabric":
-        return FakeFabric(self, name)
+    def make(self, name: str) -> "LinkedNode":
+        return LinkedNode(self, name)
 
     def fail(self, name: str, state: str = "dead") -> None:
         """It is gone, as the others see it."""
@@ -49,7 +49,7 @@ class FakeNet:
             node.look()
 
 
-class FakeFabric:
+class LinkedNode:
     """One member."""
 
     def __init__(self, net: FakeNet, name: str) -> None:
@@ -62,7 +62,7 @@ class FakeFabric:
         self.on_endpoints: Callable[[Any], None] = lambda endpoints: None
         self.on_invalidation: Callable[[Invalidation], None] = lambda item: None
         self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
-        self.on_loads: Callable[[dict[str, Reported]], None] = lambda loads: None
+        self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
         self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self._endpoints: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
         self._sequence = 0
@@ -86,10 +86,10 @@ class FakeFabric:
         while True:
             await asyncio.sleep(TOLD_S)
             self.publish()
-            self.on_loads({peer.name: Reported(peer.said.load) for peer in self._peers()})
+            self.on_loads({peer.name: ReportedLoad(peer.said.load) for peer in self._peers()})
             self.on_judgements({peer.name: peer.said.judgements for peer in self._peers() if peer.said.judgements})
 
-    def _peers(self) -> list["FakeFabric"]:
+    def _peers(self) -> list["LinkedNode"]:
         found = self.net.nodes.items() if self.running else []
         return [node for name, node in sorted(found) if name != self.name and self.net.states[name] in ("alive", "suspect")]
 

@@ -16,7 +16,7 @@ from typing import Any
 import jsonpatch  # type: ignore[import-untyped]
 import yaml
 
-from agent.injector.certificates import Issued, issue
+from agent.injector.certificates import IssuedCertificates, issue
 from tests.harness.agent import build_directory
 from tests.harness.wait import wait_until
 
@@ -33,7 +33,7 @@ class InjectorProcess:
         self.port = 0
         self.authority = b""
 
-    def certify(self, made: Issued | None = None) -> None:
+    def certify(self, made: IssuedCertificates | None = None) -> None:
         """A new certificate, put in place as a kubelet does it: all of it at once, behind a link."""
         made = made or issue([SERVICE], datetime.datetime.now(datetime.UTC))
         fresh = self.folder / f"..{os.urandom(4).hex()}"

@@ -8,14 +8,14 @@ from typing import Any
 
 from agent.cluster.config import ClusterPeers
 from agent.cluster.peer_cache.service import PeerCache
-from agent.core.gossip.facts import Shares, decode
+from agent.core.gossip.facts import CacheSharing, decode
 from agent.runtime.log import Logger
 from tests.harness.wait import until
 
 SPACE = "http.web"
 
 
-class Shelf:
+class MemorySpace:
     """A space that holds octets under keys. What stands before a NUL decides where a key is at home."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Gossip:
     """What all agents say of themselves, known to all at once."""
 
     def __init__(self) -> None:
-        self.said: dict[str, tuple[str, Shares]] = {}
+        self.said: dict[str, tuple[str, CacheSharing]] = {}
         self.version = 0
 
     def node(self, name: str, region: str, keys: tuple[bytes, ...]) -> Any:
@@ -65,7 +65,7 @@ class Gossip:
 
         def tell(value: bytes) -> None:
             fact = decode("shares", value)
-            assert isinstance(fact, Shares)
+            assert isinstance(fact, CacheSharing)
             gossip.said[name] = (region, fact)
             gossip.version += 1
 
@@ -95,12 +95,12 @@ class Fleets:
         self.regions = regions or {}
         self.config = ClusterPeers(**{"timeout": 1.0, **config})
         self.fleets: dict[str, PeerCache] = {}
-        self.shelves: dict[str, Shelf] = {}
+        self.shelves: dict[str, MemorySpace] = {}
 
     async def add(self, name: str) -> PeerCache:
         node = self.gossip.node(name, self.regions.get(name, "eu"), self.keys)
         fleet = self.fleets[name] = PeerCache(self.config, node, lambda port: ("127.0.0.1", port), random.Random(name))
-        shelf = self.shelves[name] = Shelf()
+        shelf = self.shelves[name] = MemorySpace()
         fleet.spaces[SPACE] = shelf
         await fleet.start(("127.0.0.1", 0))
         return fleet

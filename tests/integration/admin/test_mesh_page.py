@@ -13,7 +13,7 @@ from agent.coordinator.console.part import PAGES as CONSOLE
 from agent.core.routing.endpoint import EndpointSpec
 from agent.runtime.pages import Pages
 from tests.harness.agent import AgentProcess
-from tests.harness.cluster.fake_node import AdminThread, FakeFabric, configuration, member
+from tests.harness.cluster.fake_node import AdminThread, FakeNode, configuration, member
 from tests.harness.process.browser import Browser, chromium
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Received, Upstream, response
@@ -58,7 +58,7 @@ def change(admin: AdminThread, number: int, **values: object) -> None:
 
 @needs_a_browser
 def test_members_and_their_changes_are_shown(tmp_path: Path, browser: Browser) -> None:
-    with AdminThread(configuration(tmp_path), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path), FakeNode()) as admin:
         browser.open(f"{admin.url}/")
         shown = browser.shows("#members", "web-2", "web-3", "zone a", "zone b", "eu-1")
         assert "test-1 (this)" in shown
@@ -101,7 +101,7 @@ def test_an_endpoint_is_followed_from_use_to_failure_without_a_cluster(browser: 
 
 @needs_a_browser
 def test_endpoint_source_and_unmeasured_latency(tmp_path: Path, browser: Browser) -> None:
-    with AdminThread(configuration(tmp_path, services={"web": {"endpoints": ["127.0.0.1:1"]}}), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path, services={"web": {"endpoints": ["127.0.0.1:1"]}}), FakeNode()) as admin:
         specs = [EndpointSpec("127.0.0.1", 1), EndpointSpec("127.0.0.1", 2, region="us", origin="region us")]
         admin.do(lambda: admin.agent.path.clusters["web"].update(specs, 0.0))
         browser.open(f"{admin.url}/")
@@ -112,7 +112,7 @@ def test_endpoint_source_and_unmeasured_latency(tmp_path: Path, browser: Browser
 
 @needs_a_browser
 def test_what_members_call_themselves_is_text(tmp_path: Path, browser: Browser) -> None:
-    node = FakeFabric()
+    node = FakeNode()
     node.rows[1] = member(HOSTILE, zone=HOSTILE, tags={HOSTILE: HOSTILE}, health={"level": HOSTILE, "reason": HOSTILE})
     with AdminThread(configuration(tmp_path), node) as admin:
         browser.open(f"{admin.url}/")
@@ -126,7 +126,7 @@ def test_what_members_call_themselves_is_text(tmp_path: Path, browser: Browser) 
 
 @needs_a_browser
 def test_events_are_followed_and_bring_news_at_once(tmp_path: Path, browser: Browser) -> None:
-    node = FakeFabric()
+    node = FakeNode()
     with AdminThread(configuration(tmp_path), node) as admin:
         admin.do(lambda: node.emit("join", "early"))
         browser.open(f"{admin.url}/")
@@ -142,7 +142,7 @@ def test_events_are_followed_and_bring_news_at_once(tmp_path: Path, browser: Bro
 
 @needs_a_browser
 def test_a_member_is_opened_from_the_keyboard_and_stays_open(tmp_path: Path, browser: Browser) -> None:
-    node = FakeFabric()
+    node = FakeNode()
     with AdminThread(configuration(tmp_path), node) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#members", "web-3")
@@ -172,7 +172,7 @@ def test_an_agent_that_is_gone_is_told(tmp_path: Path, browser: Browser) -> None
 @needs_a_browser
 @pytest.mark.parametrize("dark", [False, True])
 def test_the_page_takes_the_colours_that_are_preferred_and_fits_a_narrow_screen(tmp_path: Path, browser: Browser, dark: bool) -> None:
-    with AdminThread(configuration(tmp_path), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path), FakeNode()) as admin:
         browser.open(f"{admin.url}/")
         browser.shows("#members", "web-2")
         assert browser.screenshot(width=400, height=800, dark=dark)[:4] == b"\x89PNG"

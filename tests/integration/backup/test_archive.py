@@ -11,7 +11,7 @@ from agent.backup.archive import BackupError, Encoder, Kind, read_frames
 from agent.cluster.consensus.bootstrap import floor_now
 from agent.core.machine.commands import Put
 from agent.core.machine.machine import Machine
-from agent.core.placement.document import SLOTS, Place, Row, ShardMap, decode, encode
+from agent.core.placement.document import SLOTS, MemberAddress, Row, ShardMap, decode, encode
 
 BODY = b"pilotfish-backup\n\x01" + b"\x02\0\0\0\x05state" + b"\0\0\0\0\x20"
 FILE = BODY + hashlib.sha256(BODY).digest()
@@ -52,7 +52,7 @@ def test_numbers_ahead_of_the_clock_still_advance():
 
 def test_shard_generations_advance_and_other_keys_stay():
     machine, floor = Machine(), floor_now()
-    shard_map = ShardMap("carts", "exclusive", 7, (Place("a"),), (Row(SLOTS, (0,), 5),))
+    shard_map = ShardMap("carts", "exclusive", 7, (MemberAddress("a"),), (Row(SLOTS, (0,), 5),))
     machine.kv.on_put(Put(b"pilotfish/data/shards/maps/carts", encode(shard_map)))
     machine.kv.on_put(Put(b"game/data/shards/maps/forest", b"trees", ttl_ms=60_000))
     machine.kv.on_put(Put(b"pilotfish/documents/scenes/1", b"a lost version"))

@@ -16,7 +16,7 @@ import pytest
 from agent.cli.main import COMMANDS
 from loadtest.__main__ import parser
 from tests.harness.agent import AgentProcess
-from tests.harness.cluster.fake_node import AdminThread, FakeFabric, configuration, member
+from tests.harness.cluster.fake_node import AdminThread, FakeNode, configuration, member
 from tests.harness.consensus.group import Group
 from tests.harness.coordinator.api import Replicas
 from tests.harness.objects.api import ObjectsThread
@@ -66,7 +66,7 @@ def agent() -> Iterator[AgentProcess]:
 @pytest.fixture(scope="module")
 def clustered(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AdminThread]:
     """An agent whose cluster is as the documentation's examples have it."""
-    fabric = FakeFabric()
+    fabric = FakeNode()
     fabric.rows[2] = member("web-7", "b")
     fabric.round_trips["web-7"] = 0.0005
     fabric.change_keys = _everybody_follows(fabric.change_keys)  # type: ignore[method-assign]

@@ -14,7 +14,7 @@ from agent.app.reference import DOCUMENT
 from agent.features.cluster.openapi import PATHS
 from agent.features.cluster.views import MATRIX_MAX, latency
 from agent.runtime import events
-from tests.harness.cluster.fake_node import KEY, OTHER_KEY, AdminThread, FakeFabric, configuration, fingerprint, member
+from tests.harness.cluster.fake_node import KEY, OTHER_KEY, AdminThread, FakeNode, configuration, fingerprint, member
 from tests.harness.wait import wait_until
 
 HOSTILE = "<img src=x onerror=alert(1)>\nevent: join\n\n"
@@ -23,7 +23,7 @@ HOSTILE = "<img src=x onerror=alert(1)>\nevent: join\n\n"
 @pytest.fixture
 def admin(tmp_path: Path) -> Iterator[AdminThread]:
     services = {"web": {"hosts": ["web"], "endpoints": ["127.0.0.1:9", "127.0.0.1:10"], "cache": {"enabled": True}}}
-    with AdminThread(configuration(tmp_path, services=services), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path, services=services), FakeNode()) as admin:
         yield admin
 
 
@@ -256,7 +256,7 @@ def test_readers_have_a_bound(admin: AdminThread, monkeypatch: pytest.MonkeyPatc
 
 
 def test_open_streams_do_not_hold_the_agent_up_when_it_stops(tmp_path: Path) -> None:
-    with AdminThread(configuration(tmp_path), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path), FakeNode()) as admin:
         reader = Reader(admin)
     assert reader.answer.read() == b""
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.cluster.fake_node import KEY, OTHER_KEY, AdminThread, FakeFabric, configuration, fingerprint, member
+from tests.harness.cluster.fake_node import KEY, OTHER_KEY, AdminThread, FakeNode, configuration, fingerprint, member
 from tests.harness.command import pilotfish
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
@@ -22,7 +22,7 @@ HOSTILE = "web\x1b[2J\x07[red]"
 
 @pytest.fixture
 def admin(tmp_path: Path) -> Iterator[AdminThread]:
-    with AdminThread(configuration(tmp_path), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path), FakeNode()) as admin:
         yield admin
 
 
@@ -49,7 +49,7 @@ def test_members_are_a_line_each_and_can_be_chosen(admin: AdminThread) -> None:
 
 def test_an_agent_is_reached_by_its_socket_too(tmp_path: Path) -> None:
     listen = {"egress": "127.0.0.1:0", "admin": f"unix:{tmp_path / 'admin.sock'}"}
-    with AdminThread(configuration(tmp_path, listen=listen), FakeFabric()) as admin:
+    with AdminThread(configuration(tmp_path, listen=listen), FakeNode()) as admin:
         assert "3 alive" in cluster(admin, "members").stdout
         assert cluster(admin, "ping", "web-2").stdout == "web-2: 0.42 ms\n"
 

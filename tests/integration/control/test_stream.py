@@ -2,7 +2,7 @@
 
 import time
 
-from agent.core.control.messages import Elsewhere
+from agent.core.control.messages import Redirect
 from tests.harness.coordinator.control import QUICK, Coordinator, agent, run
 from tests.harness.wait import until
 
@@ -55,7 +55,7 @@ def test_an_agent_is_sent_to_who_leads_and_goes_on_there_when_that_one_is_gone()
         await first.stream.stop()
 
     run(work)
-    assert Elsewhere("x").places == ()
+    assert Redirect("x").places == ()
 
 
 def test_an_agent_goes_back_to_the_leader_that_it_lost_once_that_one_leads_anew() -> None:

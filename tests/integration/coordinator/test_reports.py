@@ -6,7 +6,7 @@ import pytest
 
 from agent.coordinator.shards.planner import ShardPlanner
 from agent.coordinator.store.interfaces import TooLarge
-from agent.core.control.messages import VERSION, Beat, Enter, Follow
+from agent.core.control.messages import VERSION, Heartbeat, Register, Subscribe
 from agent.core.control.report_delta import DeltaEncoder
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 from tests.harness.coordinator.api import Replicas
@@ -40,14 +40,14 @@ def test_reports_that_are_none_hold_up_nobody_else() -> None:
 
         def report() -> None:
             for name, picture in agents.items():
-                fleet.on_message(name, Enter(VERSION, 7, follows=(Follow("shards/carts"),)), 10)
+                fleet.on_message(name, Register(VERSION, 7, follows=(Subscribe("shards/carts"),)), 10)
                 told = DeltaEncoder().report(picture)
                 assert told is not None
                 fleet.on_message(name, told, 10)
 
         def beat() -> None:
             for name in agents:
-                fleet.on_message(name, Beat(1), 10)
+                fleet.on_message(name, Heartbeat(1), 10)
 
         def owners() -> set[str]:
             alone.do(beat)
@@ -75,9 +75,9 @@ def test_an_agent_that_was_buried_and_comes_back_is_buried_no_more() -> None:
             return ask(alone.address(), "PUT", "/v1/shard-owners/web-1", {"buried": True}, **ADMIN)[0]
 
         wait_until(lambda: bury() == 404, "the part to be ready, which knows no such agent")
-        alone.do(lambda: fleet.on_message("web-1", Enter(VERSION, 7), 10))
+        alone.do(lambda: fleet.on_message("web-1", Register(VERSION, 7), 10))
         wait_until(lambda: bury() == 200, "it to have been silent for long enough")
-        alone.do(lambda: fleet.on_message("web-1", Enter(VERSION, 7), 10))
+        alone.do(lambda: fleet.on_message("web-1", Register(VERSION, 7), 10))
         wait_until(lambda: ask(alone.address(), "GET", "/v1/shards", **ADMIN)[1]["buried"] == [], "it to rise")
         assert bury() == 409
 
@@ -95,10 +95,10 @@ def test_a_set_that_cannot_be_placed_holds_up_no_other(monkeypatch: pytest.Monke
         fleet = alone.each["a"].fleet
         report = DeltaEncoder().report({"shards": {"carts": {}, "users": {}}})
         assert report is not None
-        alone.do(lambda: (fleet.on_message("web-1", Enter(VERSION, 7), 10), fleet.on_message("web-1", report, 10)))
+        alone.do(lambda: (fleet.on_message("web-1", Register(VERSION, 7), 10), fleet.on_message("web-1", report, 10)))
 
         def placed() -> bool:
-            alone.do(lambda: fleet.on_message("web-1", Beat(1), 10))
+            alone.do(lambda: fleet.on_message("web-1", Heartbeat(1), 10))
             return bool(ask(alone.address(), "GET", "/v1/shards/users", **ADMIN)[1].get("slices"))
 
         wait_until(placed, "the other set's map")
@@ -120,7 +120,7 @@ def test_an_instance_that_can_answer_later_than_others_gets_its_share_then(mode:
 
         def has(up: set[str]) -> dict[str, float]:
             for name in tellers:
-                alone.do(lambda name=name: fleet.on_message(name, Beat(1), 10))
+                alone.do(lambda name=name: fleet.on_message(name, Heartbeat(1), 10))
                 tell(name, name in up)
             members = ask(alone.address(), "GET", "/v1/shards/carts", **ADMIN)[1]["members"]
             return {one["id"]: one["keys"] for one in members if one["keys"]}
@@ -129,7 +129,7 @@ def test_an_instance_that_can_answer_later_than_others_gets_its_share_then(mode:
             lambda: ask(alone.address(), "PUT", "/v1/shards/carts/policy", {"mode": mode}, **ADMIN)[0] == 200, "the part to be ready"
         )
         for name in tellers:
-            alone.do(lambda name=name: fleet.on_message(name, Enter(VERSION, 7), 10))
+            alone.do(lambda name=name: fleet.on_message(name, Register(VERSION, 7), 10))
         wait_until(lambda: has({"web-0"}) == {"web-0": 1.0}, "one to own all")
         wait_until(lambda: has({"web-0", "web-1"}).get("web-1", 0.0) > 0.4, "the second to own half")
         wait_until(lambda: has(set(tellers)).get("web-2", 0.0) > 0.25, "the third to own a third")

@@ -10,7 +10,7 @@ import jsonpatch  # type: ignore[import-untyped]
 import pytest
 from aiohttp import web
 
-from agent.injector.certificates import Issued, is_good, issue
+from agent.injector.certificates import IssuedCertificates, is_good, issue
 from agent.injector.renewal import renew
 from agent.runtime.kubernetes import Kubernetes, KubernetesError
 from tests.harness.command import pilotfish
@@ -89,9 +89,9 @@ class ApiServer(LoopThread):
 
         return str(self.run(work()))
 
-    def certificate(self) -> Issued:
+    def certificate(self) -> IssuedCertificates:
         data = {key: base64.b64decode(value) for key, value in self.secrets["tls"]["data"].items()}
-        return Issued(data["tls.crt"], data["tls.key"], data["ca.crt"])
+        return IssuedCertificates(data["tls.crt"], data["tls.key"], data["ca.crt"])
 
     def believed(self) -> bytes:
         bundles = {one["clientConfig"]["caBundle"] for one in self.webhook["webhooks"]}
@@ -139,7 +139,7 @@ def test_a_certificate_without_its_authority_is_made_anew(tmp_path: Path) -> Non
         shaken_hands(server.certificate(), server.believed(), tmp_path)
 
 
-def shaken_hands(made: Issued, authorities: bytes, folder: Path) -> None:
+def shaken_hands(made: IssuedCertificates, authorities: bytes, folder: Path) -> None:
     """A client that believes these authorities, and looks for the service's name, meets a server with this certificate."""
     (folder / "crt").write_bytes(made.certificate)
     (folder / "key").write_bytes(made.key)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.agent import ROOT, build_directory
 from tests.harness.command import pilotfish
-from tests.integration.cache.test_flights import rig, test_one_request_at_the_upstream_for_many_clients
+from tests.integration.cache.test_coalescing import rig, test_one_request_at_the_upstream_for_many_clients
 from tests.integration.routing.test_protection import test_many_at_once_with_everything_on
 from tests.integration.routing.test_retries import test_a_post_is_never_sent_twice_and_idempotent_methods_are
 from tests.integration.state.test_group import (

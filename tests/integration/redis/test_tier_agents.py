@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from agent.core.rediscluster.slots import key_slot
-from agent.runtime.redis.layout import Names
+from agent.runtime.redis.layout import KeyLayout
 from tests.harness.objects.agents import ObjectAgent
 from tests.harness.redis.servers import RedisCluster
 from tests.harness.wait import wait_until
@@ -96,7 +96,7 @@ def agents(cluster: RedisCluster) -> Iterator[list[ObjectAgent]]:
 
 
 def slot(key: str) -> int:
-    return key_slot(Names("pf").record("load", key.removeprefix("load/").encode()))
+    return key_slot(KeyLayout("pf").record("load", key.removeprefix("load/").encode()))
 
 
 def settled(writer: ObjectAgent, reader: ObjectAgent, last: dict[str, int]) -> None:

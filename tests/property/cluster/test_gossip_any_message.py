@@ -41,8 +41,8 @@ MESSAGES = st.one_of(
     st.builds(m.Delta, several(DELTAS), st.booleans()),
     st.builds(m.Invalidations, several(INVALIDATIONS), st.booleans()),
     st.builds(m.Acknowledge, NAMES, NAMES, NUMBERS, several(NUMBERS), several(NUMBERS)),
-    st.builds(m.Ask, NAMES, NAMES, NUMBERS, several(NUMBERS)),
-    st.builds(m.Lost, NAMES, NUMBERS, several(NUMBERS), st.booleans(), several(st.binary(max_size=40))),
+    st.builds(m.RepairRequest, NAMES, NAMES, NUMBERS, several(NUMBERS)),
+    st.builds(m.RepairUnavailable, NAMES, NUMBERS, several(NUMBERS), st.booleans(), several(st.binary(max_size=40))),
     st.builds(m.Streams, NAMES, several(STREAMS), st.booleans()),
     st.builds(m.Exchange, several(DELTAS), several(POSITIONS), several(STREAMS), NAMES),
 )

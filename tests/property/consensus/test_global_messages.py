@@ -5,14 +5,14 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.consensus.messages import Ask, CommandResult
+from agent.cluster.consensus.messages import CommandResult, ForwardedCommand
 from agent.cluster.hierarchy import messages
 from agent.cluster.hierarchy.messages import Across, Commands, Order, Ordered, Outcomes, StatusRequest, StatusResponse
 
 numbers = st.integers(0, 2**63 - 1)
 hops = st.integers(1, messages.HOPS_MAX)
 seconds = st.floats(allow_nan=False)
-asks = st.builds(Ask, numbers, numbers, numbers, numbers, st.binary(max_size=50))
+asks = st.builds(ForwardedCommand, numbers, numbers, numbers, numbers, st.binary(max_size=50))
 tolds = st.builds(CommandResult, numbers, st.text(max_size=64), st.binary(max_size=50), st.text(max_size=253))
 every = st.one_of(
     st.builds(Commands, hops, st.lists(asks, max_size=5).map(tuple)),

@@ -6,15 +6,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.cluster.consensus import messages
-from agent.cluster.consensus.messages import Ask, CommandResult, Commands, Ordered, Outcomes, Question, Questions
+from agent.cluster.consensus.messages import CommandResult, Commands, ForwardedCommand, Ordered, Outcomes, Query, Questions
 
 numbers = st.integers(0, 2**63 - 1)
-asks = st.builds(Ask, numbers, numbers, numbers, numbers, st.binary(max_size=50))
+asks = st.builds(ForwardedCommand, numbers, numbers, numbers, numbers, st.binary(max_size=50))
 tolds = st.builds(CommandResult, numbers, st.text(max_size=64), st.binary(max_size=50), st.text(max_size=253))
 every = st.one_of(
     st.builds(Commands, st.lists(asks, max_size=5).map(tuple)),
     st.builds(Outcomes, st.lists(tolds, max_size=5).map(tuple)),
-    st.builds(Questions, st.lists(st.builds(Question, numbers, st.booleans(), st.binary(max_size=50)), max_size=5).map(tuple)),
+    st.builds(Questions, st.lists(st.builds(Query, numbers, st.booleans(), st.binary(max_size=50)), max_size=5).map(tuple)),
     st.builds(Ordered, numbers, st.text(max_size=512)),
 )
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from agent.core.wal.disk import Remove, Rename, Sync, SyncFolder, Truncate, Write
 from agent.core.wal.errors import WalCorrupt
-from agent.core.wal.opening import Opened
+from agent.core.wal.opening import OpenedLog
 from agent.sim.folder import PowerLoss, SimFolder
 from tests.harness.budget import examples
 from tests.property.consensus.wal_model import Life
@@ -40,7 +40,7 @@ def lead(life: Life, crashes: list[int]) -> None:
     check(life, life.open(None), created)
 
 
-def check(life: Life, opened: Opened, created: bool) -> None:
+def check(life: Life, opened: OpenedLog, created: bool) -> None:
     possible = [life.surely, *life.perhaps]
     if created:
         assert opened.me == life.me

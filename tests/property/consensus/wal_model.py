@@ -9,7 +9,7 @@ from agent.core.replica.log import Entry, HardState, Recovered, SnapshotMeta
 from agent.core.wal import snapshot
 from agent.core.wal.disk import ASIDE, Write, snapshot_name
 from agent.core.wal.log import WalConfig, plan_purge, plan_snapshot
-from agent.core.wal.opening import Beginning, Opened, finished, open_log
+from agent.core.wal.opening import InitialLog, OpenedLog, finished, open_log
 from agent.sim.disk import SimDisk
 from agent.sim.folder import SimFolder
 
@@ -68,15 +68,15 @@ class Life:
         self.me = 0
         self.bootstrapped = random.random() < 0.5
 
-    def open(self, fails_after: int | None) -> Opened:
+    def open(self, fails_after: int | None) -> OpenedLog:
         folder = self.folder = SimFolder(self.disk)
         folder.fails_after = fails_after
-        beginning = Beginning(SnapshotMeta(index=1, term=1), b"nothing yet") if self.bootstrapped else None
+        beginning = InitialLog(SnapshotMeta(index=1, term=1), b"nothing yet") if self.bootstrapped else None
         opened = open_log(folder, GROUP, lambda: self.random.randrange(1, 2**53), CONFIG, beginning)
         self.log, self.kept = opened.log, list(opened.snapshots)
         return opened
 
-    def adopt(self, opened: Opened) -> None:
+    def adopt(self, opened: OpenedLog) -> None:
         """Go on from what was recovered."""
         recovered = opened.recovered
         last = recovered.entries[-1].index if recovered.entries else recovered.snapshot.index

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.runtime.redis.interfaces import Key
-from agent.runtime.redis.layout import Names
+from agent.runtime.redis.layout import KeyLayout
 
 TEXTS = st.text(st.characters(exclude_categories=("Cs",)) | st.sampled_from("{}%:2573BD"), max_size=12)
 KEYS = st.binary(max_size=12) | TEXTS.map(str.encode)
@@ -12,18 +12,18 @@ KEYS = st.binary(max_size=12) | TEXTS.map(str.encode)
 
 @given(TEXTS, TEXTS, KEYS)
 def test_a_name_says_its_key(prefix: str, namespace: str, key: bytes) -> None:
-    names = Names(prefix)
+    names = KeyLayout(prefix)
     assert names.key(names.record(namespace, key)) == Key(namespace, key)
 
 
 @given(TEXTS, st.tuples(TEXTS, KEYS), st.tuples(TEXTS, KEYS))
 def test_no_two_keys_have_one_name(prefix: str, one: tuple[str, bytes], other: tuple[str, bytes]) -> None:
-    names = Names(prefix)
+    names = KeyLayout(prefix)
     assert (names.record(*one) == names.record(*other)) == (one == other)
 
 
 @given(KEYS)
 def test_what_is_no_name_of_a_record_says_no_key(octets: bytes) -> None:
-    found = Names("pf").key(octets)
+    found = KeyLayout("pf").key(octets)
     assert found is None or octets.startswith(b"pf:o:")
-    assert Names("pf").key(Names("pf").tag("n", "t")) is None and Names("pf").key(b"pf:o:n") is None
+    assert KeyLayout("pf").key(KeyLayout("pf").tag("n", "t")) is None and KeyLayout("pf").key(b"pf:o:n") is None

@@ -85,6 +85,6 @@ OCTETS = st.text(st.sampled_from("ab:{}%é"), max_size=6).map(str.encode)
 
 @given(OCTETS, NAMES, OCTETS, NAMES)
 def test_no_two_keys_share_a_name(key: bytes, namespace: str, other_key: bytes, other_namespace: str) -> None:
-    names = layout.Names("pf")
+    names = layout.KeyLayout("pf")
     same = (namespace, key) == (other_namespace, other_key)
     assert (names.record(namespace, key) == names.record(other_namespace, other_key)) is same

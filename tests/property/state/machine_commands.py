@@ -51,7 +51,9 @@ PLAIN: st.SearchStrategy[Struct] = st.one_of(
         c.SetLimits, st.dictionaries(st.sampled_from(["keys", "leases", "seats", "history_events", "wrong"]), st.integers(2, 9), max_size=1)
     ),
 )
-ONCE = st.builds(lambda key, ttl, command: c.Once(key, ttl, Raw(encode_command(command))), st.sampled_from(["", "i", "j"]), TTLS, PLAIN)
+ONCE = st.builds(
+    lambda key, ttl, command: c.Idempotent(key, ttl, Raw(encode_command(command))), st.sampled_from(["", "i", "j"]), TTLS, PLAIN
+)
 COMMANDS: st.SearchStrategy[Struct] = st.one_of(PLAIN, PLAIN, PLAIN, ONCE)
 STEPS = st.tuples(st.integers(0, 700), COMMANDS, st.sampled_from([0, 0, 1, 2, 3]), st.integers(0, 8), st.integers(0, 8))
 """How much time passes (ms), a command, and its session, request and what is acknowledged."""

@@ -21,7 +21,7 @@ from agent.cluster.frame import GOSSIP, FrameCodec
 from agent.cluster.identity import encode_profile, own_profile
 from agent.cluster.publisher import PEERS_MAX, PEERS_OF_MANY
 from agent.core.gossip.core import GossipConfig, GossipCore
-from agent.core.gossip.facts import Announced, CacheUse, Fact, Health, Latency, Load, RoundTrips, encode
+from agent.core.gossip.facts import CacheUse, EndpointFact, Fact, Health, Latency, Load, RoundTrips, encode
 from agent.core.gossip.io import Effect as GossipEffect
 from agent.core.gossip.io import MemberUp, Received, SendPacket, SendStream
 from agent.core.gossip.messages import Delta, Digest, Item, NodeDelta
@@ -58,7 +58,7 @@ def facts(number: int, members: int) -> dict[str, Fact]:
     return {
         "health": Health(),
         "load": load,
-        "endpoint:web:8080": Announced("web", f"10.{number >> 8}.{number & 255}.7", 8080, "a", "eu", {"track": "stable"}),
+        "endpoint:web:8080": EndpointFact("web", f"10.{number >> 8}.{number & 255}.7", 8080, "a", "eu", {"track": "stable"}),
         "cache": CacheUse(1_200 + number, 48_000_000 + number, 90_000, 120_000),
         "peers": RoundTrips(told),
     }
@@ -82,7 +82,7 @@ class Everybody(Swim):
         return super().step(now, event)
 
 
-class Crowd:
+class SimulatedMembers:
     """The others, in a thread. A context manager."""
 
     def __init__(self, members: int) -> None:
@@ -150,7 +150,7 @@ class Crowd:
                 if name == "self":
                     self.driver.feed(SendUser(name, self._framed(effect.payload), reliable=isinstance(effect, SendStream)))  # type: ignore[union-attr]
 
-    def __enter__(self) -> "Crowd":
+    def __enter__(self) -> "SimulatedMembers":
         self._thread.start()
         assert self._started.wait(60), "the crowd did not gather"
         return self
@@ -168,7 +168,7 @@ def pss(agent: AgentProcess) -> int:
 
 def measure(members: int) -> int:
     """Octets of a real agent that knows so many."""
-    with Crowd(members) as trimmer:
+    with SimulatedMembers(members) as trimmer:
         section = {"bind": f"{loopback_address()}:{PORT}", "name": "blue", "preset": "lan", "plaintext": True}
         alone = {"agent": {"id": "self", "region": "eu", "zone": "a"}, "cluster": section}
         with AgentProcess(alone) as agent:

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from agent.core.gossip.core import GossipConfig
-from agent.core.gossip.cross_region import Bridge, Carried
+from agent.core.gossip.cross_region import Bridge, BridgedInput
 from agent.core.gossip.io import Apply, Effect, Invalidate, MemberGone, MemberUp, PushPullIn
 from agent.core.gossip.messages import Invalidation
 from tests.sim.cluster.gossip_net import HEADERS_BYTES, Host, Net
@@ -68,7 +68,7 @@ class Regions(Net):
         if bridge is not None:
             self._carry(bridge.name, bridge.carry_in(item) if WAN in name else bridge.carry_out(item))
 
-    def _carry(self, name: str, carried: Carried | None) -> None:
+    def _carry(self, name: str, carried: BridgedInput | None) -> None:
         if carried is not None:
             host = self.hosts[f"{name}{WAN}wan" if carried.to_wan else name]
             if host.up:

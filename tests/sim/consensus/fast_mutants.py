@@ -5,7 +5,7 @@ from typing import Any
 
 from agent.core.raft.context import RaftContext
 from agent.core.raft.core import Raft
-from agent.core.raft.messages import Held
+from agent.core.raft.messages import WitnessedCommand
 from agent.core.replica.log import Entry
 
 
@@ -25,7 +25,7 @@ class BlindLeader(Raft):
         ordering = self._leader._ordering
         begin = ordering.begin
 
-        def begin_blind(sets: Mapping[int, tuple[Held, ...]]) -> list[Entry]:
+        def begin_blind(sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[Entry]:
             made = begin(sets)
             ordering._pending.conflicts = lambda keys, commit: False  # type: ignore[method-assign]
             return made

@@ -10,8 +10,8 @@ from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
 from agent.sim.consensus import machine
 from agent.sim.consensus.clients import ClientsConfig
-from agent.sim.consensus.fast import Ambush, FastService, FastSwarm, fast
-from agent.sim.consensus.host import Answer, Host
+from agent.sim.consensus.fast import CrashAfterFastCommit, FastService, FastSwarm, fast
+from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.machine import Command
 from agent.sim.consensus.oracle import Violation
 from agent.sim.consensus.run import Plan, Run
@@ -46,7 +46,7 @@ def test_every_promise_holds_in_schedules_of_misfortunes(chunk: int) -> None:
 @pytest.mark.slow
 def test_every_promise_holds_when_the_power_goes_at_the_moment_of_a_decision() -> None:
     """The leader's, whose log alone may have the command; or everybody's, and the leader stays away."""
-    assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), Ambush) for seed in range(40)) > 100
+    assert sum(played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit) for seed in range(40)) > 100
 
 
 @pytest.mark.slow
@@ -54,7 +54,7 @@ def test_every_promise_holds_when_the_power_goes_at_the_moment_of_a_decision() -
 def test_a_broken_one_is_caught(kind: type[Raft]) -> None:
     for seed in range(200):
         try:
-            played(Plan(seed=seed, features=(), clients=WRITERS), Ambush, kind)
+            played(Plan(seed=seed, features=(), clients=WRITERS), CrashAfterFastCommit, kind)
         except Violation as error:
             if "linearizable" in str(error):
                 return
@@ -93,7 +93,7 @@ def elected(swarm: ConsensusSwarm) -> Host:
 
 
 def ask(swarm: ConsensusSwarm, home: Host, command: Command) -> Outcome:
-    answers: list[Answer] = []
+    answers: list[Response] = []
     swarm.service.propose(home, command, answers.append)
     while not answers:
         swarm.engine.run(swarm.engine.now + 0.0005)

@@ -15,7 +15,7 @@ from agent.sim.consensus.clients import Clients
 from agent.sim.consensus.cores import RAFT_FAST, raft
 from agent.sim.consensus.hierarchy import World
 from agent.sim.consensus.hierarchy_run import GLOBAL_CLIENTS, GLOBAL_FAST, LOCAL_CLIENTS, HierarchyPlan, simulate_hierarchy
-from agent.sim.consensus.host import Answer, Host
+from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.machine import Command, Query, put
 from agent.sim.consensus.regions import Region, part_of
 from agent.sim.consensus.service import STALE
@@ -45,13 +45,13 @@ def test_every_promise_holds_in_regions_and_between_them(chunk: int) -> None:
     assert sum(report.global_snapshots for report in reports) > 0
 
 
-class Asked:
+class RecordingCallback:
     """What was told to one who asks once."""
 
     def __init__(self) -> None:
-        self.answers: list[Answer] = []
+        self.answers: list[Response] = []
 
-    def __call__(self, answer: Answer) -> None:
+    def __call__(self, answer: Response) -> None:
         self.answers.append(answer)
 
     @property
@@ -72,8 +72,8 @@ def leader_of(region: Region) -> Host:
     return leader
 
 
-def globally(world: World, region: Region, key: str, value: str) -> Asked:
-    asked = Asked()
+def globally(world: World, region: Region, key: str, value: str) -> RecordingCallback:
+    asked = RecordingCallback()
     world.service.propose(leader_of(region), Command(0, 0, 0, put(key, value)), asked)
     return asked
 
@@ -101,7 +101,7 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
     assert replica is not None
     staleness = replica.acting.staleness(world.now(leader))
     assert engine.now - cut - 0.1 <= staleness <= engine.now - cut + 1.0
-    bounded, unbounded = Asked(), Asked()
+    bounded, unbounded = RecordingCallback(), RecordingCallback()
     world.service.read(leader, Query("k"), STALE, bounded, 1.0)
     world.service.read(leader, Query("k"), STALE, unbounded, 60.0)
     assert [answer.status for answer in bounded.answers] == ["stale"]
@@ -111,7 +111,7 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
     engine.run(engine.now + 4.0)
     replica = world.seat_of(leader_of(lonely))
     assert replica is not None and replica.acting.staleness(world.now(leader_of(lonely))) < 1.0
-    fresh = Asked()
+    fresh = RecordingCallback()
     world.service.read(leader_of(lonely), Query("k"), STALE, fresh, 1.0)
     assert fresh.answers[0].value in ("there", "here")
     assert {part_of(host).machine.digest() for host in world.hosts if part_of(host).applied == world.oracle.last_committed}

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from agent.core.modes import cores, epoch_storage, initial_state
 from agent.core.modes.epoch import BYZANTINE, FAST, ORDERED, Tuning, decode_epoch
 from agent.core.modes.epochs import Epochs
-from agent.core.modes.messages import Ask, Ended, Tagged
+from agent.core.modes.messages import EpochEnded, EpochMessage, EpochRequest
 from agent.core.replica import io
 from agent.core.replica.log import EPOCH, Entry
 from agent.sim.byzantine.node import Node
@@ -177,10 +177,10 @@ def tags_are_ignored(epochs: Epochs) -> None:
 
     def receive(now: float, event: io.Receive) -> None:
         message = event.message
-        if not isinstance(message, Tagged | Ended | Ask):
-            message = Tagged(0, ORDERED, message)
-        if isinstance(message, Tagged) and message.mode == epochs.state.mode:
-            event = io.Receive(event.sender, Tagged(epochs.state.number, message.mode, message.message))
+        if not isinstance(message, EpochMessage | EpochEnded | EpochRequest):
+            message = EpochMessage(0, ORDERED, message)
+        if isinstance(message, EpochMessage) and message.mode == epochs.state.mode:
+            event = io.Receive(event.sender, EpochMessage(epochs.state.number, message.mode, message.message))
         right(now, event)
 
     epochs._receive = receive  # type: ignore[method-assign]

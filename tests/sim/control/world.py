@@ -9,7 +9,7 @@ from typing import Any
 
 from agent.coordinator.fleet import AgentRecord, Fleet, Happening
 from agent.core.control.lease import Lease
-from agent.core.control.messages import Beat, Elsewhere, Enter, FromAgent, Pulse, Welcome, from_coordinator
+from agent.core.control.messages import FromAgent, Heartbeat, HeartbeatAck, Redirect, Register, Welcome, from_coordinator
 
 DRIFT = 0.03
 """Of each clock, either way: 6 % between two."""
@@ -92,7 +92,7 @@ class Member(Machine):
         self.head = head
         self.welcome = False
         self._entered_at = self.clock()
-        self._say(Enter(1, 1 + int(self.name)))
+        self._say(Register(1, 1 + int(self.name)))
 
     def _say(self, message: FromAgent) -> None:
         head, connection = self.head, self.connection
@@ -103,16 +103,16 @@ class Member(Machine):
         if self.head is None or not self.welcome or self.world.rng.random() < 0.02:
             self.connect(self.world.rng.choice(self.world.heads))
         else:
-            self._say(Beat(self.lease.beat(self.clock())))
+            self._say(Heartbeat(self.lease.beat(self.clock())))
         self.after(1.0, self._beat)
 
     def hear(self, message: Any) -> None:
         if isinstance(message, Welcome):
             self.lease.begin(self._entered_at if message.counts else 0.0, message.lease_s)
             self.welcome = True
-        elif isinstance(message, Pulse) and self.welcome:
+        elif isinstance(message, HeartbeatAck) and self.welcome:
             self.lease.answered(message.number)
-        elif isinstance(message, Elsewhere):
+        elif isinstance(message, Redirect):
             self.head = None
 
 

@@ -10,7 +10,17 @@ from agent.coordinator.shards.controller import GUARD, ShardController, topic
 from agent.coordinator.shards.planner import Change
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.control.lease import Lease, Timings
-from agent.core.control.messages import Beat, Document, Elsewhere, Enter, Follow, Pulse, Took, Welcome, from_coordinator
+from agent.core.control.messages import (
+    Document,
+    DocumentAck,
+    Heartbeat,
+    HeartbeatAck,
+    Redirect,
+    Register,
+    Subscribe,
+    Welcome,
+    from_coordinator,
+)
 from agent.core.control.report_delta import DeltaEncoder
 from agent.core.placement.document import Row, decode, encode, table_of
 from agent.proxy.shards.shard_set import ShardSet
@@ -139,7 +149,7 @@ class Replica(Machine):
 
     def takes(self, line: Line, agent: "Agent", message: Any) -> None:
         known = self.lines.get(agent.name)
-        if isinstance(message, Enter):
+        if isinstance(message, Register):
             if known is not None and known[0] is not line:
                 known[0].closed = True
             self.lines[agent.name] = (line, agent)
@@ -189,7 +199,7 @@ class Agent(Machine):
         self.coordinator = self.world.random.choice(self.replicas)
         self.line = Line(self.world, self, self.coordinator)
         self.heard_at = self.entered_at = self.clock()
-        self._say(Enter(1, 1 + int(self.name[-1]), follows=(Follow(topic(SET), self.digest),), term=self.term))
+        self._say(Register(1, 1 + int(self.name[-1]), follows=(Subscribe(topic(SET), self.digest),), term=self.term))
 
     def _say(self, message: Any) -> None:
         line, coordinator = self.line, self.coordinator
@@ -202,7 +212,7 @@ class Agent(Machine):
         if self.line is None or self.line.closed or now - self.heard_at > 3.5:
             self._connect()
         elif self.connected:
-            self._say(Beat(self.lease.beat(now)))
+            self._say(Heartbeat(self.lease.beat(now)))
 
     def _tick(self) -> None:
         self.after(0.1, self._tick)
@@ -229,7 +239,7 @@ class Agent(Machine):
         message = from_coordinator(data)
         self.heard_at = self.clock()
         lapsed = self.heard_at >= self.lease.until
-        if isinstance(message, Pulse):
+        if isinstance(message, HeartbeatAck):
             self.lease.answered(message.number)
         elif isinstance(message, Welcome):
             self.lease.begin(self.entered_at if message.counts else 0.0, message.lease_s)
@@ -237,7 +247,7 @@ class Agent(Machine):
             self.term = message.term
             self.encoder.begin_again()
             self.told = None
-        elif isinstance(message, Elsewhere):
+        elif isinstance(message, Redirect):
             line.closed = True
             self.connected = False
             self.after(0.3 * self.world.random.random(), lambda: self._connect() if self.line is line else None)
@@ -246,7 +256,7 @@ class Agent(Machine):
             self.shards.keeps = found.keeps
             self.shards.install(table_of(found, self.name))
             self.digest = message.digest
-            self._say(Took(message.topic, message.version))
+            self._say(DocumentAck(message.topic, message.version))
             self._report()
         if lapsed and self.clock() < self.lease.until:
             self.revived()

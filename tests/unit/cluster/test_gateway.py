@@ -3,14 +3,14 @@
 from agent.cluster.gateway import PART_BYTES_MAX, PARTS, parts
 from agent.cluster.identity import own_profile
 from agent.cluster.peers import Endpoints, Peers
-from agent.core.gossip.facts import Announced, RemoteEndpoints, decode, encode
+from agent.core.gossip.facts import EndpointFact, RemoteEndpoints, decode, encode
 
 
-def endpoints(count: int) -> list[Announced]:
-    return [Announced("web", f"10.0.{number // 250}.{number % 250}", 9000, region="us") for number in range(count)]
+def endpoints(count: int) -> list[EndpointFact]:
+    return [EndpointFact("web", f"10.0.{number // 250}.{number % 250}", 9000, region="us") for number in range(count)]
 
 
-def told(values: dict[str, bytes]) -> list[Announced]:
+def told(values: dict[str, bytes]) -> list[EndpointFact]:
     found = [decode(key, value) for key, value in values.items()]
     return [one for each in found if isinstance(each, RemoteEndpoints) for one in each.endpoints]
 
@@ -39,7 +39,7 @@ def test_what_a_region_tells_is_bounded_and_what_finds_no_room_is_counted() -> N
 def test_what_two_gateways_say_counts_while_one_of_them_is_there() -> None:
     said: list[Endpoints] = []
     peers = Peers(said.append, lambda what: what())
-    web, api = Announced("web", "10.0.0.1", 9000, region="us"), Announced("api", "10.0.0.2", 9000, region="us")
+    web, api = EndpointFact("web", "10.0.0.1", 9000, region="us"), EndpointFact("api", "10.0.0.2", 9000, region="us")
     for name in ("b1", "b2"):
         peers.up(name, own_profile("eu", "", "", {}))
         peers.changed(name, "far:us:0", encode(RemoteEndpoints((web, api))))

@@ -10,7 +10,7 @@ import uvloop
 from agent.cluster.consensus import forwarder as module
 from agent.cluster.consensus.forwarder import Forwarder
 from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.messages import Ask, CommandResult, Commands, Outcomes
+from agent.cluster.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
 from agent.core.machine.outcome import Outcome, encode_outcome
 
 DONE = Outcome("", 7, 1)
@@ -50,7 +50,7 @@ class World:
     def submit(self, timeout_s: float = 5.0, **more: Any) -> None:
         self.forwarder.submit(b"command", lambda reason, outcome: self.heard.append((reason, outcome)), timeout_s, **more)
 
-    def asks(self) -> list[Ask]:
+    def asks(self) -> list[ForwardedCommand]:
         return [item for _, message in self.said if isinstance(message, Commands) for item in message.items]
 
     async def until(self, condition: Callable[[], Any]) -> None:
@@ -194,13 +194,13 @@ def test_too_many_are_refused_and_final_refusals_are_told(monkeypatch: pytest.Mo
 
 def test_others_commands_are_served_where_the_own_replica_leads_and_handed_back_where_not() -> None:
     async def work(world: World) -> None:
-        ask = Ask(5, 1, 2, 1, b"theirs")
+        ask = ForwardedCommand(5, 1, 2, 1, b"theirs")
         world.leader = "c"
         world.forwarder.take_commands("b", (ask,))
         await world.until(lambda: world.said)
         assert world.said == [("b", Outcomes((CommandResult(5, "not_leader", b"", "c"),)))]
         world.own = FakeHost()
-        world.forwarder.take_commands("b", (ask, Ask(6, 0, 0, 0, b"more")))
+        world.forwarder.take_commands("b", (ask, ForwardedCommand(6, 0, 0, 0, b"more")))
         world.own.jobs[0].finish(DONE)
         world.own.jobs[1].fail("lost", 0)
         await world.until(lambda: len(world.said) == 2)

@@ -22,10 +22,10 @@ from agent.core.machine.outcome import Outcome
 from agent.core.modes.epoch import FAST
 from agent.core.replica.io import (
     Applied,
-    Began,
     Changed,
     Deliver,
     Effect,
+    EpochStarted,
     Input,
     Persist,
     Propose,
@@ -383,7 +383,7 @@ def test_only_a_session_that_is_known_to_live_takes_the_fast_path_whatever_the_s
         rig.machine.apply(Entry(1, 2, 0, seal(1, 0, 0, 0, COMMAND)))
         host.renewed(job.session, now - 40.0, 1)  # its answer was late
         assert host.submit_fast(job)
-        host._on_began(Began(3, FAST, 1, True, False, ""))
+        host._on_began(EpochStarted(3, FAST, 1, True, False, ""))
         assert not host.submit_fast(job)
 
     run(work)

@@ -17,7 +17,7 @@ from agent.cluster.consensus.member_state import MemberState, MemberStateError
 from agent.cluster.consensus.member_state import read as read_standing
 from agent.cluster.consensus.member_state import write as write_standing
 from agent.cluster.consensus.modes.conflicts import Conflicts
-from agent.cluster.consensus.modes.consents import LASTS_S, Consents, ProposalValidator, Wanted
+from agent.cluster.consensus.modes.consents import LASTS_S, Consents, EpochProposal, ProposalValidator
 from agent.cluster.consensus.placement import peer_of
 from agent.core.gossip.facts import MemberInfo
 from agent.core.machine.commands import CounterAdd, Put
@@ -29,7 +29,7 @@ from agent.core.modes.epoch import (
     ORDERED,
     Epoch,
     EpochState,
-    Kept,
+    StoredEpoch,
     decode_kept,
     encode_epoch,
     encode_kept,
@@ -108,7 +108,7 @@ class Deaf:
     def storage_failed(self, error: Exception) -> None: ...
 
 
-def survivor(folder: Path, kept: Kept) -> None:
+def survivor(folder: Path, kept: StoredEpoch) -> None:
     standing = MemberState(cluster="c", group="main", member=7, state="member", group_id=9, voters=(("a", 7),))
     write_standing(folder, standing)
 
@@ -123,13 +123,13 @@ def survivor(folder: Path, kept: Kept) -> None:
 
 def test_a_survivor_that_was_still_fetching_its_epoch_s_state_is_no_beginning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     state = EpochState(2, FAST, index=40, term=3, members=members(b"k" * 32))
-    survivor(tmp_path, Kept(state, True, b""))
+    survivor(tmp_path, StoredEpoch(state, True, b""))
     with pytest.raises(ValueError, match=r"still fetching the state of epoch 2.*use another survivor"):
         recover(str(tmp_path), "a", sure=True)
 
 
 def test_a_group_is_begun_anew_in_the_first_epoch(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    survivor(tmp_path, Kept(EpochState(1, FAST, index=1, term=1, members=members(b"k" * 32)), False, b""))
+    survivor(tmp_path, StoredEpoch(EpochState(1, FAST, index=1, term=1, members=members(b"k" * 32)), False, b""))
     assert recover(str(tmp_path), "a", sure=True) == 0
     assert "state up to index 2" in capsys.readouterr().out
     standing = read_standing(tmp_path)
@@ -226,14 +226,14 @@ def end(mode: int, number: int = 1, *, pinned: bool = False) -> bytes:
 def test_an_end_is_agreed_to_by_who_wants_it_or_hears_it_from_one_that_is_correct() -> None:
     found, _ = consents()
     assert found.needed() == 3 and not found.allows(end(ORDERED))
-    found.heard(2, Wanted(1, ORDERED))
+    found.heard(2, EpochProposal(1, ORDERED))
     assert not found.allows(end(ORDERED)), "it may be a liar"
-    found.heard(9, Wanted(1, ORDERED))
+    found.heard(9, EpochProposal(1, ORDERED))
     assert not found.allows(end(ORDERED)), "no voter"
-    found.heard(3, Wanted(1, ORDERED))
+    found.heard(3, EpochProposal(1, ORDERED))
     assert found.allows(end(ORDERED)) and not found.allows(end(FAST)) and not found.allows(end(ORDERED, pinned=True))
-    found.agree(Wanted(1, FAST))
-    assert found.allows(end(FAST)) and found.count(Wanted(1, FAST)) == 1
+    found.agree(EpochProposal(1, FAST))
+    assert found.allows(end(FAST)) and found.count(EpochProposal(1, FAST)) == 1
     assert not found.allows(b"no epoch")
     found.clear()
     assert found.current() is None and not found.allows(end(ORDERED))
@@ -241,11 +241,11 @@ def test_an_end_is_agreed_to_by_who_wants_it_or_hears_it_from_one_that_is_correc
 
 def test_a_consent_does_not_last_for_ever() -> None:
     found, clock = consents()
-    found.agree(Wanted(1, ORDERED))
-    found.heard(2, Wanted(1, ORDERED))
-    assert found.count(Wanted(1, ORDERED)) == 2
+    found.agree(EpochProposal(1, ORDERED))
+    found.heard(2, EpochProposal(1, ORDERED))
+    assert found.count(EpochProposal(1, ORDERED)) == 2
     clock.now += LASTS_S + 1.0
-    assert found.count(Wanted(1, ORDERED)) == 0 and not found.allows(end(ORDERED))
+    assert found.count(EpochProposal(1, ORDERED)) == 0 and not found.allows(end(ORDERED))
 
 
 def test_a_byzantine_core_asks_about_times_and_ends_and_nothing_else() -> None:

@@ -10,7 +10,7 @@ from agent.coordinator.fleet import Fleet
 from agent.coordinator.part import Context
 from agent.coordinator.store.memory import MemoryStore
 from agent.core.control.lease import Timings
-from agent.core.control.messages import VERSION, Beat, Enter, FromCoordinator, Pulse, from_coordinator
+from agent.core.control.messages import VERSION, FromCoordinator, Heartbeat, HeartbeatAck, Register, from_coordinator
 from agent.runtime.log import Logger
 from tests.harness.wait import until
 
@@ -52,8 +52,8 @@ def test_nobody_is_dead_before_a_lease_by_the_longer_heartbeat_is_over() -> None
             return any(value in entry.value for entry in (await store.list(prefix))[0])
 
         leading = await old.lead()
-        old.fleet.on_message("web-1", Enter(VERSION, 7), 10)
-        await until(lambda: old.fleet.on_message("web-1", Beat(1), 10) or Pulse(1) in old.told, "a lease of 17.5 s")
+        old.fleet.on_message("web-1", Register(VERSION, 7), 10)
+        await until(lambda: old.fleet.on_message("web-1", Heartbeat(1), 10) or HeartbeatAck(1) in old.told, "a lease of 17.5 s")
         await until(lambda: stored("agents/"), "the agent to be known to all")
         for replica, before in ((new, old), (last, new)):  # the second one comes before that lease is over
             leading.cancel()

@@ -6,15 +6,15 @@ from agent.coordinator.fleet import AgentRecord, Fleet
 from agent.core.control.messages import (
     TOPICS_MAX,
     VERSION,
-    Beat,
     Document,
-    Elsewhere,
-    Enter,
-    Follow,
     FromAgent,
     FromCoordinator,
+    Heartbeat,
+    HeartbeatAck,
     Leave,
-    Pulse,
+    Redirect,
+    Register,
+    Subscribe,
     Unreadable,
     Welcome,
     from_coordinator,
@@ -41,76 +41,76 @@ class Line:
         """Kinds of what the agent is told for it, but for the bare word that it was heard."""
         self.told.clear()
         self.fleet.on_message("web-1", message, 10)
-        return [type(one) for one in self.told if one != Pulse(0)]
+        return [type(one) for one in self.told if one != HeartbeatAck(0)]
 
 
 def test_no_lease_before_what_it_covers_was_sent() -> None:
     line = Line()
     line.fleet.publish("shards/carts", b"web-1 has all")
-    line.hears(Enter(1, 7, follows=(Follow("shards/carts"),)))
+    line.hears(Register(1, 7, follows=(Subscribe("shards/carts"),)))
     welcome = line.told[0]
     assert isinstance(welcome, Welcome) and not welcome.counts  # the document is still to come
-    assert line.hears(Beat(1)) == [Document, Pulse]
-    assert line.hears(Beat(2)) == [Pulse]
+    assert line.hears(Heartbeat(1)) == [Document, HeartbeatAck]
+    assert line.hears(Heartbeat(2)) == [HeartbeatAck]
     line.fleet.publish("shards/carts", b"web-2 has all")
     line.slow = True
-    assert line.hears(Beat(3)) == []
+    assert line.hears(Heartbeat(3)) == []
     line.slow = False
-    assert line.hears(Beat(4)) == [Document, Pulse]
+    assert line.hears(Heartbeat(4)) == [Document, HeartbeatAck]
 
 
 def test_no_lease_while_its_shards_are_being_given_to_others() -> None:
     line = Line()
-    assert line.hears(Enter(1, 7)) == [Welcome]
+    assert line.hears(Register(1, 7)) == [Welcome]
     line.fleet.withheld.add("web-1")
-    assert line.hears(Beat(1)) == []
+    assert line.hears(Heartbeat(1)) == []
     line.fleet.withheld.discard("web-1")
-    assert line.hears(Beat(2)) == [Pulse]
+    assert line.hears(Heartbeat(2)) == [HeartbeatAck]
 
 
 def test_a_new_leader_extends_no_lease_before_it_has_published_what_there_is() -> None:
     line = Line()
     line.fleet.guards.add("shards")
     line.fleet.lead(2)
-    assert line.hears(Enter(1, 7, follows=(Follow("shards/carts"),))) == [Welcome]
+    assert line.hears(Register(1, 7, follows=(Subscribe("shards/carts"),))) == [Welcome]
     assert isinstance(line.told[0], Welcome) and not line.told[0].counts
-    assert line.hears(Beat(1)) == []
+    assert line.hears(Heartbeat(1)) == []
     line.fleet.publish("shards/carts", b"web-2 has all")
     line.fleet.published("shards")
-    assert line.hears(Beat(2)) == [Document, Pulse]
+    assert line.hears(Heartbeat(2)) == [Document, HeartbeatAck]
 
 
 def test_another_of_the_same_name_has_no_lease_before_that_of_the_former_has_ended() -> None:
     """It may be a process that was started anew, or a second one beside the first: nobody here can know."""
     line = Line()
-    line.hears(Enter(VERSION, 7))
+    line.hears(Register(VERSION, 7))
     line.now += 1.0
-    assert line.hears(Beat(1)) == [Pulse]
-    line.hears(Enter(VERSION, 8))
+    assert line.hears(Heartbeat(1)) == [HeartbeatAck]
+    line.hears(Register(VERSION, 8))
     assert line.told == [Welcome("", 1, 1.0, 3.5, False)]
     line.now += 0.9
     line.fleet.look()
-    assert line.hears(Beat(1)) == []
+    assert line.hears(Heartbeat(1)) == []
     for _ in range(4):
         line.now += 0.8
         line.fleet.look()
-    assert line.hears(Beat(2)) == [Pulse]
+    assert line.hears(Heartbeat(2)) == [HeartbeatAck]
     # One that said that it goes has none.
     line.hears(Leave("drained"))
-    line.hears(Enter(VERSION, 9))
+    line.hears(Register(VERSION, 9))
     assert line.told == [Welcome("", 1, 1.0, 3.5, True)]
     # The leader before may have given one, too.
     line.fleet.know([AgentRecord("web-1", instance=3)])
-    assert line.hears(Beat(1)) == []
+    assert line.hears(Heartbeat(1)) == []
 
 
 def test_an_agent_with_other_words_or_too_many_topics_is_told_so() -> None:
     line = Line()
-    line.hears(Enter(VERSION + 1, 7))
-    assert isinstance(line.told[0], Elsewhere) and line.told[0].reason == "version"
-    line.hears(Enter(VERSION, 7))
+    line.hears(Register(VERSION + 1, 7))
+    assert isinstance(line.told[0], Redirect) and line.told[0].reason == "version"
+    line.hears(Register(VERSION, 7))
     for number in range(TOPICS_MAX):
-        line.hears(Follow(f"shards/{number}"))
-    line.hears(Follow("shards/0", b"another"))
+        line.hears(Subscribe(f"shards/{number}"))
+    line.hears(Subscribe("shards/0", b"another"))
     with pytest.raises(Unreadable, match="topics"):
-        line.hears(Follow("shards/more"))
+        line.hears(Subscribe("shards/more"))

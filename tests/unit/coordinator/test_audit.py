@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from agent.coordinator.audit import DOCUMENT_BYTES_MAX, RECORDS, Audit, Note
+from agent.coordinator.audit import DOCUMENT_BYTES_MAX, RECORDS, Audit, AuditEvent
 from agent.coordinator.audit_archive import Archive, BrokenChain
 from agent.coordinator.audit_chain import Record, verify
 from agent.coordinator.config import CoordinatorAudit
@@ -62,14 +62,14 @@ def test_a_change_and_its_record_are_committed_together_or_not_at_all() -> None:
     async def test() -> None:
         store = Unsure(9)
         audit = Audit(store, "a", lambda: 1.0)
-        assert await audit.commit(Note("ada", "set", "x", None, {"v": 1}), {"x": b"1"}, expect={"x": 0}) == 1
+        assert await audit.commit(AuditEvent("ada", "set", "x", None, {"v": 1}), {"x": b"1"}, expect={"x": 0}) == 1
         with pytest.raises(Conflict) as told:
-            await audit.commit(Note("bob", "set", "x"), {"x": b"2"}, expect={"x": 0})
+            await audit.commit(AuditEvent("bob", "set", "x"), {"x": b"2"}, expect={"x": 0})
         assert list(told.value.found) == ["x"]
         term = await store.campaign("chief", "a")
         await term.resign()
         with pytest.raises(TermOver):
-            await audit.commit(Note("shards", "move", "x"), {"x": b"3"}, term=term)
+            await audit.commit(AuditEvent("shards", "move", "x"), {"x": b"3"}, term=term)
         assert [record.actor for record in await records(audit)] == ["ada"]
         entry = await store.get("x")
         assert entry is not None and entry.value == b"1"
@@ -96,9 +96,9 @@ def test_a_change_that_may_have_been_made_is_not_told_as_undone() -> None:
     async def test() -> None:
         store = Lost()
         with pytest.raises(OutcomeUnknown):
-            await Audit(store, "a", lambda: 1.0).commit(Note("ada", "rollout.next", "web"), {"x": b"1"})
+            await Audit(store, "a", lambda: 1.0).commit(AuditEvent("ada", "rollout.next", "web"), {"x": b"1"})
         with pytest.raises(StoreUnavailable):
-            await Audit(store, "a", lambda: 1.0).commit(Note("ada", "rollout.next", "web"), {"x": b"2"})
+            await Audit(store, "a", lambda: 1.0).commit(AuditEvent("ada", "rollout.next", "web"), {"x": b"2"})
 
     run(test)
 

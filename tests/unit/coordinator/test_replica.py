@@ -13,7 +13,7 @@ from agent.coordinator.fleet import AGENTS_MAX
 from agent.coordinator.store.etcd import EtcdStore
 from agent.coordinator.store.interfaces import StoreUnavailable
 from agent.coordinator.store.memory import MemoryStore
-from agent.core.control.messages import VERSION, Enter
+from agent.core.control.messages import VERSION, Register
 from tests.harness.coordinator.api import Replicas
 from tests.harness.wait import wait_until
 
@@ -74,7 +74,7 @@ def test_a_full_fleet_is_stored_in_commits_that_the_store_takes() -> None:
 
         def come() -> None:
             for name in names:
-                one.fleet.on_message(name, Enter(VERSION, 7, "eu-central-1", "eu-central-1a", "1.0.0", 1766082000.123, addresses), 10)
+                one.fleet.on_message(name, Register(VERSION, 7, "eu-central-1", "eu-central-1a", "1.0.0", 1766082000.123, addresses), 10)
 
         def stored() -> int:
             return sum(len(msgspec.json.decode(entry.value, type=Bucket).agents) for entry in alone.run(alone.store.list(PREFIX))[0])

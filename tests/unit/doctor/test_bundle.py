@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cli.doctor.bundle import LOG_BYTES, Names, hidden, pack, tail, without_secrets
+from agent.cli.doctor.bundle import LOG_BYTES, AddressAliases, hidden, pack, tail, without_secrets
 from agent.cli.doctor.collect import is_ours
 
 
@@ -83,7 +83,7 @@ def test_agents_of_others_are_not_taken_for_ours(command: str, ours: bool) -> No
 
 
 def test_addresses_have_names_that_stay() -> None:
-    names = Names()
+    names = AddressAliases()
     assert names.hide("10.0.0.1:80 -> 10.0.0.2, 10.0.0.1; 127.0.0.1") == "address-1:80 -> address-2, address-1; 127.0.0.1"
     assert names.hide("fe80::1:2 and 10.0.0.2") == "address-3 and address-2"
 

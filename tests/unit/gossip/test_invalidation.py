@@ -7,8 +7,18 @@ from agent.core.gossip.contexts import CONTEXT_MAX, decode_context, encode_conte
 from agent.core.gossip.core import GossipConfig, GossipCore
 from agent.core.gossip.invalidation import InvalidationConfig
 from agent.core.gossip.io import Apply, Broadcast, Invalidate, MarkStale, MemberGone, MemberUp, Received, SendPacket, Wake
-from agent.core.gossip.messages import BROADCAST_BYTES, Ask, Invalidation, Invalidations, Lost, Stream, Streams, decode, encode
-from agent.core.gossip.streams import SHED_HOSTS_MAX, Shed
+from agent.core.gossip.messages import (
+    BROADCAST_BYTES,
+    Invalidation,
+    Invalidations,
+    RepairRequest,
+    RepairUnavailable,
+    Stream,
+    Streams,
+    decode,
+    encode,
+)
+from agent.core.gossip.streams import SHED_HOSTS_MAX, EvictedSummary
 from agent.core.swim.broadcasts import Broadcasts
 from agent.core.swim.config import LAN, LOCAL, WAN, SwimConfig
 from agent.core.swim.wire import encoded_size
@@ -55,10 +65,10 @@ def test_each_is_applied_once_and_passed_on_at_first_sight_only() -> None:
 def test_a_skipped_number_is_asked_for_of_its_origin_after_a_moment_and_applied_late() -> None:
     core = alone()
     assert applied(give(core, 1.0, item(1), item(3))) == [1, 3]
-    asks = sent(core, 1.3, Ask)
+    asks = sent(core, 1.3, RepairRequest)
     assert [(to, ask.sequences) for to, ask in asks] == [(("a",), (2,))]
     assert applied(give(core, 1.4, item(2))) == [2]
-    assert sent(core, 5.0, Ask) == []
+    assert sent(core, 5.0, RepairRequest) == []
 
 
 def sent(core: GossipCore, now: float, kind: type) -> list[tuple[tuple[str, ...], object]]:
@@ -70,14 +80,14 @@ def test_the_last_one_lost_shows_in_a_digest() -> None:
     core = alone()
     give(core, 1.0, item(1))
     core.step(2.0, Received(encode(Streams("c", (Stream("a", 1, 2),)))))
-    assert [(to, ask.sequences) for to, ask in sent(core, 2.3, Ask)] == [(("c",), (2,))]
+    assert [(to, ask.sequences) for to, ask in sent(core, 2.3, RepairRequest)] == [(("c",), (2,))]
 
 
 def test_what_the_origin_no_longer_has_marks_stale_what_was_asked_for_before_we_learnt_of_it() -> None:
     core = alone()
     give(core, 1.0, item(1))
     give(core, 7.0, item(3))
-    effects = core.step(9.0, Received(encode(Lost("a", 1, (2,), final=True))))
+    effects = core.step(9.0, Received(encode(RepairUnavailable("a", 1, (2,), final=True))))
     (stale,) = [effect for effect in effects if isinstance(effect, MarkStale)]
     assert (stale.older_than, stale.origin) == (7.0, "a")
     assert "1 invalidations of a are lost" in stale.reason
@@ -87,9 +97,9 @@ def test_what_the_origin_no_longer_has_marks_stale_what_was_asked_for_before_we_
 def test_one_peer_that_has_it_not_is_not_the_end() -> None:
     core = alone()
     give(core, 1.0, item(2))
-    assert sent(core, 1.3, Ask)
-    assert core.step(1.31, Received(encode(Lost("a", 1, (1,))))) == ()
-    assert sent(core, 1.37, Ask)
+    assert sent(core, 1.3, RepairRequest)
+    assert core.step(1.31, Received(encode(RepairUnavailable("a", 1, (1,))))) == ()
+    assert sent(core, 1.37, RepairRequest)
 
 
 def test_silence_marks_stale_in_the_end() -> None:
@@ -109,7 +119,7 @@ def test_a_gap_too_wide_is_not_chased() -> None:
     effects = give(core, 1.0, item(1)) + give(core, 2.0, item(5_000))
     assert [effect.older_than for effect in effects if isinstance(effect, MarkStale)] == [2.0]
     assert applied(effects) == [1, 5_000]
-    assert sent(core, 2.5, Ask) == []
+    assert sent(core, 2.5, RepairRequest) == []
 
 
 def test_a_new_life_counts_anew_and_the_last_words_of_the_old_one_still_count() -> None:
@@ -303,7 +313,7 @@ def test_what_concerns_more_than_hosts_makes_everything_doubtful(other: Invalida
 
 
 def test_more_hosts_than_an_answer_names_are_everything_and_what_was_never_noted_too() -> None:
-    shed = Shed()
+    shed = EvictedSummary()
     for number in range(1, SHED_HOSTS_MAX + 20):
         shed.note(Invalidation("a", 1, number, "url", False, b"h%d" % number))
     assert shed.hosts([1, 2]) == (b"h1", b"h2")
@@ -311,7 +321,7 @@ def test_more_hosts_than_an_answer_names_are_everything_and_what_was_never_noted
     assert shed.hosts([SHED_HOSTS_MAX + 5]) == ()  # beyond the table's bound
     assert shed.hosts([SHED_HOSTS_MAX + 30]) == ()
     assert len(shed._hosts) <= SHED_HOSTS_MAX + 1
-    late = Shed()
+    late = EvictedSummary()
     late.note(Invalidation("a", 1, 5, "url", False, b"h"))  # those before it are not known
     assert late.hosts([5]) == ()
 

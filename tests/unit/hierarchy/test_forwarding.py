@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.messages import Ask, CommandResult
+from agent.cluster.consensus.messages import CommandResult, ForwardedCommand
 from agent.cluster.hierarchy import messages
 from agent.cluster.hierarchy.forwarding import GlobalForwarder
 from agent.cluster.hierarchy.stats import GlobalStats
@@ -66,7 +66,7 @@ async def turn() -> None:
     await asyncio.sleep(0)
 
 
-ASK = Ask(7, 3, 1, 0, b"command")
+ASK = ForwardedCommand(7, 3, 1, 0, b"command")
 DONE = encode_outcome(Outcome("", 4))
 
 

@@ -47,7 +47,7 @@ class Region:
         return outcome
 
 
-class Asked(Job):
+class RecordingCallback(Job):
     __slots__ = ("told",)
 
     def __init__(self, command: bytes) -> None:
@@ -87,7 +87,7 @@ async def elected(region: Region, replica: RegionReplica) -> None:
 def test_a_command_is_answered_when_the_region_has_kept_that_it_is_committed() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
-        asked = Asked(encode_command(Put(b"k", b"v")))
+        asked = RecordingCallback(encode_command(Put(b"k", b"v")))
         replica.submit(asked)
         await elected_after(region, replica, asked)
         assert asked.told == [1] and region.part.machine.kv.records[b"k"].value == b"v"
@@ -105,7 +105,7 @@ def test_global_time_goes_on_where_the_last_leader_was_also_if_that_is_applied_l
     run(test)
 
 
-async def elected_after(region: Region, replica: RegionReplica, asked: Asked) -> None:
+async def elected_after(region: Region, replica: RegionReplica, asked: RecordingCallback) -> None:
     """Decide all that is wanted until the command has its answer."""
     while not asked.told:
         await until(lambda: region.jobs or asked.told)
@@ -115,7 +115,7 @@ async def elected_after(region: Region, replica: RegionReplica, asked: Asked) ->
 def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
-        asked = Asked(encode_command(Put(b"k", b"v")))
+        asked = RecordingCallback(encode_command(Put(b"k", b"v")))
         replica.submit(asked)
         await until(lambda: region.jobs)
         first = region.jobs.pop()
@@ -139,7 +139,7 @@ def test_what_the_region_refused_is_offered_again_and_said_twice_it_counts_once(
 def test_when_the_region_has_another_leader_nobody_knows_what_came_of_commands() -> None:
     async def test(region: Region, replica: RegionReplica) -> None:
         await elected(region, replica)
-        asked, late = Asked(encode_command(Put(b"k", b"v"))), Asked(encode_command(Put(b"k", b"v")))
+        asked, late = RecordingCallback(encode_command(Put(b"k", b"v"))), RecordingCallback(encode_command(Put(b"k", b"v")))
         replica.submit(asked)
         await until(lambda: region.jobs)
         replica.end()

@@ -1,7 +1,7 @@
 import msgspec
 from msgspec import Raw
 
-from agent.core.machine.commands import CounterAdd, LockAcquire, Once, Put, SessionEnd, SessionKeep, SessionOpen, Tick, Txn
+from agent.core.machine.commands import CounterAdd, Idempotent, LockAcquire, Put, SessionEnd, SessionKeep, SessionOpen, Tick, Txn
 from agent.core.machine.config import Limits
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
@@ -109,8 +109,8 @@ def rig_fails() -> tuple:
     return (Check(VERSION, number=77),)
 
 
-def once(key: str, command: msgspec.Struct, ttl_ms: int = 10_000) -> Once:
-    return Once(key, ttl_ms, Raw(encode_command(command)))
+def once(key: str, command: msgspec.Struct, ttl_ms: int = 10_000) -> Idempotent:
+    return Idempotent(key, ttl_ms, Raw(encode_command(command)))
 
 
 def test_an_idempotency_key_executes_once_for_a_while() -> None:
@@ -136,6 +136,6 @@ def test_bounds_of_idempotency_keys() -> None:
 
 def test_a_command_within_a_command_must_be_one_and_goes_no_deeper() -> None:
     rig = Rig()
-    assert rig.do(Once("a", 1_000, Raw(b"\xc0"))).error == "malformed"
+    assert rig.do(Idempotent("a", 1_000, Raw(b"\xc0"))).error == "malformed"
     assert rig.do(once("b", once("c", ADD))).error == "malformed"
     assert rig.do(once("d", Txn((), ()))).error == ""

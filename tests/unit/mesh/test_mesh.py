@@ -10,8 +10,8 @@ from agent.core.cache.config import CachePolicy
 from agent.core.cache.entry import Entry
 from agent.core.cache.outbox import QUEUE_MAX
 from agent.core.cache.store import CacheStore
-from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Load
-from agent.core.gossip.interfaces import LocalFacts, Reported
+from agent.core.gossip.facts import EndpointFact, EndpointReports, EndpointState, Load
+from agent.core.gossip.interfaces import LocalFacts, ReportedLoad
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Service
 from agent.core.routing.table import RouteTable
@@ -20,7 +20,7 @@ from agent.features.cluster.load_probes import PROBES_A_SECOND, LoadProbes
 from agent.features.cluster.mesh import Mesh
 from agent.framework.config import AgentIdentity, Settings
 from agent.proxy.upstream.sources import Sources
-from tests.harness.cluster.linked_nodes import FakeFabric, FakeNet
+from tests.harness.cluster.linked_nodes import FakeNet, LinkedNode
 
 PEERS = ("b", "c", "d", "e")
 
@@ -56,14 +56,14 @@ class Rig:
         self.mesh = Mesh(self.agent, 300.0)
         self.node = self.net.make("a")
         self.mesh.attach(self.node)
-        self.peers: dict[str, FakeFabric] = {}
+        self.peers: dict[str, LinkedNode] = {}
         self.said: dict[str, LocalFacts] = {}
 
     async def start(self) -> None:
         await self.node.start()
         for number, name in enumerate(PEERS):
             peer = self.peers[name] = self.net.make(name)
-            self.said[name] = LocalFacts(endpoints=(Announced("web", f"10.0.0.{number}", 80),))
+            self.said[name] = LocalFacts(endpoints=(EndpointFact("web", f"10.0.0.{number}", 80),))
             peer.facts = lambda name=name: self.said[name]
             await peer.start()
         await asyncio.sleep(0)
@@ -113,7 +113,7 @@ def test_a_busy_member_costs_more_and_says_so_no_longer_when_it_is_gone() -> Non
     async def work(rig: Rig) -> None:
         now = rig.agent.loop.time()
         loads = {"b": Load(in_flight=40), "c": Load(cpu=1.0), "d": Load(ai=1.0), "e": Load(in_flight=2)}
-        rig.mesh.on_loads({name: Reported(load) for name, load in loads.items()})
+        rig.mesh.on_loads({name: ReportedLoad(load) for name, load in loads.items()})
         rig.mesh.tick(now)
         assert rig.endpoint("e").resting == 1.0
         assert all(rig.endpoint(name).resting > 1.5 for name in "bcd")
@@ -165,7 +165,7 @@ def test_a_service_that_caches_nothing_tells_nothing() -> None:
 
 def test_what_cannot_be_dialled_is_refused_and_counted() -> None:
     async def work(rig: Rig) -> None:
-        rig.said["b"] = LocalFacts(endpoints=(Announced("web", "name.test", 80), Announced("web", "10.9.9.9", 80, weight=0)))
+        rig.said["b"] = LocalFacts(endpoints=(EndpointFact("web", "name.test", 80), EndpointFact("web", "10.9.9.9", 80, weight=0)))
         rig.peers["b"].publish()
         await asyncio.sleep(0)
         assert len(rig.cluster.endpoints) == 3 and rig.mesh.refused == 2
@@ -189,7 +189,7 @@ def test_whoever_gets_requests_and_was_silent_is_asked_and_nobody_else() -> None
         now = rig.agent.loop.time()
         rig.said["b"] = LocalFacts(load=Load(in_flight=40), endpoints=rig.said["b"].endpoints)
         rig.peers["b"].publish()
-        rig.mesh.on_loads({name: Reported(Load(in_flight=1), 20.0 if name in "bc" else 0.0) for name in PEERS})
+        rig.mesh.on_loads({name: ReportedLoad(Load(in_flight=1), 20.0 if name in "bc" else 0.0) for name in PEERS})
         rig.endpoint("b").requests += 1
         rig.endpoint("d").requests += 1
         rig.mesh.tick(now)

@@ -18,7 +18,7 @@ from agent.core.modes.epoch import (
     ORDERED,
     Epoch,
     EpochState,
-    Kept,
+    StoredEpoch,
     Tuning,
     decode_epoch,
     decode_kept,
@@ -30,7 +30,7 @@ from agent.core.modes.epoch import (
 from agent.core.modes.epoch_storage import EpochStorage
 from agent.core.modes.epochs import Epochs
 from agent.core.pbft.config import PbftConfig
-from agent.core.pbft.messages import ReadAsk
+from agent.core.pbft.messages import ReadRequest
 from agent.core.raft import wire as raft_wire
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.messages import TimeoutNow
@@ -81,9 +81,9 @@ def test_no_proposal_leaves_the_safe_bounds(batch: int, election: int) -> None:
 
 
 def test_what_is_on_disk_comes_back_and_a_log_without_epochs_is_in_the_first() -> None:
-    kept = Kept(STATE, True, b"inner")
+    kept = StoredEpoch(STATE, True, b"inner")
     assert decode_kept(encode_kept(kept), Members()) == kept
-    assert decode_kept(b"raft's own", MEMBERS) == Kept(EpochState(members=MEMBERS), False, b"raft's own")
+    assert decode_kept(b"raft's own", MEMBERS) == StoredEpoch(EpochState(members=MEMBERS), False, b"raft's own")
     with pytest.raises(ValueError, match="cannot be read"):
         decode_kept(encode_kept(kept)[:-3], Members())
 
@@ -91,10 +91,10 @@ def test_what_is_on_disk_comes_back_and_a_log_without_epochs_is_in_the_first() -
 @pytest.mark.parametrize(
     "message",
     [
-        messages.Tagged(7, ORDERED, TimeoutNow(3)),
-        messages.Tagged(7, BYZANTINE, ReadAsk(3)),
-        messages.Ended(STATE),
-        messages.Ask(2),
+        messages.EpochMessage(7, ORDERED, TimeoutNow(3)),
+        messages.EpochMessage(7, BYZANTINE, ReadRequest(3)),
+        messages.EpochEnded(STATE),
+        messages.EpochRequest(2),
     ],
 )
 def test_messages_come_back(message: messages.Message) -> None:
@@ -215,13 +215,13 @@ def test_the_first_epoch_s_messages_are_those_of_a_group_without_epochs() -> Non
     epochs, disk = alone(ORDERED)
     run(epochs, disk, io.Propose(((8, encode_epoch(Epoch(1, FAST))),), EPOCH))
     told = epochs.step(1.0, io.Receive(2, message))
-    assert told == (io.Send(2, messages.Ended(epochs.state)),), "which are of no later one"
+    assert told == (io.Send(2, messages.EpochEnded(epochs.state)),), "which are of no later one"
 
 
 @pytest.mark.parametrize("change", [{"mode": 3}, {"number": -1}, {"why": "x" * 201}, {"members": Members()}, {"at_s": -1}])
 def test_an_end_beyond_its_bounds_is_no_message(change: dict[str, Any]) -> None:
     with pytest.raises(messages.WireError):
-        messages.decode(messages.encode(messages.Ended(replace(STATE, **change))))
+        messages.decode(messages.encode(messages.EpochEnded(replace(STATE, **change))))
 
 
 def test_a_byzantine_epoch_needs_the_key_of_each_voter_in_the_log() -> None:

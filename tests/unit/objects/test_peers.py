@@ -22,7 +22,7 @@ SPACES = {"n": NamespaceConfig(coherence="ttl"), "kept": NamespaceConfig(coheren
 PLACE = name_of("n", b"k")
 
 
-class Fellows:
+class FakePeers:
     """The key's home as a test wants it; remembers what it was told."""
 
     def __init__(self) -> None:
@@ -52,8 +52,8 @@ class Fellows:
         self.told.append(("release", outcome.token, key))
 
 
-def with_peers(service: ObjectService) -> Fellows:
-    fellows = Fellows()
+def with_peers(service: ObjectService) -> FakePeers:
+    fellows = FakePeers()
     service.peers = PeerTier(fellows, 10_000)
     return fellows
 

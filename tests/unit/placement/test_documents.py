@@ -3,9 +3,9 @@
 import pytest
 
 from agent.core.placement.document import MapError, ShardMap, decode, encode, rows_of, table_of
-from agent.core.placement.handover import Held, joined, settle
+from agent.core.placement.handover import HeldSlots, joined, settle
 from agent.core.placement.model import Loads, Member, Rules, Slice
-from agent.core.placement.poison_keys import Death, deadly, recent
+from agent.core.placement.poison_keys import OwnerCrash, deadly, recent
 from agent.core.placement.ring import plan_ring
 from agent.core.placement.slots import SLOTS, slot_of
 
@@ -61,17 +61,17 @@ def test_keys_spread_over_the_slots() -> None:
 
 def test_what_an_owner_says_frees_only_what_it_knows_that_it_lost() -> None:
     one = Slice(10, 20, ("web-1",), 5, ("web-2",))
-    assert Held(5).free(one) and Held(6, (9, 20)).free(one)
-    assert not Held(4).free(one)
-    assert not Held(6, (19,)).free(one)
+    assert HeldSlots(5).free(one) and HeldSlots(6, (9, 20)).free(one)
+    assert not HeldSlots(4).free(one)
+    assert not HeldSlots(6, (19,)).free(one)
 
 
 def test_slots_that_killed_three_hosts_are_deadly_and_what_fewer_had_is_not() -> None:
     deaths = [
-        Death("web-1", 100.0, ((0, 1000),)),
-        Death("web-2", 110.0, ((500, 600), (2000, 9000))),
-        Death("web-2", 115.0, ((550, 600),)),
-        Death("web-3", 120.0, ((590, 2100),)),
+        OwnerCrash("web-1", 100.0, ((0, 1000),)),
+        OwnerCrash("web-2", 110.0, ((500, 600), (2000, 9000))),
+        OwnerCrash("web-2", 115.0, ((550, 600),)),
+        OwnerCrash("web-3", 120.0, ((590, 2100),)),
     ]
     assert deadly(deaths, 3) == frozenset(range(590, 600))
     assert deadly(deaths, 4) == frozenset()

@@ -16,7 +16,7 @@ from agent.core.http.head import parse_response_head
 from agent.framework.config import Settings
 from agent.hooks import CacheStoreView, Plugin, RequestView, ResponseView, UpstreamResult
 from agent.proxy.plugins.host import PluginHost
-from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, FORGIVEN_AFTER, WORKERS, Backlog, Loaded
+from agent.proxy.plugins.record import BACKGROUND_MAX, EVENTS_MAX, FORGIVEN_AFTER, WORKERS, Backlog, LoadedPlugin
 from agent.runtime.log import Logger
 from tests.unit.plugins.support import view
 
@@ -136,7 +136,7 @@ class Half(Plugin):
 def host_of(*plugins: Plugin, faults_max: int = 3, required: bool = False) -> tuple[PluginHost, list[dict[str, Any]]]:
     events: list[dict[str, Any]] = []
     host = PluginHost(lambda event, **details: events.append({"event": event, **details}))
-    host.loaded = [Loaded(f"p{number}", plugin, required, 1.0, faults_max) for number, plugin in enumerate(plugins)]
+    host.loaded = [LoadedPlugin(f"p{number}", plugin, required, 1.0, faults_max) for number, plugin in enumerate(plugins)]
     host._sort()
     return host, events
 
@@ -239,7 +239,7 @@ def test_one_plugins_work_does_not_take_anothers_room() -> None:
     run(main())
 
 
-async def _finish(*entries: Loaded) -> None:
+async def _finish(*entries: LoadedPlugin) -> None:
     for entry in entries:
         if entry.backlog is not None:
             await entry.backlog.finish(0.0)
@@ -250,7 +250,7 @@ def test_work_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def main() -> None:
         faults: list[str] = []
-        backlog = Backlog(Loaded("p", Half(None), False, 1.0, 3), lambda entry, what: faults.append(what))
+        backlog = Backlog(LoadedPlugin("p", Half(None), False, 1.0, 3), lambda entry, what: faults.append(what))
 
         async def hang() -> None:
             await asyncio.Event().wait()
@@ -264,7 +264,7 @@ def test_work_that_hangs_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_stopping_cancels_what_does_not_end() -> None:
     async def main() -> None:
-        entry = Loaded("p", Half(None), False, 1.0, 3)
+        entry = LoadedPlugin("p", Half(None), False, 1.0, 3)
         backlog = Backlog(entry, lambda entry, what: None)
 
         async def hang() -> None:

@@ -13,7 +13,7 @@ from agent.sim.browsing import Browsing, Site, World
 A, B, C = b"a", b"b", b"c"
 
 
-class Desk:
+class PlannerRig:
     """A planner before a cache that keeps whatever comes."""
 
     def __init__(self, price: Price | None = None, budget: Budget | None = None, ranker: Forest | None = None) -> None:
@@ -41,7 +41,7 @@ class Desk:
         """What was wanted last has come."""
         self.planner.fetched(self.under_way.pop(), self.now, size, kept)
 
-    def taught(self, times: int = 20) -> "Desk":
+    def taught(self, times: int = 20) -> "PlannerRig":
         for number in range(times):
             self.visit(b"v%d" % number, A, B)
             self.clear()
@@ -55,7 +55,7 @@ class Desk:
 
 
 def test_what_always_follows_is_fetched_ahead_and_counted_as_used() -> None:
-    desk = Desk().taught()
+    desk = PlannerRig().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(900)
     desk.held.add(B)
@@ -67,24 +67,24 @@ def test_what_always_follows_is_fetched_ahead_and_counted_as_used() -> None:
 
 
 def test_what_is_held_is_not_fetched() -> None:
-    desk = Desk().taught()
+    desk = PlannerRig().taught()
     desk.held.add(B)
     assert desk.visit(b"new", A) == []
 
 
 def test_what_costs_more_than_it_saves_is_not_fetched() -> None:
-    assert Desk(Price(fetch_ms=99.0, mib_ms=0.0)).taught().visit(b"new", A) == []
-    assert Desk(Price(fetch_ms=0.0, mib_ms=1e6)).taught().visit(b"new", A) == []
+    assert PlannerRig(Price(fetch_ms=99.0, mib_ms=0.0)).taught().visit(b"new", A) == []
+    assert PlannerRig(Price(fetch_ms=0.0, mib_ms=1e6)).taught().visit(b"new", A) == []
 
 
 def test_the_budget_is_kept_whatever_it_would_save() -> None:
-    desk = Desk(budget=Budget(0.0, 1e9, 100)).taught()
+    desk = PlannerRig(budget=Budget(0.0, 1e9, 100)).taught()
     assert desk.visit(b"new", A) == []
     assert desk.planner.stats.over_budget > 0
 
 
 def test_what_nobody_asks_for_in_time_is_wasted() -> None:
-    desk = Desk().taught()
+    desk = PlannerRig().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(700)
     wasted = desk.planner.stats.wasted_bytes
@@ -94,7 +94,7 @@ def test_what_nobody_asks_for_in_time_is_wasted() -> None:
 
 
 def test_what_cannot_be_kept_is_left_alone_for_a_while() -> None:
-    desk = Desk().taught()
+    desk = PlannerRig().taught()
     assert desk.visit(b"new", A) == [B]
     desk.come(0, kept=False)
     assert desk.visit(b"newer", A) == []
@@ -117,12 +117,12 @@ def test_guesses_that_do_not_come_true_are_believed_less() -> None:
 def test_a_ranker_has_the_word() -> None:
     never = Forest(len(FEATURES), (-1,), (), (), (), (), (0.0,))
     always = Forest(len(FEATURES), (-1,), (), (), (), (), (1.0,))
-    assert Desk(ranker=never).taught().visit(b"new", A) == []
-    assert Desk(ranker=always).taught().visit(b"new", A) == [B]
+    assert PlannerRig(ranker=never).taught().visit(b"new", A) == []
+    assert PlannerRig(ranker=always).taught().visit(b"new", A) == [B]
 
 
 def test_rows_are_kept_of_what_was_done_and_of_a_sample_of_what_was_not() -> None:
-    acting, idle = Desk().taught(200), Desk(Price(1e9, 0.0)).taught(200)
+    acting, idle = PlannerRig().taught(200), PlannerRig(Price(1e9, 0.0)).taught(200)
     assert acting.planner.samples.offered > 150
     assert 0 < idle.planner.samples.offered < 200 * 3 / SHADOW
     row, came = acting.planner.samples.rows[-1]

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.prefetch.cost_model import Budget, Price, gain_ms
-from agent.core.prefetch.markov import HALVE_AT, ORDERS, SEEN_LEAST, SUCCESSORS, Markov, Trails
+from agent.core.prefetch.markov import HALVE_AT, ORDERS, SEEN_LEAST, SUCCESSORS, Markov, VisitorHistories
 
 A, B, C, D, X = b"a", b"b", b"c", b"d", b"x"
 
@@ -67,7 +67,7 @@ def test_the_contexts_that_are_not_met_go_first() -> None:
 
 
 def test_trails_go_by_visitor_and_begin_anew_after_a_gap() -> None:
-    trails = Trails(2, gap_s=10.0)
+    trails = VisitorHistories(2, gap_s=10.0)
     assert trails.step(b"eve", A, 0.0) == ()
     assert trails.step(b"bob", X, 0.0) == ()
     assert trails.step(b"eve", B, 1.0) == (A,)

@@ -12,7 +12,7 @@ from agent.runtime.wheel import TimerWheel
 from tests.harness.wait import until
 
 
-class Keeper(Try):
+class ConnectionHolder(Try):
     """Takes a connection and never gives it back, as a WebSocket does."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ def test_who_waits_for_others_to_dial_is_next(monkeypatch: pytest.MonkeyPatch) -
         loop = asyncio.get_running_loop()
         server = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0)
         pool = Pool(loop, TimerWheel(loop), *server.sockets[0].getsockname(), PoolLimits(20, 20, 30.0, 20))
-        keepers = [Keeper() for _ in range(20)]
+        keepers = [ConnectionHolder() for _ in range(20)]
         for keeper in keepers:
             pool.acquire(keeper)
         async with asyncio.timeout(20):
@@ -62,7 +62,7 @@ def test_how_long_an_endpoint_keeps_idle_connections_is_learnt() -> None:
         pool = Pool(loop, TimerWheel(loop), *server.sockets[0].getsockname(), PoolLimits(20, 20, 30.0, 20))
 
         async def idle() -> UpstreamConnection:
-            keeper = Keeper()
+            keeper = ConnectionHolder()
             pool.acquire(keeper)
             await keeper.there.wait()
             assert keeper.connection is not None

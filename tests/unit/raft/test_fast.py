@@ -7,11 +7,11 @@ import pytest
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
 from agent.core.raft.fast.keys import keys_of, needed, witnessed
-from agent.core.raft.messages import Append, AppendReply, FastRecord, FastReply, Heartbeat, Held, Record
+from agent.core.raft.messages import Append, AppendReply, FastRecord, FastReply, Heartbeat, Record, WitnessedCommand
 from agent.core.replica import io
 from agent.core.replica.log import Members
-from tests.unit.raft.fast_stage import OTHER, K, X, Z, decide, staged, submit
-from tests.unit.raft.stage import Stage, group_of
+from tests.unit.raft.fast_rig import OTHER, K, X, Z, decide, staged, submit
+from tests.unit.raft.rig import Stage, group_of
 
 # -- deciding
 
@@ -242,5 +242,10 @@ def test_what_is_replayed_is_counted_in_both_majorities() -> None:
     """In a joint configuration, what the outgoing voters decided may be with few of all that vote."""
     joint = Members(voters=(1, 4, 5), outgoing=(1, 2, 3), peers=group_of(5).peers)
     ordering = Stage(joint, kind=Raft).raft[1]._leader._ordering
-    sets: Mapping[int, tuple[Held, ...]] = {2: (Held(K, X),), 3: (Held(K, X),), 4: (Held(K, b"A"),), 5: ()}
+    sets: Mapping[int, tuple[WitnessedCommand, ...]] = {
+        2: (WitnessedCommand(K, X),),
+        3: (WitnessedCommand(K, X),),
+        4: (WitnessedCommand(K, b"A"),),
+        5: (),
+    }
     assert [one.command for one in ordering._to_replay(sets)] == [X, b"A"]

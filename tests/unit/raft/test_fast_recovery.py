@@ -8,8 +8,8 @@ from agent.core.raft.core import Raft
 from agent.core.raft.fast import submissions
 from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, Record
 from agent.core.replica import io
-from tests.unit.raft.fast_stage import OTHER, K, X, decide, staged, submit
-from tests.unit.raft.stage import Stage
+from tests.unit.raft.fast_rig import OTHER, K, X, decide, staged, submit
+from tests.unit.raft.rig import Stage
 
 
 def test_a_new_leader_replays_what_was_decided_and_is_in_no_log_but_that_of_the_old_one() -> None:

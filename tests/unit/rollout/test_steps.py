@@ -8,7 +8,7 @@ from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.model import Restart, RestartPlan
 from agent.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.core.rollout.counts import Window
-from agent.core.rollout.steps import Look, Plan, bar, judge, problems
+from agent.core.rollout.steps import Plan, StepObservation, bar, judge, problems
 
 PLAN = Plan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
 
@@ -16,33 +16,33 @@ PLAN = Plan(to="new", step_for=60.0, step_max=600.0, requests_min=100)
 @pytest.mark.parametrize(
     ("look", "move", "why"),
     [
-        (Look(new=Window(500), since_s=61), "next", "no worse"),
-        (Look(new=Window(500), since_s=59), "stay", "lasts 60 s"),
-        (Look(new=Window(99), since_s=61), "stay", "99 requests"),
-        (Look(new=Window(99), since_s=601), "pause", "no decision"),
-        (Look(new=Window(500), since_s=61, errors=2.0), "stay", "more requests are needed"),
-        (Look(new=Window(5), since_s=1, errors=7.0), "back", "fails more often"),
-        (Look(new=Window(5), since_s=1, slow=7.0), "back", "slow more often"),
-        (Look(new=Window(500), since_s=61, hindrance="2 agents are away"), "stay", "2 agents"),
+        (StepObservation(new=Window(500), since_s=61), "next", "no worse"),
+        (StepObservation(new=Window(500), since_s=59), "stay", "lasts 60 s"),
+        (StepObservation(new=Window(99), since_s=61), "stay", "99 requests"),
+        (StepObservation(new=Window(99), since_s=601), "pause", "no decision"),
+        (StepObservation(new=Window(500), since_s=61, errors=2.0), "stay", "more requests are needed"),
+        (StepObservation(new=Window(5), since_s=1, errors=7.0), "back", "fails more often"),
+        (StepObservation(new=Window(5), since_s=1, slow=7.0), "back", "slow more often"),
+        (StepObservation(new=Window(500), since_s=61, hindrance="2 agents are away"), "stay", "2 agents"),
     ],
 )
-def test_a_step_is_left_when_it_has_shown_enough(look: Look, move: str, why: str) -> None:
+def test_a_step_is_left_when_it_has_shown_enough(look: StepObservation, move: str, why: str) -> None:
     found, said = judge(PLAN, look)
     assert found == move and why in said
 
 
 def test_what_is_worse_is_told_in_figures() -> None:
     sides = {"new": Window(200, 10, 50), "old": Window(1000, 1, 20), "slow_s": 0.05}
-    assert "is slow more often (25.00% took over 50 ms; the old one 2.00%)" in judge(PLAN, Look(slow=9.0, **sides))[1]
+    assert "is slow more often (25.00% took over 50 ms; the old one 2.00%)" in judge(PLAN, StepObservation(slow=9.0, **sides))[1]
     whole = {"new_all": Window(20, 10), "old_all": Window(1000, 1)}  # errors count during the warm-up too
-    assert "fails more often (50.00%; the old one 0.10%)" in judge(PLAN, Look(errors=9.0, slow=8.0, **sides, **whole))[1]
-    alone = Look(errors=9.0, new_all=Window(20, 10), old_rates=(0.004, 0.1))
+    assert "fails more often (50.00%; the old one 0.10%)" in judge(PLAN, StepObservation(errors=9.0, slow=8.0, **sides, **whole))[1]
+    alone = StepObservation(errors=9.0, new_all=Window(20, 10), old_rates=(0.004, 0.1))
     assert "fails more often (50.00%; the old one 0.40% at most)" in judge(PLAN, alone)[1]
 
 
 def test_who_does_not_want_to_go_back_by_itself_is_asked() -> None:
     plan = Plan(to="new", on_failure="pause")
-    assert judge(plan, Look(errors=bar(plan)))[0] == "pause"
+    assert judge(plan, StepObservation(errors=bar(plan)))[0] == "pause"
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,10 @@ def test_plans_that_contradict_themselves_are_told_where(changed: dict[str, Any]
 def test_long_steps_need_no_other_bound() -> None:
     long = Plan(to="new", step_for=7200.0)
     assert not problems(long)
-    assert judge(long, Look(new=Window(5), since_s=7300))[0] == "stay" and judge(long, Look(new=Window(5), since_s=14_400))[0] == "pause"
+    assert (
+        judge(long, StepObservation(new=Window(5), since_s=7300))[0] == "stay"
+        and judge(long, StepObservation(new=Window(5), since_s=14_400))[0] == "pause"
+    )
 
 
 class Fleet:

@@ -6,18 +6,18 @@ from collections.abc import Iterator
 
 import pytest
 
-from agent.runtime import garbage
+from agent.runtime import garbage_collection
 
 
 @pytest.fixture
-def collector() -> Iterator[garbage.Collector]:
-    found = garbage.Collector()
+def collector() -> Iterator[garbage_collection.Collector]:
+    found = garbage_collection.Collector()
     yield found
     found.close()
     gc.unfreeze()
 
 
-def test_a_long_list_is_set_aside_by_the_collection_that_had_to_walk_it(collector: garbage.Collector) -> None:
+def test_a_long_list_is_set_aside_by_the_collection_that_had_to_walk_it(collector: garbage_collection.Collector) -> None:
     collector.settle()
     before = gc.get_freeze_count()
     gc.collect()
@@ -35,7 +35,7 @@ class Held:
         self.log = log
 
 
-def test_what_was_set_aside_is_looked_through_again(collector: garbage.Collector, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_was_set_aside_is_looked_through_again(collector: garbage_collection.Collector, monkeypatch: pytest.MonkeyPatch) -> None:
     collector.settle()
     log: list[object] = [object()] * 3_000_000
     log.append(Held(log))
@@ -45,6 +45,6 @@ def test_what_was_set_aside_is_looked_through_again(collector: garbage.Collector
     gc.collect()
     collector.look()
     assert held() is not None  # no collection sees it where it is now
-    monkeypatch.setattr(garbage, "AGAIN_S", 0.0)
+    monkeypatch.setattr(garbage_collection, "AGAIN_S", 0.0)
     collector.look()
     assert held() is None

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from agent.core.routing.endpoint import EndpointSpec
-from agent.proxy.upstream.health import Names
+from agent.proxy.upstream.health import ResolvedEndpoints
 from agent.proxy.upstream.resolver import CachedName
 
 
@@ -39,6 +39,6 @@ def test_addresses_survive_an_outage_but_not_removal():
 
 
 def test_invalid_name_does_not_stop_the_others():
-    names = Names([EndpointSpec("a..b", 80), EndpointSpec("localhost", 80)])
+    names = ResolvedEndpoints([EndpointSpec("a..b", 80), EndpointSpec("localhost", 80)])
     assert "127.0.0.1:80" in [spec.address for spec in asyncio.run(names.resolve())]
     assert list(names.failing) == ["a..b"]

@@ -19,7 +19,7 @@ LASTS_S: Final = 120.0
 """What an operator has said counts for so long."""
 
 
-class Wanted(Struct, frozen=True):
+class EpochProposal(Struct, frozen=True):
     """What the epoch after the one of `number - 1` is to be."""
 
     number: int
@@ -31,32 +31,32 @@ class Consents:
     """Of one member. `clock`: monotonic seconds; set with `voters` by whoever has a group."""
 
     def __init__(self) -> None:
-        self._own: Wanted | None = None
+        self._own: EpochProposal | None = None
         self._own_until = 0.0
         self.since = 0.0
         """When this member came to want it."""
-        self._others: dict[int, tuple[Wanted, float]] = {}
+        self._others: dict[int, tuple[EpochProposal, float]] = {}
         self.voters: Callable[[], tuple[int, ...]] = lambda: ()
         self.clock: Callable[[], float] = lambda: 0.0
 
-    def agree(self, wanted: Wanted) -> None:
+    def agree(self, wanted: EpochProposal) -> None:
         now = self.clock()
         if wanted != self.current():
             self.since = now
         self._own, self._own_until = wanted, now + LASTS_S
 
-    def current(self) -> Wanted | None:
+    def current(self) -> EpochProposal | None:
         """What this member wants."""
         return self._own if self._own_until > self.clock() else None
 
-    def heard(self, member: int, wanted: Wanted) -> None:
+    def heard(self, member: int, wanted: EpochProposal) -> None:
         """A voter says what it wants."""
         if member in self.voters():
             self._others[member] = (wanted, self.clock() + LASTS_S)
             for gone in self._others.keys() - set(self.voters()):
                 del self._others[gone]
 
-    def count(self, wanted: Wanted) -> int:
+    def count(self, wanted: EpochProposal) -> int:
         """Voters that want it, this one among them."""
         now = self.clock()
         others = sum(said == wanted and until > now for said, until in self._others.values())
@@ -71,7 +71,7 @@ class Consents:
         epoch = decode_epoch(data)
         if epoch is None:
             return False
-        wanted = Wanted(epoch.number, epoch.mode, epoch.pinned)
+        wanted = EpochProposal(epoch.number, epoch.mode, epoch.pinned)
         return self.current() == wanted or self.count(wanted) > faults(len(self.voters()))
 
     def clear(self) -> None:

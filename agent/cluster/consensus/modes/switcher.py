@@ -14,11 +14,11 @@ import msgspec
 from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.lifecycle import Membership
 from agent.cluster.consensus.messages import Consent, Window
-from agent.cluster.consensus.modes.consents import Wanted
+from agent.cluster.consensus.modes.consents import EpochProposal
 from agent.cluster.consensus.modes.selector import ModeSelector
 from agent.core.modes.cores import context_of
 from agent.core.modes.epoch import BYZANTINE, BYZANTINE_VOTERS, NAMES, Epoch, EpochState, Tuning, encode_epoch, without_key
-from agent.core.replica.io import Began
+from agent.core.replica.io import EpochStarted
 
 AUTO: Final = "auto"
 AGAIN_S: Final = 1.0
@@ -63,7 +63,7 @@ class ModeSwitcher:
         """The epoch's, as this agent knows it; None where it is no member."""
         return self._member.core.state if self._member is not None else None
 
-    def _on_began(self, began: Began) -> None:
+    def _on_began(self, began: EpochStarted) -> None:
         member, service = self._member, self._service
         if member is None:
             return
@@ -131,7 +131,7 @@ class ModeSwitcher:
             return
         own = consents.current()
         if own is None and wanted is not None:
-            consents.agree(Wanted(number, wanted[0]))
+            consents.agree(EpochProposal(number, wanted[0]))
             own = consents.current()
         if own is None or now - self._agreed_at < AGAIN_S:
             return
@@ -140,7 +140,7 @@ class ModeSwitcher:
         if consents.count(own) >= consents.needed() and now - consents.since >= (0.0 if host.leads else OTHERS_S):
             self._propose(own.mode, own.pinned, f"{consents.count(own)} of {len(consents.voters())} voters want it", self._heard)
 
-    def _say(self, member: Membership, own: Wanted) -> None:
+    def _say(self, member: Membership, own: EpochProposal) -> None:
         post, me = self._service.post, member.host.me
         keys = member.keys_of(member.core.state)
         said = Consent(me, own.number, own.mode, own.pinned, keys.sign(statement(member, me, own)))
@@ -160,7 +160,7 @@ class ModeSwitcher:
         member = self._member
         if member is None or member.core.mode != BYZANTINE or said.number != member.core.state.number + 1:
             return
-        wanted = Wanted(said.number, said.mode, said.pinned)
+        wanted = EpochProposal(said.number, said.mode, said.pinned)
         if member.keys_of(member.core.state).verify(said.member, statement(member, said.member, wanted), said.sig):
             member.consents.heard(said.member, wanted)
 
@@ -197,7 +197,7 @@ class ModeSwitcher:
             else:
                 self._propose(mode, pinned, why, answer)
             return
-        member.consents.agree(Wanted(state.number + 1, mode, pinned))
+        member.consents.agree(EpochProposal(state.number + 1, mode, pinned))
         self._agreed_at = -inf
         answer("")
 
@@ -296,7 +296,7 @@ class ModeSwitcher:
         return found
 
 
-def statement(member: Membership, who: int, wanted: Wanted) -> bytes:
+def statement(member: Membership, who: int, wanted: EpochProposal) -> bytes:
     """What a consent's signature is over: nothing that is signed anywhere else."""
     context = context_of(member.group, member.core.state)
     return b"pilotfish consent 1\x00" + msgspec.msgpack.encode((context, who, wanted.number, wanted.mode, wanted.pinned))

@@ -11,7 +11,7 @@ from agent.core.cache.eviction.base import Node
 from agent.core.cache.eviction.queues import Queues, Shape
 
 
-class Place(Node):
+class ShadowNode(Node):
     """Where a shadow has a key."""
 
     __slots__ = ("key",)
@@ -30,7 +30,7 @@ class Key:
         self.ident = 0
         self.holders = 0
         """How many shadows hold it."""
-        self.places = [Place(self) for _ in range(shadows)]
+        self.places = [ShadowNode(self) for _ in range(shadows)]
         """One for each shadow; that of one that does not hold it is in no queue."""
 
 
@@ -115,7 +115,7 @@ class Shadows:
 
     def _release(self, gone: list[Node]) -> None:
         for place in gone:
-            assert isinstance(place, Place)
+            assert isinstance(place, ShadowNode)
             key = place.key
             key.holders -= 1
             if key.holders == 0:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from agent.core.raft.context import RaftContext
 from agent.core.raft.fast.keys import Keys, Pending, witnessed
-from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, Held
+from agent.core.raft.messages import FastAnswer, FastRecord, FastReply, WitnessedCommand
 from agent.core.replica.log import COMMAND, Entry
 
 ORDERED_MAX = 8192
@@ -19,7 +19,7 @@ class Ordering:
         self._ordered: dict[bytes, int] = {}
         """Places of commands that came this way in this term; the oldest are forgotten."""
 
-    def begin(self, sets: Mapping[int, tuple[Held, ...]]) -> list[Entry]:
+    def begin(self, sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[Entry]:
         """We are elected by the voters whose `sets` these are: entries for what they hold, behind the term's first entry."""
         context = self._context
         # What was inherited has unknown keys.
@@ -36,11 +36,11 @@ class Ordering:
         context.fast_index = index if replayed else 0
         return entries
 
-    def _to_replay(self, sets: Mapping[int, tuple[Held, ...]]) -> list[Held]:
+    def _to_replay(self, sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[WitnessedCommand]:
         """First those that may have been decided: enough of these voters hold them, in any of two majorities. They do not conflict with
         each other, so their order does not matter. Then the others, which nobody was told of: to have it over with."""
         members = self._context.members
-        known: dict[bytes, Held] = {}
+        known: dict[bytes, WitnessedCommand] = {}
         certain: set[bytes] = set()
         for group in (members.voters, members.outgoing):
             heard = [voter for voter in group if voter in sets]

@@ -10,11 +10,11 @@ from typing import Final
 import msgspec
 
 from agent.core.raft.fast.keys import KIND_BITS, KIND_MASK, Keys
-from agent.core.raft.messages import Held
+from agent.core.raft.messages import WitnessedCommand
 from agent.core.replica.log import Entry
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(tuple[Held, ...])
+_decoder: Final = msgspec.msgpack.Decoder(tuple[WitnessedCommand, ...])
 
 
 class Witness:
@@ -76,8 +76,8 @@ class Witness:
             if entry.data in self.commands:
                 self.forget(entry.data)
 
-    def all(self) -> tuple[Held, ...]:
-        return tuple([Held(keys, command) for command, (keys, _) in self.commands.items()])
+    def all(self) -> tuple[WitnessedCommand, ...]:
+        return tuple([WitnessedCommand(keys, command) for command, (keys, _) in self.commands.items()])
 
     def encoded(self) -> bytes:
         """As it is written down."""

@@ -1,4 +1,4 @@
-"""``python -m loadtest.fleet_stream.head FILE``: `pilotfish coordinator` with one part more, which publishes when it is asked."""
+"""``python -m loadtest.fleet_stream.coordinator FILE``: `pilotfish coordinator` with one part more, which publishes when it is asked."""
 
 import asyncio
 import os

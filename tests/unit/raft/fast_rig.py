@@ -5,7 +5,7 @@ from agent.core.raft.core import Raft
 from agent.core.raft.fast.keys import keys_of
 from agent.core.raft.messages import FastRecord, FastReply
 from agent.core.replica import io
-from tests.unit.raft.stage import Stage, group_of
+from tests.unit.raft.rig import Stage, group_of
 
 X, Z = b"put k=x", b"put k=z"
 K = keys_of([b"k"])

@@ -8,7 +8,7 @@ import pytest
 from agent.coordinator.shards.planner import Owner, ShardPlanner
 from agent.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.core.placement.document import ShardMap
-from agent.core.placement.handover import Held
+from agent.core.placement.handover import HeldSlots
 from agent.core.placement.model import Loads, Member
 
 NAMES = tuple(f"web-{number}" for number in range(6))
@@ -18,7 +18,7 @@ def owners(planner: ShardPlanner, dead: Iterable[str] = (), version: int | None 
     """All of them, knowing the latest map or `version`."""
     knows = version if version is not None else planner.map.version if planner.map is not None else 0
     gone = set(dead)
-    return {name: Owner(Member(name), "dead" if name in gone else "alive", True, Held(knows), knows) for name in names}
+    return {name: Owner(Member(name), "dead" if name in gone else "alive", True, HeldSlots(knows), knows) for name in names}
 
 
 def look(

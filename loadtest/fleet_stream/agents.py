@@ -1,4 +1,5 @@
-"""``python -m loadtest.fleet_stream.crowd AGENTS PLACE PORT SLOW [keys]``: so many agents in one process, each with a real `agent.control`.
+"""``python -m loadtest.fleet_stream.agents AGENTS PLACE PORT SLOW [keys]``: so many agents in one process, each with a real
+`agent.control`.
 
 What they report moves as a busy service's figures do. Whoever connects to PORT gets a line of JSON: how they stand.
 """
@@ -16,13 +17,13 @@ from agent.control import timeouts
 from agent.control.client import ControlClient, Identity
 from agent.core.control.sections import CacheReport, Configuration, ServiceReport, State, Vitals
 from agent.runtime.log import Logger
-from loadtest.fleet_stream.head import TOPIC
+from loadtest.fleet_stream.coordinator import TOPIC
 
 KEY = bytes(range(32))
 SERVICES = ("web", "api", "search")
 
 
-class Figures:
+class AgentStats:
     """One agent's."""
 
     def __init__(self, seed: int) -> None:
@@ -60,7 +61,7 @@ class Figures:
         return CacheReport(entries=self._random.randrange(10_000), used_bytes=60_000_000, size_bytes=67_108_864)
 
 
-class Crowd:
+class SimulatedAgents:
     """All of them."""
 
     def __init__(self, count: int, place: tuple[str, int], keys: tuple[bytes, ...], slow: float) -> None:
@@ -72,7 +73,7 @@ class Crowd:
     def _agent(self, number: int, place: tuple[str, int], log: Logger) -> ControlClient:
         identity = Identity(f"agent-{number:05}", "eu", "abc"[number % 3], "0.1.0", 1_700_000_000.0 + number)
         control = ControlClient(identity, lambda: (place,), lambda: 5.0 * self._slow, log, lambda: self._keys)
-        stats = Figures(number)
+        stats = AgentStats(number)
         config, state = Configuration(hash="0123456789ab"), State()
         control.report("vitals", stats.vitals)
         control.report("services", stats.services)
@@ -103,7 +104,7 @@ async def run(count: int, place: tuple[str, int], port: int, slow: float, keys: 
     """For ever. slow: everything takes so many times as long."""
     for name in ("ANSWER_S", "ANSWER_MAX_S", "PAUSE_FIRST_S", "PAUSE_MAX_S"):
         setattr(timeouts, name, getattr(timeouts, name) * slow)
-    crowd = Crowd(count, place, keys, slow)
+    crowd = SimulatedAgents(count, place, keys, slow)
     gc.freeze()
 
     async def tell(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.node import ClusterNode
-from agent.core.gossip.facts import Announced, EndpointReports, EndpointState, Load
-from agent.core.gossip.interfaces import LocalFacts, Reported
+from agent.core.gossip.facts import EndpointFact, EndpointReports, EndpointState, Load
+from agent.core.gossip.interfaces import LocalFacts, ReportedLoad
 from agent.runtime.log import Logger
 from tests.harness.cluster.linked_nodes import FakeNet
 from tests.harness.cluster.mesh import KEY
@@ -65,7 +65,7 @@ def test_members_have_a_name_and_a_state_and_we_are_among_them(net: Any) -> None
 
 def test_endpoints_are_told_when_they_come_and_when_they_go(net: Any) -> None:
     told: list[dict[str, Any]] = []
-    facts = {"b": LocalFacts(endpoints=(Announced("web", "10.0.0.1", 80),))}
+    facts = {"b": LocalFacts(endpoints=(EndpointFact("web", "10.0.0.1", 80),))}
 
     def prepare(fabric: Any, name: str) -> None:
         fabric.facts = lambda: facts.get(name, LocalFacts())
@@ -80,7 +80,7 @@ def test_endpoints_are_told_when_they_come_and_when_they_go(net: Any) -> None:
             del facts["b"]
             b.publish()
             await until(lambda: not told[-1].get("web"))
-            facts["b"] = LocalFacts(endpoints=(Announced("web", "10.0.0.2", 80),))
+            facts["b"] = LocalFacts(endpoints=(EndpointFact("web", "10.0.0.2", 80),))
             b.publish()
             await until(lambda: told[-1].get("web"))
             await b.stop()
@@ -90,7 +90,7 @@ def test_endpoints_are_told_when_they_come_and_when_they_go(net: Any) -> None:
 
 
 def test_loads_and_judgements_of_live_peers_are_told_again_and_again(net: Any) -> None:
-    loads: list[dict[str, Reported]] = []
+    loads: list[dict[str, ReportedLoad]] = []
     judged: list[dict[str, dict[str, EndpointReports]]] = []
     said = LocalFacts(load=Load(cpu=0.9, in_flight=7), judgements={"web": EndpointReports({"10.0.0.1:80": EndpointState(1)})})
 

@@ -35,7 +35,7 @@ def anything(origin: int, kind: int, command: bytes) -> bool:
     return True
 
 
-class Normal:
+class NormalCase:
     """`give_up(why)`: leave this view. `executed(placed)`: a batch was. `try_stable(seq)`: is there a stable checkpoint now?"""
 
     def __init__(

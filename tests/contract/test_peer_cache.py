@@ -8,7 +8,7 @@ from agent.cluster.peer_cache import owner as homes
 from agent.cluster.peer_cache.channel import PeerRequestError
 from agent.core.peer_cache.interfaces import ALONE, UNHEARD, Outcome
 from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, PASS
-from agent.core.peer_cache.messages import FILL, LOOK, OFFER, Ask
+from agent.core.peer_cache.messages import FILL, LOOK, OFFER, PeerRequest
 from tests.harness.shared_cache.in_process import SPACE, Fleets, run
 from tests.harness.wait import until
 
@@ -99,11 +99,11 @@ def test_who_is_not_home_says_so_and_says_who_is_and_answers_all_the_same_what_i
         async with Fleets("a", "b", "c") as fleets:
             key = fleets.key_of("c")
             ask = fleets.fleets["a"].channel.ask
-            answer = await ask("b", Ask(0, FILL, SPACE, key, wait_ms=1000), 1.0)
+            answer = await ask("b", PeerRequest(0, FILL, SPACE, key, wait_ms=1000), 1.0)
             assert (answer.outcome, answer.owner, answer.view) == (NOT_MINE, "c", fleets.fleets["a"].ring(SPACE).view)
             fleets.shelves["b"].things[key] = b"thing"
-            assert (await ask("b", Ask(0, FILL, SPACE, key, wait_ms=1000), 1.0)).body == b"thing"
-            assert (await ask("b", Ask(0, LOOK, "http.other", key), 1.0)).outcome == NOT_MINE
+            assert (await ask("b", PeerRequest(0, FILL, SPACE, key, wait_ms=1000), 1.0)).body == b"thing"
+            assert (await ask("b", PeerRequest(0, LOOK, "http.other", key), 1.0)).outcome == NOT_MINE
 
     run(scene())
 
@@ -182,7 +182,7 @@ def test_a_question_to_a_peer_that_nobody_knows():
     async def scene() -> None:
         async with Fleets("a", "b") as fleets:
             with pytest.raises(PeerRequestError, match="unreachable"):
-                await fleets.fleets["a"].channel.ask("zoe", Ask(0, LOOK, SPACE, b"key"), 1.0)
+                await fleets.fleets["a"].channel.ask("zoe", PeerRequest(0, LOOK, SPACE, b"key"), 1.0)
 
     run(scene())
 

@@ -11,7 +11,7 @@ import pytest
 
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.coordinator.scaling.part import ScalingPart
-from agent.core.control.messages import VERSION, Beat, Enter, FromCoordinator, Pulse, from_coordinator
+from agent.core.control.messages import VERSION, FromCoordinator, Heartbeat, HeartbeatAck, Register, from_coordinator
 from agent.core.control.report_delta import DeltaEncoder
 from tests.harness.coordinator.api import Replicas
 from tests.harness.coordinator.processes import ask
@@ -59,13 +59,13 @@ def test_no_lease_is_extended_once_the_leadership_is_lost_however_long_it_takes_
         old = pair.each[pair.chief()]
         told: list[FromCoordinator] = []
         old.fleet.say = lambda agent, data: bool(told.append(from_coordinator(data))) or True
-        pair.do(lambda: old.fleet.on_message("web-1", Enter(VERSION, 7), 10))
+        pair.do(lambda: old.fleet.on_message("web-1", Register(VERSION, 7), 10))
         numbers = iter(range(1, 10_000))
 
         def extended() -> bool:
             number = next(numbers)
-            pair.do(lambda: old.fleet.on_message("web-1", Beat(number), 10))
-            return Pulse(number) in told
+            pair.do(lambda: old.fleet.on_message("web-1", Heartbeat(number), 10))
+            return HeartbeatAck(number) in told
 
         wait_until(extended, "a lease")
         term = old.term
@@ -78,8 +78,8 @@ def test_no_lease_is_extended_once_the_leadership_is_lost_however_long_it_takes_
             await over.wait()
 
         term.resign = slow  # type: ignore[method-assign]
-        pair.do(lambda: (old.resign(), old.fleet.on_message("web-1", Beat(20_000), 10)))
-        assert Pulse(20_000) not in told
+        pair.do(lambda: (old.resign(), old.fleet.on_message("web-1", Heartbeat(20_000), 10)))
+        assert HeartbeatAck(20_000) not in told
         wait_until(lambda: pair.each[pair.chief()] is not old, "the other to lead")
         assert not extended()
         pair.do(over.set)
@@ -99,7 +99,7 @@ def test_agents_that_do_not_answer_an_order_keep_nobody_from_taking_a_restart_in
 
         def report() -> None:
             for name in names:
-                one.fleet.on_message(name, Enter(VERSION, 7), 10)
+                one.fleet.on_message(name, Register(VERSION, 7), 10)
                 told = DeltaEncoder().report({"state": {"ready": True}})
                 assert told is not None
                 one.fleet.on_message(name, told, 10)
@@ -109,7 +109,7 @@ def test_agents_that_do_not_answer_an_order_keep_nobody_from_taking_a_restart_in
         wait_until(lambda: ask(alone.address(), "PUT", "/v1/restart", plan, **ADMIN)[0] == 200, "the restart to begin")
 
         def all_told() -> bool:
-            alone.do(lambda: [one.fleet.on_message(name, Beat(1), 10) for name in names])
+            alone.do(lambda: [one.fleet.on_message(name, Heartbeat(1), 10) for name in names])
             return sorted(ordered) == names
 
         wait_until(all_told, "all four to be told")

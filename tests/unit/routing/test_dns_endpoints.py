@@ -6,7 +6,7 @@ from typing import Any
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Dns, Service
 from agent.core.routing.endpoint import EndpointSpec
-from agent.proxy.upstream.health import Names, keep_resolved
+from agent.proxy.upstream.health import ResolvedEndpoints, keep_resolved
 from agent.proxy.upstream.resolver import is_name
 from agent.proxy.upstream.sources import Sources
 
@@ -33,14 +33,14 @@ def addresses(specs: list[EndpointSpec]) -> set[str]:
 
 
 def test_each_address_of_a_name_is_an_endpoint_with_its_weight_and_zone() -> None:
-    found = asyncio.run(Names(SPECS, Resolver()).resolve())
+    found = asyncio.run(ResolvedEndpoints(SPECS, Resolver()).resolve())
     assert addresses(found) == {"10.0.0.1:80", "10.0.0.2:80", "10.9.9.9:81", "[::1]:82"}
     assert {(spec.weight, spec.zone) for spec in found if spec.port == 80} == {(2, "a")}
 
 
 def test_a_name_that_stops_resolving_keeps_its_last_addresses_and_holds_up_no_other() -> None:
     resolver = Resolver()
-    names = Names(SPECS, resolver)
+    names = ResolvedEndpoints(SPECS, resolver)
 
     async def run() -> None:
         await names.resolve()
@@ -59,7 +59,7 @@ def test_a_name_that_stops_resolving_keeps_its_last_addresses_and_holds_up_no_ot
 def test_a_name_that_never_resolved_is_left_out() -> None:
     resolver = Resolver()
     resolver.table.clear()
-    assert addresses(asyncio.run(Names(SPECS, resolver).resolve())) == {"10.9.9.9:81"}
+    assert addresses(asyncio.run(ResolvedEndpoints(SPECS, resolver).resolve())) == {"10.9.9.9:81"}
 
 
 def test_a_cluster_follows_its_names_and_says_when_one_fails() -> None:

@@ -4,7 +4,7 @@ from agent.core.modes.epoch import decode_epoch
 from agent.core.replica.log import EPOCH, MEMBERS, Entry
 
 
-class Ends:
+class EndTracker:
     """`number`: of the epoch that an end begins."""
 
     def __init__(self, number: int) -> None:

@@ -4,7 +4,7 @@ import json
 
 from tests.harness.state.threaded_api import StateRig, request
 from tests.harness.wait import wait_until
-from tests.unit.state.test_holds_api import answer, begun, lease
+from tests.unit.state.test_coordination_api import answer, begun, lease
 from tests.unit.state.test_watch_api import Watcher
 
 

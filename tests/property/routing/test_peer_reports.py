@@ -5,12 +5,12 @@ from hypothesis import strategies as st
 
 from agent.core.routing import breaker
 from agent.core.routing.config import Balance, Breaker, Outlier
-from agent.core.routing.endpoint import OK, SERVER_ERROR, Board, Endpoint, EndpointSpec
+from agent.core.routing.endpoint import OK, SERVER_ERROR, Endpoint, EndpointSignals, EndpointSpec
 from agent.core.routing.peer_reports import ADDED_MAX, HALF_LIFE_S, Advice, RemoteLoads
 
 
 def endpoints(count: int) -> list[Endpoint]:
-    board = Board()
+    board = EndpointSignals()
     config = Breaker(failures="errors")
     made = [Endpoint(EndpointSpec("10.0.0.1", 80 + number), Balance(), config, Outlier(), board, 0.0) for number in range(count)]
     board.dirty = False

@@ -20,12 +20,12 @@ from agent.cluster.peers import Endpoints, Peers
 from agent.cluster.publisher import HOT_S, Publisher
 from agent.cluster.rpc import AGE_MAX_MS, MemberRpc
 from agent.core.clocks.hybrid import make
-from agent.core.gossip.facts import Announced, EndpointReports, HotKeys, Load, encode
-from agent.core.gossip.interfaces import LocalFacts, Reported
+from agent.core.gossip.facts import EndpointFact, EndpointReports, HotKeys, Load, encode
+from agent.core.gossip.interfaces import LocalFacts, ReportedLoad
 from agent.core.gossip.io import Publish
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import Place
-from agent.runtime.garbage import give_back
+from agent.runtime.garbage_collection import give_back
 from agent.runtime.throttle import Throttle, stat_path
 from agent.runtime.transport.memory import MemoryNetwork, MemoryTransport
 from tests.contract.transports import run
@@ -180,7 +180,7 @@ def test_a_whole_ring_is_replaced_by_another_whole_one() -> None:
 
 
 def announced(service: str, port: int, **more: object) -> bytes:
-    return encode(Announced(service, "10.0.0.1", port, **more))  # type: ignore[arg-type]
+    return encode(EndpointFact(service, "10.0.0.1", port, **more))  # type: ignore[arg-type]
 
 
 def test_endpoints_are_those_of_live_members_and_go_at_once() -> None:
@@ -217,7 +217,7 @@ def test_what_peers_say_that_does_not_fit_is_counted_and_not_used() -> None:
     assert (peers.unreadable, peers.loads(0.0)) == (2, {})
     peers.changed("a", "load", encode(Load(cpu=0.5)), 3.0)
     peers.changed("a", "judge:web", encode(EndpointReports()))
-    assert peers.loads(5.0)["a"] == Reported(Load(cpu=0.5), 2.0) and peers.judgements() == {"a": {"web": EndpointReports()}}
+    assert peers.loads(5.0)["a"] == ReportedLoad(Load(cpu=0.5), 2.0) and peers.judgements() == {"a": {"web": EndpointReports()}}
     peers.gone("a")
     assert (peers.loads(9.0), peers.judgements()) == ({}, {})
 
@@ -228,7 +228,7 @@ def test_what_peers_say_that_does_not_fit_is_counted_and_not_used() -> None:
 def test_only_what_changed_is_said_and_what_is_gone_is_withdrawn() -> None:
     said: list[Publish] = []
     publisher = Publisher(said.append, pytest.fail)
-    web = Announced("web", "10.0.0.1", 9000)
+    web = EndpointFact("web", "10.0.0.1", 9000)
     facts = LocalFacts(judgements={"api": EndpointReports()}, endpoints=(web,))
     publisher.tell(facts, 0.0, 3)
     assert [(order.urgent, [key for key, _ in order.items]) for order in said] == [(True, ["health", "judge:api", "endpoint:web:9000"])]
@@ -253,7 +253,9 @@ def test_what_cannot_be_said_does_not_silence_the_rest() -> None:
             raise ValueError("too large")
         said.extend(key for key, _ in order.items)
 
-    Publisher(publish, refused.append).tell(LocalFacts(judgements={"x": EndpointReports()}, endpoints=(Announced("web", "h", 1),)), 0.0, 1)
+    Publisher(publish, refused.append).tell(
+        LocalFacts(judgements={"x": EndpointReports()}, endpoints=(EndpointFact("web", "h", 1),)), 0.0, 1
+    )
     assert (said, refused) == (["health", "endpoint:web:1"], ["too large"])
 
 
