@@ -34,7 +34,7 @@ def _run(count: int, build: Path, options: argparse.Namespace) -> bool:
             rig.use_postgres()
         if options.soak:
             rig.enable_every_feature()
-            rig.advertise_memory_limit(soak.LIMIT_MIB)
+            rig.limit_memory(soak.LIMIT_MIB, options.cgroup)
         with rig:
             passed = uvloop.run(_drive(rig, count, options))
     return passed
@@ -45,6 +45,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--users", type=int, default=20, help=f"the smaller size, a multiple of {ROOM_SIZE} (default: 20)")
     parser.add_argument("--seconds", type=float, default=20, help="length of the mixed workload (default: 20)")
     parser.add_argument("--soak", action="store_true", help=f"one size, with every feature on and a limit of {soak.LIMIT_MIB} MiB")
+    parser.add_argument("--cgroup", type=Path, metavar="PARENT", help="enforce the soak's limit in a new child of this memory cgroup")
     parser.add_argument("--postgres", action="store_true", help="store documents in PostgreSQL instead of SQLite")
     parser.add_argument("--build", type=Path, help="run the agent in this directory, such as `.` (default: compile this checkout)")
     options = parser.parse_args(arguments)

@@ -2,19 +2,28 @@
 
 import asyncio
 import os
+import random
 import re
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from multiprocessing import get_context
 from pathlib import Path
 
+import aiohttp
 import psycopg
 
 from loadtest.harness.processes import memory
+from loadtest.roleplay.rig import TOKEN
+from loadtest.roleplay.stalls import longest_stall
 from loadtest.roleplay.workload import SENTENCE, Activity, Users
 from pilotfish import OCTETS
 from tests.harness.postgres.server import PASSWORD, USER
 
 LIMIT_MIB = 256
 VALUE_BYTES = 256 * 1024
+GLOBAL_VALUE_BYTES = 16 * 1024
 SAMPLES = 12
+EMBEDDING_SIZE = 384
 
 
 async def _fillers(users: Users) -> list[Activity]:
@@ -23,12 +32,38 @@ async def _fillers(users: Users) -> list[Activity]:
 
     portraits = users.sidecar.objects.namespace("portraits", OCTETS)
 
-    async def download(number: int) -> None:
-        async with users.http.get(f"/lore/{number}?bytes={VALUE_BYTES}", headers={"Host": "lore"}) as response:
-            await response.read()
+    async def download(service: str, number: int) -> None:
+        async with users.http.get(f"/lore/{number}?bytes={VALUE_BYTES}", headers={"Host": service}) as response:
+            await response.content.readexactly(VALUE_BYTES)
+
+    async def tunnel(number: int) -> None:
+        address = users.rig.agents["eu"].addresses["tcp:archive"][0]
+        async with aiohttp.request("GET", f"http://{address}/lore/{number}?bytes={VALUE_BYTES}") as response:
+            await response.content.readexactly(VALUE_BYTES)
+
+    async def discover(number: int) -> None:
+        async with users.http.get("/", headers={"Host": users.rig.cluster_ip}) as response:
+            if (await response.json())["pod"] == "cluster-ip":
+                raise RuntimeError("the Service was not discovered")
+
+    async def recall(number: int) -> None:
+        persona, embedding = users.sidecar.persona(f"persona-{number % users.count}"), [random.random() for _ in range(EMBEDDING_SIZE)]
+        await persona.remember(SENTENCE, id=str(number), embedding=embedding)
+        if [found.id for found in await persona.recall(1, embedding=embedding)] != [str(number)]:
+            raise RuntimeError("recalled the wrong memory")
+
+    async def put_global(number: int) -> None:
+        url, headers = f"http://{users.rig.api('eu')}/v1/kv/map?scope=global&timeout=30s", {"Authorization": f"Bearer {TOKEN}"}
+        async with aiohttp.request("PUT", url, data=os.urandom(GLOBAL_VALUE_BYTES), headers=headers) as response:
+            response.raise_for_status()
 
     return [
-        Activity("cache fills", 5, download),
+        Activity("cache fills", 5, partial(download, "lore")),
+        Activity("HTTP/2 downloads", 2, partial(download, "lore-h2")),
+        Activity("tunnelled TCP downloads", 1, tunnel),
+        Activity("discovered calls", 5, discover),
+        Activity("similarity recalls", 1, recall),
+        Activity("global overwrites", 1, put_global),
         Activity("object puts", 5, lambda number: portraits.put(str(number), os.urandom(VALUE_BYTES))),
         Activity("key overwrites", 5, lambda _: users.sidecar.kv.put("world", os.urandom(VALUE_BYTES))),
         Activity(
@@ -41,6 +76,8 @@ async def soak(users: Users, seconds: float) -> bool:
     """Whether every operation succeeded and the kernel's record of peak resident memory stayed within the limit."""
     pid, activities = users.rig.agents["eu"].pid, users.activities() + await _fillers(users)
     print(f"cache.size: {users.rig.agents['eu'].get('/config')['cache']['size'] >> 20} MiB")
+    observers = users.enter_context(ProcessPoolExecutor(2, get_context("spawn")))
+    stalls = {name: observers.submit(longest_stall, one, seconds) for name, one in (("agent", pid), ("load generator", os.getpid()))}
     load = asyncio.gather(*(activity.run(seconds) for activity in activities))
     for sample in range(SAMPLES):
         print(f"{sample * seconds / SAMPLES:4.0f} s: {memory(pid).rss >> 10} MiB", flush=True)
@@ -48,6 +85,8 @@ async def soak(users: Users, seconds: float) -> bool:
     await load
     peak = _peak_mib(pid)
     print(f"peak {peak:.0f} MiB, limit {LIMIT_MIB} MiB", *activities, sep="\n  ")
+    for name, stall in stalls.items():
+        print(f"longest stall of the {name}: {await asyncio.wrap_future(stall)}")
     return peak <= LIMIT_MIB and not any(activity.errors for activity in activities)
 
 

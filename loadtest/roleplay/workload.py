@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 import aiohttp
 
 from loadtest.roleplay import backend
-from loadtest.roleplay.rig import Rig
-from pilotfish import AsyncSidecar
+from loadtest.roleplay.rig import TOKEN, Rig
+from pilotfish import AsyncSidecar, Credentials
 
 ROOM_SIZE = 5
 LORE_KEYS = 200
@@ -66,7 +66,9 @@ class Users(AsyncExitStack):
     async def connect(self) -> None:
         host, port = self.rig.agents["eu"].egress
         self.http = await self.enter_async_context(aiohttp.ClientSession(f"http://{host}:{port}", raise_for_status=True))
-        self.sidecar = await self.enter_async_context(AsyncSidecar(self.rig.api("eu"), timeout_s=TIMEOUT_S))
+        self.sidecar = await self.enter_async_context(
+            AsyncSidecar(self.rig.api("eu"), timeout_s=TIMEOUT_S, credentials=Credentials(token=TOKEN))
+        )
         self._remote = await self.enter_async_context(AsyncSidecar(self.rig.api("us"), timeout_s=TIMEOUT_S))
         self._rooms = [await self.enter_async_context(self.sidecar.rooms.join(f"room-{user // ROOM_SIZE}")) for user in range(self.count)]
         for _ in range(self.count):
