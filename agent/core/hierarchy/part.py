@@ -23,6 +23,10 @@ VERSION: Final = 1
 SNAPSHOT_EVERY: Final = 4096
 """Entries between two images of the global state, which other regions are given when they are too far behind. Taken by all replicas at
 the same indices, within the command that reaches them, so the global state is meant to be small: configuration, shard maps, leases."""
+LOG_BYTES: Final = 4 << 20
+"""Applied bytes that also trigger an image, or the previous image's size if that is larger. Version 0.1 lacks this rule, which is safe:
+applied entries are never replaced, so no outcome depends on when a replica drops them."""
+IMAGE_ROW_BYTES: Final = 256 << 10
 SNAPSHOT_BYTES_MAX: Final = 64 << 20
 FENCE: Final = 1_000
 """What was to be kept of a group that was left may come after the command to leave it: it bears a serial below."""
@@ -94,6 +98,8 @@ class GlobalPart(Part):
         """The global state at `meta`."""
         self.entries: list[Entry] = []
         """Those after `meta`."""
+        self._applied_bytes = 0
+        """The size of the applied entries after `meta`."""
         self.applied = 0
         self.members = Members()
         """At `applied`."""
@@ -191,10 +197,11 @@ class GlobalPart(Part):
         machine, base = self.machine, self.meta.index
         for entry in self.entries[self.applied - base : max(0, commit - base)]:
             self.fresh.append((entry, machine.apply(entry)))
+            self._applied_bytes += len(entry.data)
             if entry.kind == MEMBERS:
                 self.members = _members.decode(entry.data)
         self.applied = max(self.applied, commit)
-        if self.applied - self.meta.index >= self.snapshot_every:
+        if self.applied - self.meta.index >= self.snapshot_every or self._applied_bytes >= max(LOG_BYTES, self.meta.size):
             self._take_image(self.entries[self.applied - self.meta.index - 1].term)
 
     def _take_image(self, term: int) -> None:
@@ -206,6 +213,7 @@ class GlobalPart(Part):
 
     def _keep_image(self, meta: SnapshotMeta, image: bytes) -> None:
         self.meta, self.image = meta, image
+        self._applied_bytes = 0
 
     def on_piece(self, command: Piece) -> Outcome:
         if not self._begins(command.life, command.serial):
@@ -258,6 +266,7 @@ class GlobalPart(Part):
             else:
                 state.append(data)
         self.image = b"".join(image)
+        self._applied_bytes = sum(len(entry.data) for entry in self.entries[: self.applied - self.meta.index])
         self.machine.restore(state)
 
     def _load_head(self, data: bytes) -> None:
@@ -272,8 +281,8 @@ def _rows(head: bytes, entries: list[Entry], image: bytes, state: Iterator[bytes
     yield HEAD, head
     for entry in entries:
         yield ENTRY, msgspec.msgpack.encode(entry)
-    if image:
-        yield IMAGE, image
+    for start in range(0, len(image), IMAGE_ROW_BYTES):
+        yield IMAGE, image[start : start + IMAGE_ROW_BYTES]
     for chunk in state:
         yield STATE, chunk
 
