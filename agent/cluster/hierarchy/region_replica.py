@@ -16,7 +16,7 @@ from agent.cluster.consensus.host import Host
 from agent.cluster.consensus.interfaces import Job
 from agent.cluster.hierarchy.config import HierarchyTiming
 from agent.cluster.hierarchy.stats import GlobalStats
-from agent.core.hierarchy.part import GlobalPart
+from agent.core.hierarchy.part import LOG_BYTES, GlobalPart
 from agent.core.hierarchy.representative import ActingEffect, Answered, Representative, ToRegion
 from agent.core.machine.envelope import seal
 from agent.core.machine.outcome import Outcome
@@ -47,6 +47,7 @@ def global_config(timing: HierarchyTiming) -> RaftConfig:
         max_batch_bytes=BATCH_BYTES_MAX,
         max_command_bytes=COMMAND_BYTES_MAX,
         max_inflight=64,
+        margin_bytes=LOG_BYTES,
         # What is written is decided by a group: slow is what lasts as long as an election.
         disk_slow_s=timing.election,
     )

@@ -271,6 +271,8 @@ class Hierarchy(GlobalState):
             self._see_seat()  # the region has left its global group: that core is over
         if self.replica is not None:
             self.replica.progress()
+        elif (part := self.part) is not None:
+            part.fresh.clear()  # only the regional leader reads outcomes, and each one keeps its entry in memory
         if self.replica is None:
             self._see_seat()
         applied = self.applied()

@@ -86,6 +86,8 @@ class Representative:
         self._stored = 0
         self._applied = part.meta.index
         self._image = part.meta.index
+        self._transfers: dict[int, tuple[SnapshotMeta, bytes]] = {}
+        """The images being sent, by region."""
         self._places: dict[int, tuple[int, int]] = {}
         """Index in the global log → (term, ticket)."""
         self._out: list[ActingEffect] = []
@@ -146,15 +148,15 @@ class Representative:
             self._places[effect.index] = (effect.term, effect.ticket)
         self._out.append(effect)
 
-    def _chunk(self, found_command: ReadChunk) -> Chunk:
-        part = self._part
-        there = (part.meta.index, part.meta.term) == (found_command.meta.index, found_command.meta.term)
-        return Chunk(
-            found_command.to,
-            found_command.meta,
-            found_command.offset,
-            part.image[found_command.offset : found_command.offset + found_command.size] if there else None,
-        )
+    def _chunk(self, read: ReadChunk) -> Chunk:
+        """A transfer keeps its image, so that frequent compaction cannot restart it forever."""
+        for meta, image in (self._transfers.pop(read.to, (None, b"")), (self._part.meta, self._part.image)):
+            if meta == read.meta:
+                end = read.offset + read.size
+                if end < len(image):
+                    self._transfers[read.to] = (read.meta, image)
+                return Chunk(read.to, read.meta, read.offset, image[read.offset : end])
+        return Chunk(read.to, read.meta, read.offset, None)
 
     def _taken(self) -> tuple[ActingEffect, ...]:
         out = tuple(self._out)
@@ -203,8 +205,9 @@ class Representative:
             if batch.entries:
                 kept.append(batch.entries)
                 size += sum(len(entry.data) for entry in batch.entries)
-        self._offered_commit = self._commit
-        return Keep(self.life, serial, self._earlier + number, hard, tuple(kept), self._commit)
+        # Batches that are still queued may replace entries, which must not be applied before that.
+        self._offered_commit = min([self._commit, *(batch.entries[0].index - 1 for batch in batches if batch.entries)])
+        return Keep(self.life, serial, self._earlier + number, hard, tuple(kept), self._offered_commit)
 
     def progress(self, now: float) -> tuple[ActingEffect, ...]:
         """The region's state machine has applied more: tell the core what is kept, and the clients what came of their commands."""

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from agent.core.hierarchy.commands import Found, Keep, Piece, Regroup
-from agent.core.hierarchy.part import GlobalPart, global_part
+from agent.core.hierarchy.part import LOG_BYTES, GlobalPart, global_part
 from agent.core.hierarchy.representative import Answered, Representative, ToRegion
 from agent.core.machine.commands import Put
 from agent.core.machine.envelope import encode_command, seal
@@ -16,7 +16,8 @@ from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
 from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
-from agent.core.replica.io import Propose, Proposed, Read, Wake
+from agent.core.raft.messages import Append
+from agent.core.replica.io import Propose, Proposed, Read, ReadChunk, Receive, Wake
 from agent.core.replica.log import COMMAND, Entry, HardState, Members, Peer, SnapshotMeta
 
 REGISTRY = Registry((*BUILT_IN, global_part()))
@@ -215,3 +216,37 @@ def test_a_region_that_is_to_join_another_group_forgets_its_copy() -> None:
     assert not region.decide(Regroup(9, Members(), 50, 0)).error
     part = region.part
     assert (part.me, part.group, part.applied, part.machine.kv.records) == (9, 50, 0, {})
+
+
+LARGE = bytes(250_000)
+
+
+def test_log_is_compacted_by_size_alike_after_a_restart():
+    region, restarted = founded(), founded()
+    for index in range(2, 60):
+        for one in (region, restarted):
+            one.decide(keep(index, put(LARGE, index), commit=index - 1))
+        if index in (10, 25):
+            restarted.machine.restore(list(restarted.machine.snapshot()))
+        assert (len(region.part.entries) - 1) * len(LARGE) <= max(LOG_BYTES, region.part.meta.size)
+    assert region.machine.digest() == restarted.machine.digest()
+
+
+def test_snapshot_transfer_outlives_a_compaction():
+    region = founded()
+    sender, meta, image = acting(region), region.part.meta, region.part.image
+    start = sender._chunk(ReadChunk(8, meta, 0, 10)).data
+    region.decide(keep(1, *(put(LARGE, index) for index in range(2, 22)), commit=21))
+    assert start + sender._chunk(ReadChunk(8, meta, 10, meta.size - 10)).data == image
+    assert sender._chunk(ReadChunk(8, meta, 0, 10)).data is None
+
+
+def test_backlog_never_applies_entries_that_a_new_leader_replaced():
+    region = Region()
+    region.decide(Found(7, Members(voters=(7, 8, 9), peers=(Peer(7, "a"), Peer(8, "b"), Peer(9, "c")))))
+    follower = acting(region)
+    for index in (2, 3, 4):
+        follower.step(0.0, Receive(8, Append(1, index - 1, 1, 1, (put(LARGE, index),))))
+    follower.step(0.0, Receive(9, Append(2, 1, 1, 2, (put(b"committed", 2, term=2),))))
+    turn(region, follower, 0.0)
+    assert region.part.machine.kv.records[b"k"].value[:9] == b"committed"
