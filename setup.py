@@ -64,6 +64,7 @@ REQUESTS = (
             "cache/release",
             "upstream/pinned_pool",
             "reply",
+            "response_buffers",
             "error_responses",
             "cache/serve",
             "shards/shard_set",

@@ -1,17 +1,19 @@
-"""Peak resident memory under large overwrites or stalled clients: ``python -m loadtest.memory overwrite|readers``."""
+"""Peak resident memory under large overwrites or stalled clients: ``python -m loadtest.memory overwrite|global|readers``."""
 
 import argparse
-import socket
 import time
-from contextlib import ExitStack
 from pathlib import Path
 
 from tests.harness.agent import AgentProcess
 from tests.harness.consensus.group import TIMING, Client, Group
-from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.consensus.regions import GlobalClient, Realm
+from tests.harness.proxy.stalled_clients import PROTOCOLS, StalledClients
 
 WRITES = 1_200
+ATTEMPTS = 5
+VALUE_BYTES = 256 * 1024
 READERS = 600
+PATIENT = {**TIMING, "election": "2s", "replace_after": "10m"}
 
 
 def peak_mib(agent: AgentProcess) -> int:
@@ -21,42 +23,50 @@ def peak_mib(agent: AgentProcess) -> int:
 
 def overwrite(mode: str, voters: int) -> tuple[int, int]:
     """Overwrite one 256 KiB value. Returns the largest agent's peak before and after."""
-    timing = {**TIMING, "election": "2s", "replace_after": "10m"}
-    with Group(*"abcde"[:voters], consensus={"mode": mode, "voters": voters, "timing": timing}) as group:
+    with Group(*"abcde"[:voters], consensus={"mode": mode, "voters": voters, "timing": PATIENT}) as group:
         group.wait_for_mode(mode)
-        client = Client(group, group.leader())
-        idle = max(map(peak_mib, group.agents.values()))
-        for number in range(WRITES):
-            if (status := client.put("key", f"{number:08}" * 32_768)) != 200:
-                raise SystemExit(f"write {number} returned {status}")
-        return idle, max(map(peak_mib, group.agents.values()))
+        leader = group.leader()
+        followers = [name for name in group.agents if name != leader]  # only they use the fast path
+        return _overwrite(group, Client(group, followers[0] if mode == "fast" and followers else leader), VALUE_BYTES)
 
 
-def readers(budget: str) -> tuple[int, int]:
+def overwrite_global() -> tuple[int, int]:
+    """The same for a global key, with regions of three agents and one. The key counts towards the limit of 256 KiB."""
+    with Realm({"eu": ("a", "b", "c"), "us": ("d",)}, consensus={"timing": PATIENT}) as regions:
+        regions.leading()
+        return _overwrite(regions, GlobalClient(regions, "a"), VALUE_BYTES - 1024)
+
+
+def _overwrite(group: Group, client: Client, size: int) -> tuple[int, int]:
+    idle = max(map(peak_mib, group.agents.values()))
+    for number in range(WRITES):
+        if not any(client.put("key", f"{number:08}" * (size // 8)) == 200 for _ in range(ATTEMPTS)):
+            raise SystemExit(f"write {number} failed {ATTEMPTS} times")
+    return idle, max(map(peak_mib, group.agents.values()))
+
+
+def readers(protocol: str, budget: str) -> tuple[int, int]:
     """Request 1 MiB on each connection and never read it. Returns the agent's peak before and after."""
-    with Upstream(response(bytes(1 << 20))) as upstream, ExitStack() as stack:
-        web = {"hosts": ["*"], "endpoints": [upstream.address]}
-        agent = stack.enter_context(AgentProcess({"services": {"web": web}, "http": {"responses_bytes_max": budget}}))
-        idle = peak_mib(agent)
+    with StalledClients(protocol, bytes(1 << 20), budget) as clients:
+        idle = peak_mib(clients.agent)
         for _ in range(READERS):
-            client = stack.enter_context(socket.socket())
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1460)  # with loopback's segment size the kernel buffers it all
-            client.settimeout(30)
-            client.connect(agent.egress)
-            client.sendall(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")
-            client.recv(1)
+            clients.stall()
         time.sleep(2)
-        return idle, peak_mib(agent)
+        return idle, peak_mib(clients.agent)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("case", choices=("overwrite", "readers"))
+    parser.add_argument("case", choices=("overwrite", "global", "readers"))
     parser.add_argument("--mode", choices=("ordered", "fast", "byzantine"), default="ordered")
     parser.add_argument("--voters", type=int, choices=(1, 3, 4, 5), default=1)
     parser.add_argument("--budget", default="32MiB", help="http.responses_bytes_max")
+    parser.add_argument("--protocol", choices=PROTOCOLS, default="http1")
     args = parser.parse_args()
-    idle, peak = overwrite(args.mode, args.voters) if args.case == "overwrite" else readers(args.budget)
+    if args.case == "readers":
+        idle, peak = readers(args.protocol, args.budget)
+    else:
+        idle, peak = overwrite_global() if args.case == "global" else overwrite(args.mode, args.voters)
     print(f"idle {idle} MiB, peak {peak} MiB")
 
 

@@ -64,6 +64,8 @@ METRICS: Final[MetricDefinitions] = {
     "pilotfish_log_lines_dropped": (COUNTER, (), "Agent log lines dropped by the per-event rate limit or because output was blocked"),
     "pilotfish_loop_lag_seconds": (GAUGE, (), "Event loop lag at the last tick"),
     "pilotfish_loop_lag_max_seconds": (GAUGE, (), "Maximum event loop lag since startup"),
+    "pilotfish_slow_reader_bytes": (GAUGE, (), "Bytes counted against http.responses_bytes_max"),
+    "pilotfish_memory_pressure": (GAUGE, (), "1 while the agent is close to its memory limit"),
     "pilotfish_gc_pause_seconds": (COUNTER, (), "Total garbage collection pause time"),
     "pilotfish_config_generation": (GAUGE, (), "Configurations applied, including the initial one"),
     "pilotfish_config_reloads": (

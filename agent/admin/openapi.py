@@ -209,7 +209,7 @@ def build_document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
             if duplicates := merged.keys() & added.keys():
                 raise ValueError(f"{module.__name__}.{name} redefines {sorted(duplicates)}")
             merged.update(added)
-    components["Status"] = fields(**status, exposures_=array(TEXT))
+    components["Status"] = fields(**status, exposures_=array(TEXT), memory_pressure_=fields(used_bytes=COUNT, limit_bytes=COUNT))
     return {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish agent admin API", "version": "1"},

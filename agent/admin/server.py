@@ -203,6 +203,7 @@ class AdminServer:
                 "in_flight": agent.path.in_flight,
                 "reload": agent.reload,
                 **({"exposures": exposed} if exposed else {}),
+                **({"memory_pressure": agent.memory.usage()} if agent.memory.high else {}),
                 "plugins": {
                     row["name"]: {key: row[key] for key in ("enabled", "faults", "last_fault")} for row in agent.plugins.snapshot()
                 },

@@ -240,6 +240,7 @@ class Agent(AgentContext):
                 last_second = int(now)
                 self._report_log_errors()
                 self.collector.look()
+                self.memory.check()
                 self.plugins.tick(now)
 
     def _report_log_errors(self) -> None:

@@ -1,6 +1,6 @@
 """Shrinks the default sizes of caches, logs and buffers to fit the container's memory limit."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import cache
 from operator import attrgetter
@@ -11,12 +11,17 @@ from msgspec import Struct, structs
 
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.core.objects.config import ObjectsConfig
+from agent.core.units import quantity
 from agent.documents.config import DocumentsConfig
 from agent.framework.config import Settings
 
 MIB: Final = 1024 * 1024
 RESERVED: Final = 96 * MIB
 """For the interpreter, code and connections."""
+RESERVED_FOR_QDRANT: Final = 56 * MIB
+"""Importing its client library."""
+RESERVED_FOR_GLOBAL_STATE: Final = 32 * MIB
+"""Its log, history and snapshot, whose sizes are the same on every replica."""
 SCALE_MIN: Final = 1 / 8
 COSTS: Final = {
     "cache.size": 1.5,
@@ -48,6 +53,12 @@ def container_limit(root: Path = Path("/sys/fs/cgroup"), membership: Path = Path
     return min(limits, default=0)
 
 
+def process_limit(environ: Mapping[str, str]) -> int:
+    """The limit that applies to this process, or 0. Loading the configuration validates the variable."""
+    text = environ.get("PILOTFISH_MEMORY_LIMIT")
+    return int(quantity(text, "size") or 0) if text else container_limit()
+
+
 def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment: Collection[str]) -> Settings:
     """Scale the enabled features' defaults by one factor. Sizes that the user set stay.
 
@@ -56,7 +67,7 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
     defaults = Settings(consensus=ConsensusConfig(), objects=ObjectsConfig(), documents=DocumentsConfig())
     paths = [path for path in COSTS if getattr(settings, path.partition(".")[0]) is not None and path not in in_environment]
     fixed = sum(attrgetter(path)(settings) * cost for path, cost in COSTS.items() if path in in_environment)
-    scale = max((limit - RESERVED - fixed) / sum(attrgetter(path)(defaults) * COSTS[path] for path in paths), SCALE_MIN)
+    scale = max((limit - _reserved(settings) - fixed) / sum(attrgetter(path)(defaults) * COSTS[path] for path in paths), SCALE_MIN)
     if not limit or scale >= 1:
         return settings
     floors = _floors(settings)
@@ -65,6 +76,15 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
         if path not in in_file and size == attrgetter(path)(defaults):
             settings = _replace(settings, path, min(size, max(int(size * scale) // MIB * MIB, floors.get(path, 0))))
     return settings
+
+
+def _reserved(settings: Settings) -> int:
+    reserved = RESERVED
+    if settings.documents is not None and settings.documents.personas.qdrant:
+        reserved += RESERVED_FOR_QDRANT
+    if settings.consensus is not None and settings.consensus.hierarchy is not None and settings.consensus.role != "client":
+        reserved += RESERVED_FOR_GLOBAL_STATE
+    return reserved
 
 
 def _floors(settings: Settings) -> dict[str, int]:

@@ -22,6 +22,7 @@ from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.upstream.sources import Sources
 from agent.runtime.garbage_collection import Collector
 from agent.runtime.log import Logger
+from agent.runtime.memory_pressure import MemoryPressure
 from agent.runtime.wheel import TimerWheel
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class AgentContext(ABC):
         self.settings = settings
         self.log = log
         self.collector = Collector()
+        self.memory = MemoryPressure(log)
         self.loop = asyncio.get_running_loop()
         self.started_at = time()
         self.agent_id = settings.agent.id or socket.gethostname()

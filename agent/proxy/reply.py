@@ -33,6 +33,8 @@ class Downstream:
         """The client's address as X-Forwarded-For has it; empty for a Unix socket."""
         self.writing_paused = False
         self.reading_paused = False
+        self.charged = 0
+        """Bytes counted against the shared response budget."""
         self.unread = 0
         """Octets written to the client that it had not taken when `reads_on` was asked last."""
         self.body_complete = True
@@ -72,6 +74,12 @@ class Downstream:
     def must_pause_upstream(self, written: int) -> bool:
         """Called after writing a piece of an uncached response, with its size."""
         return self.writing_paused
+
+    def charge(self, size: int) -> None:
+        """Set this client's share of the response budget."""
+        if size != self.charged:
+            self.path.response_buffers.add(size - self.charged, self.path.http.responses_bytes_max)
+            self.charged = size
 
     def reads_on(self) -> bool:
         """Whether the client has not taken all that was written, and has taken some since this was asked last."""

@@ -1,4 +1,4 @@
-"""A shared budget for response bytes that slow clients have not read yet.
+"""A shared budget for responses and relayed TCP bytes that slow readers have not read yet.
 
 The event loop reads up to 256,000 bytes at once, all of which a stalled client leaves in memory. Over budget, upstreams are read in small
 pieces instead and TCP flow control holds back the rest. No client is disconnected or waits for another.
@@ -9,6 +9,7 @@ from typing import Any, Final
 from agent.runtime.tls.transport import TlsTransport
 
 SMALL_READ_BYTES: Final = 16_384
+SMALL_BUFFER_BYTES: Final = 8192
 WRITE_BUFFER_BYTES: Final = 65_536
 """The event loop's default high-water mark."""
 
@@ -25,11 +26,15 @@ class ResponseBuffers:
         self.total += change
         self.exhausted = self.total > (limit // 2 if self.exhausted else limit)
 
+    def limit_writes(self, transport: Any) -> None:
+        """Set the reader's high-water mark according to `exhausted`."""
+        transport.set_write_buffer_limits(SMALL_BUFFER_BYTES if self.exhausted else WRITE_BUFFER_BYTES)
+
     def limit_reads(self, transport: Any) -> None:
-        """Read this upstream in small pieces while the budget is exhausted. An HTTP/2 stream has no transport."""
+        """Read this upstream in small pieces while the budget is exhausted."""
         while isinstance(transport, TlsTransport):
             transport = transport.underlying()
-        if transport is not None and not transport.is_closing() and not isinstance(transport.get_protocol(), _SmallReads):
+        if not transport.is_closing() and not isinstance(transport.get_protocol(), _SmallReads):
             _switch_protocol(transport, _SmallReads(self, transport))
 
 

@@ -12,6 +12,7 @@ from agent.runtime.wheel import TimerWheel
 
 FINAL_SAVE_S: Final = 5.0
 SWEEP_S: Final = 5.0
+SHORT_IDLE_S: Final = 1.0
 
 
 class RoomHub:
@@ -32,14 +33,15 @@ class RoomHub:
             room = self.rooms[name] = Room(name, self._store, self.config.size_max, self.stats, self._log)
         return room
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, memory_is_short: bool) -> None:
         """Expire presence, and unload idle rooms whose edits are saved."""
         if now < self._sweep_at:
             return
-        self._sweep_at = now + min(SWEEP_S, self.config.idle)
+        idle_s = min(self.config.idle, SHORT_IDLE_S) if memory_is_short else self.config.idle
+        self._sweep_at = now + min(SWEEP_S, idle_s)
         for room in tuple(self.rooms.values()):
             room.sweep(now)
-            if not room.clients and not room.saver.unsaved_bytes and now - room.last_left_at >= self.config.idle:
+            if not room.clients and not room.saver.unsaved_bytes and now - room.last_left_at >= idle_s:
                 room.close(CloseCode.GOING_AWAY, "the room is idle")
             if room.closed:
                 del self.rooms[room.name]

@@ -68,7 +68,7 @@ class Rig(DocumentRegions):
             "access": {"anonymous": "viewer", "tokens": [token(TOKEN)], "grants": {TOKEN: grants}},
             "documents": self.config("eu")["documents"] | {"personas": {"qdrant": "local"}},
             "listen": {"ingress": ingress},
-            "application": {"endpoints": [self.backend]},
+            "application": {"endpoints": [self.backend], "protocol": "http1"},
             "identity": certificates(self.directory),
             "log": {"access": {"path": str(self.directory / "access.log"), "sample": 0.1}},
             "tracing": {"endpoint": f"http://{self.backend}", "sample": 0.01},

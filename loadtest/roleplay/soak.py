@@ -18,6 +18,7 @@ from loadtest.roleplay.stalls import longest_stall
 from loadtest.roleplay.workload import SENTENCE, Activity, Users
 from pilotfish import OCTETS
 from tests.harness.postgres.server import PASSWORD, USER
+from tests.harness.wait import wait_until
 
 LIMIT_MIB = 256
 VALUE_BYTES = 256 * 1024
@@ -74,6 +75,7 @@ async def _fillers(users: Users) -> list[Activity]:
 
 async def soak(users: Users, seconds: float) -> bool:
     """Whether every operation succeeded and the kernel's record of peak resident memory stayed within the limit."""
+    wait_until(lambda: users.rig.agents["eu"].get("/consensus/regions")["ready"], "the global group")
     pid, activities = users.rig.agents["eu"].pid, users.activities() + await _fillers(users)
     print(f"cache.size: {users.rig.agents['eu'].get('/config')['cache']['size'] >> 20} MiB")
     observers = users.enter_context(ProcessPoolExecutor(2, get_context("spawn")))

@@ -13,6 +13,7 @@ import uvloop
 
 from agent.app.agent import Agent
 from agent.app.config_env import conceal
+from agent.app.memory_defaults import process_limit
 from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn
 from agent.core.probes import ProbeConfig, probe_config
@@ -88,6 +89,7 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     from agent.runtime.probes import ProbeServer
 
     agent = Agent(settings, log)
+    agent.memory.limit_bytes = process_limit(os.environ)
     files = open_files()
     agent.path.limiter.clients_max = files // 2  # a client's request may take a connection to an upstream
     if agent.path.limiter.clients_max < settings.http.connections_max:

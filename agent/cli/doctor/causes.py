@@ -88,6 +88,20 @@ def identity_problems(found: Found) -> Iterator[Finding]:
         yield Finding(False, what, "run the agent on OpenSSL 3.5 or later, as the Pilotfish image does")
 
 
+def _memory(found: Found) -> Iterator[Finding]:
+    usage = found.get("/status", {}).get("memory_pressure")
+    if usage is None:
+        return
+    metrics = found.get("figures", {})
+    what = f"the agent uses {usage['used_bytes'] >> 20} MiB of its {usage['limit_bytes'] >> 20} MiB memory limit"
+    for name, metric in (("replicated keys", "pilotfish_state_bytes"), ("slow readers", "pilotfish_slow_reader_bytes")):
+        if mib := int(metrics.get(metric, 0)) >> 20:
+            what += f"; {name}: {mib} MiB"
+    if rooms := int(metrics.get("pilotfish_rooms_loaded", 0)):
+        what += f"; loaded rooms: {rooms}"
+    yield Finding(False, what, "raise the limit, lower cache sizes or delete keys; see docs/operations/memory.md")
+
+
 def _machine(found: Found) -> Iterator[Finding]:
     machine, loop = found["machine"], found.get("/debug/loop", {})
     if loop.get("lag_s", 0.0) > LAG_S:
@@ -263,6 +277,7 @@ RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     _file,
     _exposures,
     identity_problems,
+    _memory,
     _machine,
     _endpoints,
     _parts,

@@ -35,7 +35,14 @@ PATHS: Final = (
     "/consensus/members",
 )
 """Of the admin API. What is not configured answers 404, and is left out."""
-FIGURES: Final = ('pilotfish_local_responses_total{flag="NR"', "pilotfish_access_log_lines_total", "pilotfish_tracing_")
+FIGURES: Final = (
+    'pilotfish_local_responses_total{flag="NR"',
+    "pilotfish_access_log_lines_total",
+    "pilotfish_tracing_",
+    "pilotfish_state_bytes",
+    "pilotfish_rooms_loaded",
+    "pilotfish_slow_reader_bytes",
+)
 PROBES_MAX: Final = 20
 FAILED_SHARE: Final = 0.05
 PROBE_S: Final = 1.0

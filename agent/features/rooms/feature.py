@@ -30,7 +30,7 @@ class RoomsFeature(Feature):
             agent.addresses["rooms"] = [self.browser.address]
 
     def tick(self, now: float) -> None:
-        self.hub.tick(now)
+        self.hub.tick(now, self.agent.memory.high)
 
     def collect(self, families: Families) -> None:
         rooms, stats = self.hub.rooms.values(), self.hub.stats

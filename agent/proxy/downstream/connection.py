@@ -13,7 +13,6 @@ from agent.proxy.downstream.phases import BUSY, CLOSED, HEAD, IDLE, LINGER, LING
 from agent.proxy.exchange import Exchange
 from agent.proxy.listener_context import ListenerContext, Plan
 from agent.proxy.reply import Downstream
-from agent.proxy.response_buffers import SMALL_READ_BYTES, WRITE_BUFFER_BYTES
 from agent.proxy.sink import Failure
 from agent.runtime.sockets import original_destination
 
@@ -39,10 +38,8 @@ class ClientConnection(Downstream):
         self.blank = False
         """An empty line has been forgiven before the next request."""
         self.eof = False
-        self.charged = 0
-        """Bytes counted against the shared response budget."""
         self.small_buffer = False
-        """The write buffer's limit is lowered because that budget was exhausted."""
+        """The write buffer's limit is lowered because the shared response budget was exhausted."""
 
     # -- the shared response budget
 
@@ -50,15 +47,10 @@ class ClientConnection(Downstream):
         exhausted = self.path.response_buffers.exhausted
         if exhausted != self.small_buffer and not self.transport.is_closing():
             self.small_buffer = exhausted
-            self.transport.set_write_buffer_limits(SMALL_READ_BYTES // 2 if exhausted else WRITE_BUFFER_BYTES)
+            self.path.response_buffers.limit_writes(self.transport)
         if self.writing_paused and self.state != CLOSED:
-            self._charge(max(int(self.transport.get_write_buffer_size()), written))  # a partly sent piece stays in memory whole
+            self.charge(max(int(self.transport.get_write_buffer_size()), written))  # a partly sent piece stays in memory whole
         return self.writing_paused
-
-    def _charge(self, size: int) -> None:
-        if size != self.charged:
-            self.path.response_buffers.add(size - self.charged, self.path.http.responses_bytes_max)
-            self.charged = size
 
     # -- transport callbacks
 
@@ -84,7 +76,7 @@ class ClientConnection(Downstream):
     def connection_lost(self, error: BaseException | None) -> None:
         self.listener_context.counters.open -= 1
         self.path.connections.discard(self)
-        self._charge(0)
+        self.charge(0)
         self.path.limiter.whole(self)
         self.path.limiter.gone(self)
         self.state = CLOSED
@@ -115,7 +107,7 @@ class ClientConnection(Downstream):
 
     def resume_writing(self) -> None:
         self.writing_paused = False
-        self._charge(0)
+        self.charge(0)
         if self.body_complete:
             self.timer.deadline = 0.0
         if self.exchange is not None:

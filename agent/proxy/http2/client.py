@@ -10,10 +10,11 @@ from agent.core.http.head import RequestHead
 from agent.core.routing import endpoint as outcome
 from agent.proxy.datapath import DataPath
 from agent.proxy.http2.headers import RequestEncoder, ResponseDecoder, parse_trailers, trailer_headers
+from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.connection import CLOSED, IN_BODY, INFORMATIONAL_MAX, UpstreamConnection
-from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, Received, Session
+from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, STREAM_WINDOW, Received, Session
 
 _NO_TRAILERS: Final[list[Field]] = []
 _OUTCOMES: Final = {
@@ -37,6 +38,7 @@ class ClientStream(UpstreamConnection):
         self.stream_id = 0
         self.unconsumed = 0
         self.is_grpc = False
+        self.small_window = False
 
     # -- UpstreamConnection
 
@@ -49,6 +51,7 @@ class ClientStream(UpstreamConnection):
             session.loop.call_soon(self.on_closed, REFUSED_STREAM)
             return
         session.streams[self.stream_id] = self
+        self.small_window = session.small_windows
         for piece in body:
             session.send_data(self.stream_id, piece)
         if ended is not None and head.has_body:
@@ -61,6 +64,12 @@ class ClientStream(UpstreamConnection):
     def end_request(self, head: RequestHead, sink: ResponseSink) -> None:
         if self.stream_id:
             self.session.send_end(self.stream_id, trailer_headers(sink.last_request_chunk()))
+
+    def limit_reads(self, buffers: ResponseBuffers) -> None:
+        session = self.session
+        if not session.small_windows:
+            session.small_windows = True
+            session.shrink_new_windows(session.streams)
 
     def pause_reading(self) -> None:
         self.reading_paused = self.state != CLOSED
@@ -115,6 +124,9 @@ class ClientStream(UpstreamConnection):
             self.unconsumed += len(data)
         else:
             self.session.consume(self.stream_id, len(data))
+            if self.small_window and not ended and not self.session.path.response_buffers.exhausted:
+                self.small_window = False
+                self.session.set_window(self.stream_id, STREAM_WINDOW)
         self._advance(ended)
 
     def on_trailers(self, headers: Received) -> None:
@@ -179,6 +191,8 @@ class ClientSession(Session):
         self.encoder = RequestEncoder(b"http" if connection.transport.get_extra_info("ssl_object") is None else b"https")
         self.decoder = ResponseDecoder(connection.head_bytes_max, connection.header_count_max)
         self.streams: dict[int, ClientStream] = {}
+        self.small_windows = False
+        """Streams start small once the response budget has been exhausted, and grow individually when it allows."""
 
     def is_writable(self) -> bool:
         return not self.connection.writing_paused

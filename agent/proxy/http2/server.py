@@ -11,6 +11,7 @@ from agent.proxy.downstream.phases import LINGER_S
 from agent.proxy.http2.headers import RequestDecoder, ResponseEncoder, parse_trailers
 from agent.proxy.http2.response import StreamExchange, StreamTransport
 from agent.proxy.reply import Downstream
+from agent.proxy.response_buffers import SMALL_BUFFER_BYTES
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
@@ -99,6 +100,7 @@ class ServerStream(Downstream):
 
     def on_closed(self) -> None:
         self.output.closed = True
+        self.charge(0)
         if self.exchange is not None:
             self.exchange.on_client_gone()
         if self.alarm is not None:
@@ -132,6 +134,15 @@ class ServerStream(Downstream):
 
     def pinned_connections(self) -> PinnedConnections:
         return self.session.origin.pinned_connections()
+
+    def must_pause_upstream(self, written: int) -> bool:
+        limit = self.path.http.buffer_bytes_max
+        if self.path.response_buffers.exhausted:
+            limit = min(limit, SMALL_BUFFER_BYTES)
+        self.session.buffer_bytes_max = limit
+        if self.writing_paused and not self.output.closed:
+            self.charge((self.charged or limit) + written)  # an HTTP/2 upstream keeps sending until its window is used up
+        return self.writing_paused
 
     def request_body_paused(self, paused: bool) -> None:
         if paused == self.reading_paused:
@@ -202,9 +213,11 @@ class ServerSession(Session):
 
     def pause_writing(self) -> None:
         self.writable = False
+        self.origin.charge(int(self.transport.get_write_buffer_size()))
 
     def resume_writing(self) -> None:
         self.writable = True
+        self.origin.charge(0)
         super().resume_writing()
 
     def connection_lost(self, error: BaseException | None) -> None:
@@ -252,6 +265,7 @@ class ServerSession(Session):
         stream = self.streams.get(stream_id)
         if stream is not None:
             stream.writing_paused = blocked
+            stream.charge(0)
             stream.restart_timer()
             if not blocked and stream.exchange is not None:
                 stream.exchange.on_client_writable()

@@ -383,7 +383,7 @@ class Acceptor:
         if self._relay is not None:
             self.state = BUSY
             self.timer.deadline = 0.0
-            client = PipeEnd(self._relay.stats.sent, self._relay_changed)
+            client = PipeEnd(self.path, self._relay.stats.sent, self._relay_changed)
             self._hand_over(client)
             self._client = client
             self._relay_changed()

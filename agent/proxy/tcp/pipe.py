@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.proxy.authorization import IDENTITY_HEADER, header_spelling
+from agent.proxy.datapath import DataPath
 from agent.runtime.sockets import read_remaining, reset
 
 EARLY_BYTES_MAX: Final = 65_536
@@ -37,7 +38,8 @@ class HttpScreen:
 class PipeEnd:
     """The asyncio protocol of one side. It buffers until `link`. `notify` reports activity before that, and the connection's end."""
 
-    def __init__(self, counter: ByteCounter, notify: Callable[[], None]) -> None:
+    def __init__(self, path: DataPath, counter: ByteCounter, notify: Callable[[], None]) -> None:
+        self.path = path
         self.counter = counter
         self.notify: Callable[[], None] | None = notify
         self.transport: Any = None
@@ -49,6 +51,11 @@ class PipeEnd:
         self.eof = False
         self.closed = False
         self.broken = False
+        self.limited = False
+        """This side is read in small pieces, because the shared response budget was exhausted."""
+        self.last_write = 0
+        self.charged = 0
+        """Bytes written to this side that count against that budget."""
 
     def is_open(self) -> bool:
         return self.transport is not None and not self.closed and not self.transport.is_closing()
@@ -60,6 +67,8 @@ class PipeEnd:
         for end in (self, other):
             if end.is_open() and not end.eof:
                 end.transport.resume_reading()
+            if self.path.response_buffers.exhausted:
+                end.follow_budget()
             early = end.early
             end.early = b""
             if early:
@@ -86,7 +95,24 @@ class PipeEnd:
             self.abort()
         elif not other.closed:
             self.counter.total += len(data)
+            other.last_write = len(data)
             other.transport.write(data)
+            if self.limited or self.path.response_buffers.exhausted:
+                self.follow_budget()
+
+    def follow_budget(self) -> None:
+        buffers, other = self.path.response_buffers, self.other
+        if other is None or not other.is_open() or not self.is_open() or self.eof:
+            return
+        if buffers.exhausted:
+            buffers.limit_reads(self.transport)
+        if self.limited != buffers.exhausted:
+            self.limited = buffers.exhausted
+            buffers.limit_writes(other.transport)
+
+    def _charge(self, size: int) -> None:
+        self.path.response_buffers.add(size - self.charged, self.path.http.responses_bytes_max)
+        self.charged = size
 
     def eof_received(self) -> bool:
         self.eof = True
@@ -102,6 +128,7 @@ class PipeEnd:
 
     def connection_lost(self, error: BaseException | None) -> None:
         self.closed = True
+        self._charge(0)
         self.broken = self.broken or error is not None
         if isinstance(error, ConnectionError) and not self.eof:
             last = read_remaining(self.transport)  # typically the server's reason for closing
@@ -126,11 +153,13 @@ class PipeEnd:
             reset(self.transport)
 
     def pause_writing(self) -> None:
+        self._charge(max(int(self.transport.get_write_buffer_size()), self.last_write))  # a partly sent piece stays in memory whole
         other = self.other
         if other is not None and other.is_open():
             other.transport.pause_reading()
 
     def resume_writing(self) -> None:
+        self._charge(0)
         other = self.other
         if other is not None and other.is_open() and not other.eof:
             other.transport.resume_reading()

@@ -80,7 +80,7 @@ class Relay:
         cluster = self._cluster
         pool = endpoint.pool or self._path.make_pool(cluster, endpoint)
         assert isinstance(pool, Pool)
-        server = PipeEnd(self.stats.received, self._notify)
+        server = PipeEnd(self._path, self.stats.received, self._notify)
         await pool.dialer.connect(server, endpoint.host, endpoint.port, timeout_s=cluster.service.timeouts.connect)
         now = self._path.clock()
         self.server, self._endpoint, self._latency_s = server, endpoint, now - started

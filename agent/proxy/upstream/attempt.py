@@ -190,7 +190,12 @@ class Attempt(Try):
         self.forward.sink.on_request_writable()
 
     def on_tunnel_data(self, data: bytes) -> None:
-        self.forward.sink.on_body(data)
+        forward, connection = self.forward, self.connection
+        forward.sink.on_body(data)
+        if connection is None or connection.reading_paused or self.over:
+            return
+        if connection.deadline > 0.0 or forward.path.response_buffers.exhausted:
+            forward.on_progress(connection)
 
     def on_tunnel_eof(self) -> None:
         self.forward.sink.on_upstream_eof()

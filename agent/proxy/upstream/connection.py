@@ -8,6 +8,7 @@ from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, RequestHead, ResponseHead, response_head
 from agent.core.routing import endpoint as outcome
+from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.sink import COPY_MAX, ResponseSink
 from agent.runtime.sockets import read_remaining
 from agent.runtime.wheel import Timed
@@ -288,6 +289,10 @@ class UpstreamConnection(Timed):
             self.user.on_tunnel_data(early)
         if self.ended_early and self.user is not None:
             self.user.on_tunnel_eof()
+
+    def limit_reads(self, buffers: ResponseBuffers) -> None:
+        """Read ahead less, because the response budget is exhausted."""
+        buffers.limit_reads(self.transport)
 
     def pause_reading(self) -> None:
         if not self.reading_paused and self.state != CLOSED:

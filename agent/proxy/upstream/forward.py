@@ -173,7 +173,7 @@ class Forward(Contest):
     def _limit_reads(self, connection: UpstreamConnection) -> None:
         buffers = self.path.response_buffers
         if buffers.exhausted:
-            buffers.limit_reads(connection.transport)
+            connection.limit_reads(buffers)
 
     def on_progress(self, connection: UpstreamConnection) -> None:
         self._limit_reads(connection)

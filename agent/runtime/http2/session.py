@@ -5,7 +5,7 @@ operations are ignored here: `on_stream_closed` or `on_finished` follows.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import ngh2
@@ -22,6 +22,8 @@ CANCEL: Final = 0x8
 
 STREAM_WINDOW: Final = 262_144
 """Bytes that a peer may send on one stream ahead of their consumer."""
+SMALL_STREAM_WINDOW: Final = 65_535
+"""The same when memory is short. It is the protocol's default."""
 SERVER_WINDOW: Final = 67_108_864
 """The same for all uploads of one client connection."""
 CLIENT_WINDOW: Final = 2_147_483_647
@@ -81,7 +83,7 @@ class Session:
         self._end_stream: Callable[[int], object] = self._engine.end_stream
         self._acknowledge: Callable[[int, int], object] = self._engine.acknowledge_received_data
         self._queued: Callable[[int], int] = self._engine.queued_body_size
-        self._buffer_bytes_max: int = limits.buffer_bytes_max
+        self.buffer_bytes_max: int = limits.buffer_bytes_max
         self._scheduled = False
         self._backlog = 0
         self._blocked: set[int] = set()
@@ -223,7 +225,7 @@ class Session:
         elif self._stopping:
             self._recheck = True
         for stream_id in list(self._blocked):
-            if not self.finished and engine.queued_body_size(stream_id) <= self._buffer_bytes_max // 2:
+            if not self.finished and engine.queued_body_size(stream_id) <= self.buffer_bytes_max // 2:
                 self._blocked.discard(stream_id)
                 self.on_backpressure(stream_id, False)
 
@@ -255,7 +257,7 @@ class Session:
             self._send_data(stream_id, data)
         except ngh2.NGH2Error:
             return
-        if self._queued(stream_id) > self._buffer_bytes_max and stream_id not in self._blocked:
+        if self._queued(stream_id) > self.buffer_bytes_max and stream_id not in self._blocked:
             self._blocked.add(stream_id)
             self._recheck = True
             self.on_backpressure(stream_id, True)
@@ -275,6 +277,28 @@ class Session:
         try:
             if size:
                 self._acknowledge(size, stream_id)
+        except ngh2.NGH2Error:
+            return
+
+    def shrink_new_windows(self, open_streams: Iterable[int]) -> None:
+        """Start later streams with the small window. Call it at most once.
+
+        SETTINGS also shrinks open streams, which would fail if the peer's acknowledgement overtook its queued DATA. They get the
+        difference back.
+        """
+        for stream_id in open_streams:
+            self.set_window(stream_id, 2 * STREAM_WINDOW - SMALL_STREAM_WINDOW)
+        self.schedule_flush()
+        try:
+            self._engine.update_settings({ngh2.Setting.INITIAL_WINDOW_SIZE: SMALL_STREAM_WINDOW})
+        except ngh2.NGH2Error:
+            return
+
+    def set_window(self, stream_id: int, size: int) -> None:
+        """Set a stream's receive window."""
+        self.schedule_flush()
+        try:
+            self._engine.set_local_window_size(size, stream_id=stream_id)
         except ngh2.NGH2Error:
             return
 

@@ -6,12 +6,16 @@ import random
 import socket
 from contextlib import ExitStack, closing
 
+import ngh2
 import pytest
 import uvloop
 
 from agent.proxy.response_buffers import SMALL_READ_BYTES, ResponseBuffers
 from tests.harness.agent import AgentProcess
+from tests.harness.proxy.http2 import Peer
+from tests.harness.proxy.stalled_clients import PROTOCOLS, StalledClients
 from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
 
 BODY = random.Random(1).randbytes(8 << 20)
 NO_STORE = [("Cache-Control", "no-store")]
@@ -34,6 +38,52 @@ def test_every_client_gets_its_whole_response_over_budget(cache):
         assert all(get(target).read() == BODY for target in answers)
         assert all(reply.read() == BODY for reply in stalled)
         assert all(get(target).read() == BODY for target in answers)
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_stalled_readers_share_the_budget(protocol):
+    def buffered():
+        return clients.agent.metric("pilotfish_slow_reader_bytes")
+
+    with StalledClients(protocol, BODY, "1KiB") as clients:
+        read_first = clients.stall()
+        wait_until(buffered, "the first client to exhaust the budget")
+        others = [clients.stall() for _ in range(12)]
+        assert others[0]() == BODY
+        assert buffered() < 400_000 + 12 * 100_000
+        assert read_first() == BODY
+        clients.connections.close()
+        wait_until(lambda: buffered() == 0, "closed connections to return their share")
+        assert clients.stall()() == BODY
+
+
+def test_only_new_upstream_streams_get_a_small_window():
+    def request():
+        ours = client.request("web")
+        return ours, server.expect(ngh2.RequestReceived).stream_id
+
+    def window(stream):
+        server.sync()
+        server.sync()  # a PING acknowledgement may overtake a WINDOW_UPDATE
+        return server.engine.stream_remote_window_size(stream)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack:
+        web = {"hosts": ["*"], "endpoints": [f"127.0.0.1:{listener.getsockname()[1]}"]}
+        agent = stack.enter_context(AgentProcess({"services": {"web": web}, "http": {"responses_bytes_max": "1KiB"}}))
+        client = stack.enter_context(Peer.connect(agent.egress))
+        client.request("web")
+        listener.settimeout(60)
+        server = stack.enter_context(Peer(listener.accept()[0], ngh2.Role.SERVER))
+        older = server.expect(ngh2.RequestReceived).stream_id
+        stalled, upstream = request()
+        server.respond(upstream, bytes(250_000))
+        server.sync()
+        _, newer = request()
+        assert (window(older), window(newer)) == (262_144, 65_535)
+        assert client.body(stalled) == bytes(250_000)
+        server.engine.send_response(newer, [(b":status", b"200")])
+        server.send(newer, b"x", end=False)
+        assert window(newer) == 262_143
 
 
 def test_reads_are_small_only_while_over_budget():

@@ -5,6 +5,7 @@ import shutil
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -224,3 +225,17 @@ def test_draining_ends_a_tunnel_at_its_limit(server: Server) -> None:
         assert client.reply("CONNECT").status == 200
         assert client.exactly(1) == b"x"
         assert agent.stop() == 0
+
+
+@pytest.mark.slow
+def test_server_traffic_keeps_a_tunnel_open():
+    def push(sock):
+        for _ in range(50):
+            sock.sendall(b"#")
+            time.sleep(0.1)
+
+    with Server(push) as server:
+        config = {"services": {"far": {"hosts": ["far.test"], "endpoints": [server.address]}}, "timeouts": {"tunnel_idle": "4s"}}
+        with AgentProcess(config) as agent, socket.create_connection(agent.egress, 60) as client, client.makefile("rb") as reader:
+            client.sendall(b"CONNECT far.test:443 HTTP/1.1\r\nHost: far.test:443\r\n\r\n")
+            assert reader.read().count(b"#") == 50

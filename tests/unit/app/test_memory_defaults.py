@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.app.memory_defaults import MIB, container_limit
+from agent.app.memory_defaults import MIB, container_limit, process_limit
 from agent.app.settings import ConfigError, compare, load, parse
 
 
@@ -25,6 +25,16 @@ def test_explicit_sizes_stay(limited):
     assert limited("cache: {size: 64MiB}", "128MiB").cache.size == 64 * MIB
     settings = limited("{}", "224MiB", PILOTFISH_CACHE_SIZE="64MiB")
     assert (settings.cache.size, settings.http.responses_bytes_max) == (64 * MIB, 16 * MIB)
+
+
+def test_qdrant_client_is_reserved_for(limited):
+    with_qdrant = limited("documents: {data: d, personas: {qdrant: local}}", "256MiB")
+    assert with_qdrant.cache.size == limited("documents: {data: d}", "200MiB").cache.size == 32 * MIB
+
+
+@pytest.mark.parametrize(("text", "expected"), [("0", 0), ("1048576", MIB), ("256MiB", 256 * MIB)])
+def test_variable_overrides_the_cgroup(text, expected):
+    assert process_limit({"PILOTFISH_MEMORY_LIMIT": text}) == expected
 
 
 def test_quotas_still_fit(limited):
