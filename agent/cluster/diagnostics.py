@@ -8,14 +8,14 @@ from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 
 CLAIMED_S: Final = 60.0
-"""Another's claim to our name counts so long; while both are there it is heard again much sooner."""
+"""How long a name conflict is reported. An ongoing conflict recurs much sooner."""
 
 APART_S: Final = 10
-"""Gateways of one region may find each other across sooner than in it."""
+"""Grace period, since a region's gateways may discover each other over the WAN before the LAN."""
 
 
 class Diagnostics:
-    """`trouble` is empty where there is none. It is logged when it begins."""
+    """`trouble` describes the current problem, or is empty. A problem is logged when it starts."""
 
     def __init__(self, log: Logger) -> None:
         self.trouble = ""
@@ -29,13 +29,13 @@ class Diagnostics:
         self._claimed, self._claimed_at = place, now
 
     def look(self, cluster: ClusterState, now: float) -> None:
-        """Each second."""
-        before, self.trouble = self.trouble, self._found(cluster, now)
+        """Update `trouble`. Call it once a second."""
+        before, self.trouble = self.trouble, self._diagnose(cluster, now)
         if self.trouble and not before:
             self._log.warning("cluster_trouble", member=cluster.name, text=self.trouble)
 
-    def _found(self, cluster: ClusterState, now: float) -> str:
-        apart = _apart(cluster)
+    def _diagnose(self, cluster: ClusterState, now: float) -> str:
+        apart = _foreign_gateway(cluster)
         self._apart_for = self._apart_for + 1 if apart else 0
         if cluster.keys.last_error:
             return f"cluster.keyring_file cannot be used, so the keys are unchanged: {cluster.keys.last_error}"
@@ -50,11 +50,11 @@ class Diagnostics:
         if refused is not None:
             return f"no member accepts this agent; {_text(refused[0])}: {refused[1]}"
         failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.looked.items() if looked.failures_in_a_row)
-        return next((f"no other agent is found; {each}" for each in failing), "")
+        return next((f"no other agent is found; {failure}" for failure in failing), "")
 
 
-def _apart(cluster: ClusterState) -> str:
-    """A gateway that says it is of our region, and never was a member here; empty where there is none."""
+def _foreign_gateway(cluster: ClusterState) -> str:
+    """Return a gateway that claims our region but is not a LAN member, or an empty string."""
     wan = cluster.gateway.wan if cluster.gateway is not None else None
     if wan is None:
         return ""

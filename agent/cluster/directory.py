@@ -12,12 +12,12 @@ from agent.core.swim.messages import DEAD, STATE_NAMES, Place
 
 
 class GossipDirectory:
-    """A `seats.Board`."""
+    """Implements `consensus.directory.MemberDirectory`."""
 
     def __init__(self, node: ClusterNode) -> None:
         self._node = node
         self._known: dict[str, dict[str, ObservedMember]] = {}
-        """By group: what was seen last of agents that may be gone by now."""
+        """Each agent's last advertisement by group, kept after the agent fails."""
 
     def tell(self, group: str, info: MemberInfo) -> None:
         if self._node.running:
@@ -42,7 +42,7 @@ class GossipDirectory:
         return known
 
     def advertise_endpoint(self, group: str, endpoint: RegionEndpoint) -> None:
-        """Where this agent hears other regions from now on."""
+        """Publish this agent's cross-region consensus endpoint."""
         node = self._node
         if node.running:
             node.publisher.advertise_endpoint(group, encode(endpoint))
@@ -50,19 +50,22 @@ class GossipDirectory:
                 node.gateway.passage.own[group] = endpoint
 
     def endpoints(self, group: str) -> EndpointsByRegion:
-        """Other regions' doors, as far as they are told now."""
+        """Return the currently advertised consensus endpoints of other regions."""
         return known(self._node, group)
 
     def advertise_coordinator(self, place: Place, leads: bool) -> None:
-        """Where the coordinator beside this agent hears others from now on."""
+        """Publish the address of the local coordinator."""
         if self._node.running:
             self._node.publisher.advertise_coordinator(encode(CoordinatorEndpoint(place[0], place[1], leads)))
 
     def chairs(self) -> list[Place]:
-        """Where members say that a coordinator hears agents, who leads first."""
+        """Return the advertised coordinator addresses, leader first."""
         peers = self._node.peers
         found = [fact for name in peers.live if isinstance(fact := peers.facts(name).get("chair"), CoordinatorEndpoint)]
-        return [(chair.address, chair.port) for chair in sorted(found, key=lambda chair: (not chair.leads, chair.address, chair.port))]
+        return [
+            (endpoint.address, endpoint.port)
+            for endpoint in sorted(found, key=lambda endpoint: (not endpoint.leads, endpoint.address, endpoint.port))
+        ]
 
     def own_zone(self) -> tuple[str, str]:
         return self._node.zone, self._node.region
@@ -79,7 +82,7 @@ class GossipDirectory:
 
 
 def known(lan: ClusterNode, group: str) -> EndpointsByRegion:
-    """Other regions' doors, as this agent hears of them now."""
+    """Collect other regions' consensus endpoints from gossip."""
     found: EndpointsByRegion = {}
     for name, profile in lan.peers.live.items():
         for key, fact in lan.peers.facts(name).items():
@@ -87,8 +90,8 @@ def known(lan: ClusterNode, group: str) -> EndpointsByRegion:
                 if profile.region not in ("", lan.region):
                     found.setdefault(profile.region, {})[name] = replace(fact, name=name)
             elif isinstance(fact, RegionEndpoints):
-                of, region = place_in(key)
-                if of == group and region not in ("", lan.region):
+                key_group, region = place_in(key)
+                if key_group == group and region not in ("", lan.region):
                     found.setdefault(region, {}).update((endpoint.name, endpoint) for endpoint in fact.doors)
     if lan.gateway is not None:
         for region, endpoints in lan.gateway.passage.far.get(group, {}).items():

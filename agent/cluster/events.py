@@ -7,7 +7,7 @@ from typing import Any, Final
 WATCHERS_MAX: Final = 64
 
 Event = dict[str, Any]
-"""at (seconds since 1970), kind, member, detail."""
+"""Has the keys `at` (Unix seconds), `kind`, `member` and `detail`."""
 
 
 class Events:
@@ -19,7 +19,7 @@ class Events:
         self._watchers: list[Callable[[Event], None]] = []
 
     def tell(self, kind: str, member: str, detail: str = "") -> None:
-        """kind: join, update, suspect, refute, fail, leave, reap, conflict (of membership), key."""
+        """Publish an event. Kinds include join, update, suspect, refute, fail, leave, reap, conflict and key."""
         self.counts[kind] = self.counts.get(kind, 0) + 1
         event = {"at": round(time.time(), 3), "kind": kind, "member": member, "detail": detail}
         for watcher in tuple(self._watchers):
@@ -29,13 +29,13 @@ class Events:
                 self._on_fault()
 
     def subscribe(self, watcher: Callable[[Event], None]) -> Callable[[], None]:
-        """Hear of everything from now on, until the result is called. Raises RuntimeError where there are too many."""
+        """Add a watcher and return a function that removes it. Raises RuntimeError if there are too many."""
         if len(self._watchers) >= WATCHERS_MAX:
             raise RuntimeError(f"{WATCHERS_MAX} watch already")
         self._watchers.append(watcher)
 
-        def end() -> None:
+        def unsubscribe() -> None:
             if watcher in self._watchers:
                 self._watchers.remove(watcher)
 
-        return end
+        return unsubscribe

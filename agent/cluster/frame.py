@@ -17,11 +17,11 @@ ASK: Final = 1
 ANSWER: Final = 2
 HEAD_BYTES: Final = 1 + STAMP_BYTES
 SKEW_WINDOW: Final = 60
-"""Seconds."""
+"""Seconds of clock skew history."""
 
 
 class FrameCodec:
-    """Frames with this agent's clock. `wall_ms`: milliseconds since 1970."""
+    """Encodes and decodes frames using this agent's hybrid clock. `wall_ms` returns Unix milliseconds."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.clock = HybridClock()
@@ -30,15 +30,15 @@ class FrameCodec:
         self.last_error = ""
 
     def now(self) -> int:
-        """A stamp for an event here."""
+        """Return a timestamp for a local event."""
         return self.clock.tick(self.wall_ms())
 
     def close(self, kind: int, body: bytes) -> bytes:
-        """The frame of a body."""
+        """Prefix the body with its kind and a timestamp."""
         return bytes((kind,)) + encode(self.now()) + body
 
     def open(self, frame: bytes, source: str) -> tuple[int, bytes]:
-        """Kind and body. Raises ValueError for what is too short to be one."""
+        """Return (kind, body). Raises ValueError if the frame is truncated."""
         if len(frame) < HEAD_BYTES:
             raise ValueError("a frame ends early")
         stamp, wall = decode(frame[1:HEAD_BYTES]), self.wall_ms()
@@ -50,10 +50,10 @@ class FrameCodec:
         return frame[0], frame[HEAD_BYTES:]
 
     def next_second(self) -> None:
-        """To be called each second."""
+        """Advance the skew window. Call it once a second."""
         self._ahead.append(0)
 
     @property
     def skew_s(self) -> float:
-        """The furthest that a peer's stamp was ahead of our wall clock within the last minute, refused ones too."""
+        """The largest lead of a peer's timestamp over our wall clock in the last minute, including rejected ones."""
         return max(self._ahead) / 1000

@@ -18,26 +18,24 @@ from agent.core.replica.log import Members
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 5.0
-"""For so long a leader is waited for,"""
+"""How long to wait for a leader."""
 AGAIN_S: Final = 0.2
-"""and looked for so often."""
+"""Retry interval while waiting for a leader."""
 NO_LEADER: Final = "this agent knows of no leader: see `pilotfish consensus status`"
 CHANGED: Final = "the leader has just changed; try again"
 
 
 class AdminCallback(Protocol):
-    """Hears "" or what is wrong, and what was asked for."""
+    """Callback that receives an error message (empty on success) and the response data."""
 
     def __call__(self, problem: str, detail: bytes = b"", /) -> None: ...
 
 
 class AdminCommandError(Exception):
-    """It cannot be done; the text says why, for people."""
+    """The command failed. The message is written for the operator."""
 
 
 class AdminCommands:
-    """Of one agent."""
-
     Error = AdminCommandError
 
     def __init__(self, service: GroupState, modes: ModeSwitcher) -> None:
@@ -47,36 +45,36 @@ class AdminCommands:
         self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
         self._last = 0
 
-    async def give(self, what: str, name: str, *, pinned: bool = False) -> bytes:
-        """Have it done; what comes with the answer. Raises OrderError, TimeoutError."""
+    async def give(self, action: str, name: str, *, pinned: bool = False) -> bytes:
+        """Run a command and return its response data. Raises AdminCommandError or TimeoutError."""
         service = self._service
         if service.off:
             raise AdminCommandError(f"this agent is not participating in the group: {service.off}")
         end_at = self._loop.time() + LEADER_S
-        problem, detail = await self._give(what, name, pinned)
+        problem, detail = await self._attempt(action, name, pinned)
         while problem in (NO_LEADER, CHANGED) and self._loop.time() < end_at:
             await asyncio.sleep(AGAIN_S)
-            problem, detail = await self._give(what, name, pinned)
+            problem, detail = await self._attempt(action, name, pinned)
         if problem:
             raise AdminCommandError(problem)
         return detail
 
-    async def _give(self, what: str, name: str, pinned: bool) -> tuple[str, bytes]:
-        """Once; what is wrong with it, and what comes with the answer."""
+    async def _attempt(self, action: str, name: str, pinned: bool) -> tuple[str, bytes]:
+        """Make one attempt and return (error message, response data)."""
         service = self._service
         future: asyncio.Future[tuple[str, bytes]] = self._loop.create_future()
         self._last += 1
         ticket = self._last
         self._waiting[ticket] = future
-        # In a Byzantine epoch a voter's own operator counts, and nobody else's.
+        # In a Byzantine epoch, a voter accepts mode commands only from its own operator.
         host = service.host()
-        own = what == "mode" and host is not None and host.mode == BYZANTINE
+        run_locally = action == "mode" and host is not None and host.mode == BYZANTINE
         try:
-            if service.leads or own:
-                self._obey(Order(ticket, what, name, pinned), lambda problem, detail=b"": self._told(ticket, problem, detail))
+            if service.leads or run_locally:
+                self._execute(Order(ticket, action, name, pinned), lambda problem, detail=b"": self._resolve(ticket, problem, detail))
             else:
                 leader = service.leader_name()
-                if not leader or not service.say(leader, Order(ticket, what, name, pinned)):
+                if not leader or not service.say(leader, Order(ticket, action, name, pinned)):
                     return NO_LEADER, b""
             async with asyncio.timeout(WAIT_S):
                 return await future
@@ -84,7 +82,7 @@ class AdminCommands:
             self._waiting.pop(ticket, None)
 
     async def snapshot(self) -> int:
-        """Take one here, now; its index. Raises OrderError, TimeoutError."""
+        """Take a local snapshot and return its index. Raises AdminCommandError or TimeoutError."""
         member = self._service.life.member
         if member is None or member.host.broken:
             raise AdminCommandError("this agent holds no state")
@@ -99,53 +97,53 @@ class AdminCommands:
         return index
 
     def take(self, name: str, message: Order | Ordered) -> None:
-        """Another agent hands one on, or tells what came of ours."""
+        """Handle a command forwarded by another agent, or the response to one of ours."""
         if isinstance(message, Ordered):
-            self._told(message.ticket, message.problem, message.detail)
+            self._resolve(message.ticket, message.problem, message.detail)
             return
         ticket, host = message.ticket, self._service.host()
         if message.what == "mode" and host is not None and host.mode == BYZANTINE:
             self._answer(name, ticket, "a Byzantine epoch is active: run the command on each voter", b"")
         else:
-            self._obey(message, lambda problem, detail=b"": self._answer(name, ticket, problem, detail))
+            self._execute(message, lambda problem, detail=b"": self._answer(name, ticket, problem, detail))
 
     def _answer(self, name: str, ticket: int, problem: str, detail: bytes) -> None:
         self._service.say(name, Ordered(ticket, problem[:512], detail))
 
-    def _told(self, ticket: int, problem: str, detail: bytes) -> None:
+    def _resolve(self, ticket: int, problem: str, detail: bytes) -> None:
         future = self._waiting.get(ticket)
         if future is not None and not future.done():
             future.set_result((problem, detail))
 
-    def _obey(self, order: Order, answer: "AdminCallback") -> None:
+    def _execute(self, command: Order, reply: "AdminCallback") -> None:
         host, modes = self._service.host(), self._modes
-        what, name = order.what, order.name
-        if what == "mode" and host is not None and host.mode == BYZANTINE:
-            modes.order(name, order.pinned, answer)
+        action, name = command.what, command.name
+        if action == "mode" and host is not None and host.mode == BYZANTINE:
+            modes.order(name, command.pinned, reply)
             return
         if host is None or not host.leads:
-            answer(CHANGED)
+            reply(CHANGED)
             return
-        if what == "mode":
-            modes.order(name, order.pinned, answer)
+        if action == "mode":
+            modes.order(name, command.pinned, reply)
             return
-        if what == "rules":
-            answer("", msgspec.json.encode(modes.chooser.status()))
+        if action == "rules":
+            reply("", msgspec.json.encode(modes.chooser.status()))
             return
-        if host.mode == BYZANTINE and what != "transfer":
-            answer("membership is fixed during a Byzantine epoch: switch to another mode first (`pilotfish consensus mode`)")
+        if host.mode == BYZANTINE and action != "transfer":
+            reply("membership is fixed during a Byzantine epoch: switch to another mode first (`pilotfish consensus mode`)")
             return
         try:
-            if what == "transfer":
-                host.transfer(_voter(host.members, name) if name else 0, lambda reason, index: answer(_refused(reason)))
+            if action == "transfer":
+                host.transfer(_voter(host.members, name) if name else 0, lambda reason, index: reply(_refusal_message(reason)))
                 return
-            if what not in ("add", "remove"):
-                raise AdminCommandError(f"this version does not support the command {what!r}")
-            members = _added(host, self._seen(), name) if what == "add" else _removed(host, name)
+            if action not in ("add", "remove"):
+                raise AdminCommandError(f"this version does not support the command {action!r}")
+            members = _added(host, self._seen(), name) if action == "add" else _removed(host, name)
         except AdminCommandError as error:
-            answer(str(error))
+            reply(str(error))
             return
-        host.change(members, lambda reason, index: answer(_refused(reason)))
+        host.change(members, lambda reason, index: reply(_refusal_message(reason)))
 
     def _seen(self) -> dict[str, ObservedMember]:
         return self._service.seen
@@ -156,7 +154,7 @@ class AdminCommands:
                 future.set_result(("the agent is shutting down", b""))
 
 
-def _refused(reason: str) -> str:
+def _refusal_message(reason: str) -> str:
     if reason == "pending_change":
         return "another membership change is in progress; retry when `pilotfish consensus members` shows it has finished"
     return f"the leader refused: {reason}" if reason else ""

@@ -9,54 +9,52 @@ from agent.core.swim.messages import Place
 
 WANTS: Final = {"voter": VOTER, "learner": LEARNER, "client": CLIENT}
 CONNECTIONS_MAX: Final = 128
-"""To other agents of the group."""
+"""Limit on connections to other agents in the group."""
 
 
 class Advertiser:
-    """Of one agent's part in a group."""
-
     def __init__(self, service: GroupState) -> None:
         self._service = service
         self.groups = 0
-        """How many groups of the name are there: one, or something is very wrong."""
+        """Number of visible groups with this name. More than one means a split brain."""
 
     def look(self, seen: dict[str, ObservedMember]) -> None:
-        """Take what the others tell, connect to whom that concerns, tell our own."""
+        """Process the other agents' advertisements, update connections and publish our own."""
         service = self._service
-        life, host = service.life, service.host()
+        lifecycle, host = service.life, service.host()
         groups = groups_of(seen)
-        if life.group_id and host is not None:
-            groups.setdefault(life.group_id, []).append(service.name)
+        if lifecycle.group_id and host is not None:
+            groups.setdefault(lifecycle.group_id, []).append(service.name)
         if len(groups) > 1 and self.groups <= 1:
             service.log.error("consensus_split", groups={f"{group:x}": names for group, names in groups.items()})
             service.tell("consensus", f"found {len(groups)} groups named {service.config.group}")
         self.groups = len(groups)
-        group_id = life.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
+        group_id = lifecycle.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
         service.leader_info = leader_of(seen, group_id) if group_id else ""
         if host is not None:
-            for one in seen.values():
-                if one.info.group_id == life.group_id and one.info.member:
-                    service.post.meet(one.info.member, one.name)
+            for member in seen.values():
+                if member.info.group_id == lifecycle.group_id and member.info.member:
+                    service.post.meet(member.info.member, member.name)
         self._connect(seen, group_id)
         self.publish()
 
     def _connect(self, seen: dict[str, ObservedMember], group_id: int) -> None:
-        """Keep connections to the members; those that a leader has to reach come first."""
+        """Keep connections to the members, preferring those that a leader must reach."""
         wanted: dict[str, Place] = {}
         host = self._service.host()
         named = {peer.name for peer in host.members.peers} if host is not None else set()
-        rows = [one for one in seen.values() if one.info.port and one.alive]
-        rows.sort(key=lambda one: (one.name not in named, -one.info.role if one.info.role != CLIENT else 1, one.name))
-        for one in rows:
-            of_ours = one.info.group_id == group_id and one.info.role in (LEARNER, VOTER, LEADER)
-            if (one.name in named or (of_ours and group_id)) and len(wanted) < CONNECTIONS_MAX:
-                wanted[one.name] = (one.info.address, one.info.port)
+        rows = [member for member in seen.values() if member.info.port and member.alive]
+        rows.sort(key=lambda member: (member.name not in named, -member.info.role if member.info.role != CLIENT else 1, member.name))
+        for member in rows:
+            in_our_group = member.info.group_id == group_id and member.info.role in (LEARNER, VOTER, LEADER)
+            if (member.name in named or (in_our_group and group_id)) and len(wanted) < CONNECTIONS_MAX:
+                wanted[member.name] = (member.info.address, member.info.port)
         self._service.transport.want(wanted)
 
     def own_info(self) -> MemberInfo:
-        """What the others are told of this agent."""
+        """Return this agent's advertisement."""
         service = self._service
-        life, host, config = service.life, service.host(), service.config
+        lifecycle, host, config = service.life, service.host(), service.config
         role = ABSENT
         if service.client_only:
             role = CLIENT
@@ -64,10 +62,10 @@ class Advertiser:
             role = LEADER if host.leads else VOTER
         elif host is not None and host.me in host.members.learners:
             role = LEARNER
-        founding = config.role == "voter" and not life.group_id
+        bootstrapping = config.role == "voter" and not lifecycle.group_id
         return MemberInfo(
-            group_id=life.group_id if role in (LEARNER, VOTER, LEADER) else 0,
-            member=0 if service.client_only or service.off else life.standing.member,
+            group_id=lifecycle.group_id if role in (LEARNER, VOTER, LEADER) else 0,
+            member=0 if service.client_only or service.off else lifecycle.standing.member,
             address=service.place[0],
             port=service.place[1],
             role=role,
@@ -76,15 +74,15 @@ class Advertiser:
             priority=config.priority,
             durable=not config.memory,
             leaving=service.leaving,
-            expect=(len(config.bootstrap) or config.bootstrap_expect) if founding else 0,
-            ballot=life.ballot,
-            promised=life.promised,
-            key=life.public_key,
-            floor=life.floor if founding else 0,
+            expect=(len(config.bootstrap) or config.bootstrap_expect) if bootstrapping else 0,
+            ballot=lifecycle.ballot,
+            promised=lifecycle.promised,
+            key=lifecycle.public_key,
+            floor=lifecycle.floor if bootstrapping else 0,
         )
 
     def own_seen(self) -> ObservedMember:
-        """Ourselves as the others see us."""
+        """Return this agent as the others observe it."""
         zone, region = self._service.directory.own_zone()
         return ObservedMember(self._service.name, self.own_info(), True, 0.0, zone, region)
 

@@ -17,33 +17,33 @@ from agent.core.machine.registry import SnapshotError, UnknownCommand
 from agent.core.replica.log import MEMBERS, Entry, Members, SnapshotMeta
 
 SLICE_S: Final = 0.002
-"""For so long entries are applied before the loop has its turn again: what else it does must not wait."""
+"""How long to apply entries before yielding to the event loop."""
 LOOK_ENTRIES: Final = 16
-"""Between two looks at the clock."""
+"""Entries applied between clock checks."""
 _members: Final = msgspec.msgpack.Decoder(Members)
 
 
 def account(error: Exception) -> str:
-    """Why a member stops, for people. What a later build wrote is no fault of this one's, and its text says what to do."""
+    """Describe why a member stopped. Data from a newer build is not a bug, so its message is used without a traceback."""
     return str(error) if isinstance(error, UnknownCommand | SnapshotError) else traceback.format_exc(limit=-6)
 
 
 class Applier:
-    """`applied(index)` is called at the end of each slice, `failed(why)` where the state machine raises."""
+    """Calls `applied(index)` after each slice, and `failed(reason)` if the state machine raises."""
 
     def __init__(self, machine: Machine, stats: HostStats, applied: Callable[[int], None], failed: Callable[[str], None]) -> None:
         self.machine = machine
         self.index = 0
-        """Everything up to here is in the state machine,"""
+        """Index of the last applied entry."""
         self.term = 0
-        """of this term the last of it,"""
+        """Term of the last applied entry."""
         self.members = Members()
-        """and these belonged to the group then."""
+        """The membership at `index`."""
         self.epoch = 0
         self.fresh_at = float("-inf")
-        """A command of our own that was proposed at this moment is applied: so is all that was committed before then."""
+        """Submission time of the last applied local command. Everything committed before then is also applied."""
         self.bytes_since = 0
-        """Octets of entries applied since the last snapshot."""
+        """Bytes of entries applied since the last snapshot."""
         self.watchers: list[Callable[[int], None]] = []
         """Called at the end of each slice, with the index. They must not raise or block."""
         self._stats = stats
@@ -52,19 +52,19 @@ class Applier:
         self._loop = asyncio.get_running_loop()
         self._batches: deque[tuple[Entry, ...]] = deque()
         self.on_mark: Callable[[int], None] = lambda index: None
-        """Called where a mark was set, with all before it applied and nothing after it."""
+        """Called at a mark, after all earlier entries and before any later ones are applied."""
         self.on_fault: Callable[[str], None] = lambda text: None
-        """Hears of who was told something and raised: their fault is not the replica's."""
+        """Receives exceptions raised by callbacks, which must not stop the replica."""
         self._at = 0
-        """Place in the first batch."""
+        """Position in the first batch."""
         self._marks: deque[tuple[Members | None, int]] = deque()
-        """For each empty batch, which is a mark: the members and the epoch that begin there."""
+        """An empty batch is a mark. This holds the membership and epoch that begin at each one."""
         self._jobs: dict[int, tuple[int, Job]] = {}
         self._reads: list[tuple[int, int, list[Ready]]] = []
         self._order = 0
         self._scheduled = False
         self.halted = False
-        """While a snapshot takes the state machine's place."""
+        """Set while a snapshot is being installed."""
 
     @property
     def queued(self) -> bool:
@@ -72,7 +72,7 @@ class Applier:
 
     @property
     def waiting(self) -> int:
-        """Commands that have their place in the log and no outcome yet."""
+        """Commands that are in the log but not yet applied."""
         return len(self._jobs)
 
     def queue(self, entries: tuple[Entry, ...]) -> None:
@@ -80,23 +80,23 @@ class Applier:
             self._batches.append(entries)
 
     def mark(self, members: Members | None, epoch: int) -> None:
-        """Call `on_mark` when what has been queued so far is applied. `members`, `epoch`: where one begins there."""
+        """Call `on_mark` once everything queued so far is applied. Pass `members` and `epoch` if an epoch begins there."""
         self._batches.append(())
         self._marks.append((members, epoch))
 
     def expect(self, index: int, term: int, job: Job) -> None:
-        """`job` is told of what comes of the entry there."""
+        """Resolve `job` when the entry at `index` is applied."""
         self._jobs[index] = (term, job)
 
     def when(self, index: int, reads: list[Ready]) -> None:
         """Call these once everything up to the index is applied."""
         if index <= self.index:
-            self._tell_ready(reads)
+            self._complete_reads(reads)
         else:
             self._order += 1
             heappush(self._reads, (index, self._order, reads))
 
-    def _tell_ready(self, reads: list[Ready]) -> None:
+    def _complete_reads(self, reads: list[Ready]) -> None:
         for ready in reads:
             try:
                 ready("", self.index)
@@ -104,7 +104,7 @@ class Applier:
                 self.on_fault(traceback.format_exc(limit=-4))
 
     def run(self) -> None:
-        """Apply for a slice; the rest in later turns."""
+        """Apply entries for one time slice, and schedule the rest."""
         if self._scheduled or self.halted or not self._batches:
             return
         before = self.index
@@ -115,9 +115,9 @@ class Applier:
                 self._batches.popleft()
                 self._pass_mark()
                 continue
-            at = self._at
-            until = min(at + LOOK_ENTRIES, len(batch))
-            self._apply(batch[at:until])
+            start = self._at
+            until = min(start + LOOK_ENTRIES, len(batch))
+            self._apply(batch[start:until])
             if until == len(batch):
                 self._batches.popleft()
                 self._at = 0
@@ -127,7 +127,7 @@ class Applier:
                 break
         if self._batches:
             self._scheduled = True
-            self._loop.call_soon(self._go_on)
+            self._loop.call_soon(self._resume)
         if self.index != before:
             self.tell()
 
@@ -137,7 +137,7 @@ class Applier:
             self.members, self.epoch = members, epoch
         self.on_mark(self.index)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._scheduled = False
         try:
             self.run()
@@ -151,7 +151,7 @@ class Applier:
         for entry in entries:
             index = entry.index
             if index <= self.index:
-                continue  # a snapshot has brought it
+                continue  # already covered by a snapshot
             outcome = machine_apply(entry)
             self.index = index
             if entry.kind == MEMBERS:
@@ -162,7 +162,7 @@ class Applier:
                 term, job = waiting
                 if term == entry.term and outcome is not None:
                     self._stats.commit_s.add(now - job.asked)
-                    self.fresh_at = job.asked  # all that was committed before it was proposed stands before it
+                    self.fresh_at = job.asked  # everything committed before its submission precedes it
                     try:
                         job.finish(outcome)
                     except Exception:
@@ -173,10 +173,10 @@ class Applier:
         self._stats.applied += len(entries)
 
     def tell(self) -> None:
-        """Say how far it is, to everybody who waits."""
+        """Notify waiting reads and watchers of the applied index."""
         reads = self._reads
         while reads and reads[0][0] <= self.index:
-            self._tell_ready(heappop(reads)[2])
+            self._complete_reads(heappop(reads)[2])
         for watcher in self.watchers:
             try:
                 watcher(self.index)
@@ -185,14 +185,14 @@ class Applier:
         self._applied(self.index)
 
     def stand_on(self, meta: SnapshotMeta) -> None:
-        """The state machine is as this snapshot says. What had its place before it, nobody can say what came of."""
+        """Resume from an installed snapshot. Commands that it covers fail with an unknown outcome."""
         self.index, self.term, self.members, self.epoch = meta.index, meta.term, meta.members, meta.epoch
         self.bytes_since = 0
-        for place in [place for place in self._jobs if place <= self.index]:
-            self._jobs.pop(place)[1].fail("unknown", 0)
+        for index in [index for index in self._jobs if index <= self.index]:
+            self._jobs.pop(index)[1].fail("unknown", 0)
 
     def stop(self) -> None:
-        """Nothing more is applied; who waits hears so."""
+        """Stop applying entries and fail all waiters."""
         self.halted = True
         self._batches.clear()
         self._marks.clear()

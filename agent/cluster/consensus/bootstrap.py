@@ -25,22 +25,22 @@ PROMISE_S: Final = 30.0
 NUMBERS_PER_S: Final = 10_000
 Step = Literal["wait", "promise", "found", "withdraw"]
 Set = tuple[tuple[str, int], ...]
-"""Voters: names and ids, sorted."""
+"""Sorted (name, ID) pairs of the voters."""
 
 
 def floor_now() -> int:
-    """Beyond which a group that begins now is to number."""
+    """Return the sequence number floor for a group created now."""
     return int(time.time() * NUMBERS_PER_S)
 
 
 def ballot_of(cluster: str, group: str, voters: Set, floor: int = 0) -> int:
-    """1 to 2**53-1."""
+    """Hash a bootstrap proposal to a ballot from 1 to 2**53-1."""
     text = repr((cluster, group, voters, floor) if floor else (cluster, group, voters)).encode()
     return int.from_bytes(hashlib.sha256(b"pilotfish-founding:" + text).digest()[:8], "big") % (2**53 - 1) + 1
 
 
 class Bootstrap:
-    """One agent's part in it. names: `bootstrap`; expect: `bootstrap_expect`, where there are no names."""
+    """One agent's bootstrap state. `names` is the `bootstrap` setting. If it is empty, `expect` (`bootstrap_expect`) applies."""
 
     def __init__(
         self, cluster: str, group: str, name: str, member: int, names: tuple[str, ...], expect: int, settle_s: float, own_floor: int = 0
@@ -53,26 +53,28 @@ class Bootstrap:
         self._expect = len(names) or expect
         self._settle_s = settle_s
         self.own_floor = own_floor
-        """What this agent tells the others."""
+        """The floor that this agent advertises."""
         self.floor = 0
-        """The group's."""
+        """The floor agreed for the group."""
         self.voters: Set = ()
         self.ballot = 0
         self.promised = False
         self.why = "no agents have been checked yet"
-        """For people: what it waits for."""
+        """What bootstrap is waiting for, shown to operators."""
         self._since = 0.0
 
     def keep(self, voters: Set, floor: int, now: float) -> None:
-        """The promise is on disk, now or since before a restart."""
+        """Record a promise that was just persisted or was recovered from disk."""
         self.voters, self.floor = voters, floor
         self.ballot = ballot_of(self._cluster, self._group, voters, floor)
         self.promised = True
         self._since = now
 
     def look(self, now: float, seats: Mapping[str, MemberInfo]) -> Step:
-        """`seats`: of the other agents that are alive. After `promise`: write `voters` and `floor` down, then
-        `keep`. `withdraw`: take a new id."""
+        """Return the next step, given the other live agents' advertisements.
+
+        On `promise`, the caller persists `voters` and `floor` and calls `keep`. On `withdraw`, it takes a new ID.
+        """
         others = {name: info for name, info in seats.items() if name != self._name}
         if self.promised:
             return self._collect(now, others)
@@ -99,23 +101,23 @@ class Bootstrap:
         return "promise"
 
     def _choose(self, others: Mapping[str, MemberInfo]) -> Set:
-        able = {name: info.member for name, info in others.items() if info.expect == self._expect and info.member}
-        able[self._name] = self._member
+        eligible = {name: info.member for name, info in others.items() if info.expect == self._expect and info.member}
+        eligible[self._name] = self._member
         if self._names:
-            missing = [name for name in self._names if name not in able]
+            missing = [name for name in self._names if name not in eligible]
             if missing:
                 self.why = f"{', '.join(missing)} in `bootstrap` are missing or configured differently"
                 return ()
             chosen = list(self._names)
         else:
-            if len(able) < self._expect:
-                self.why = f"found {len(able)} agents with bootstrap_expect {self._expect}"
+            if len(eligible) < self._expect:
+                self.why = f"found {len(eligible)} agents with bootstrap_expect {self._expect}"
                 return ()
-            chosen = sorted(able)[: self._expect]
+            chosen = sorted(eligible)[: self._expect]
             if self._name not in chosen:
                 self.why = f"{', '.join(chosen)} bootstrap the group; this agent joins it"
                 return ()
-        return tuple((name, able[name]) for name in chosen)
+        return tuple((name, eligible[name]) for name in chosen)
 
     def _collect(self, now: float, others: Mapping[str, MemberInfo]) -> Step:
         missing = []

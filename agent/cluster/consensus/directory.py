@@ -10,7 +10,7 @@ MEMBER_ROLES: Final = (LEARNER, VOTER, LEADER)
 
 
 class ObservedMember(Struct, frozen=True):
-    """An agent with a seat, as this one sees it now. alive: membership says that it is there. failed_s: how long it has been gone."""
+    """An agent that advertises group membership. `alive` comes from SWIM, and `failed_s` is how long it has been down."""
 
     name: str
     info: MemberInfo
@@ -21,31 +21,35 @@ class ObservedMember(Struct, frozen=True):
 
 
 class MemberDirectory(Protocol):
-    """Where seats are told and read: the cluster fabric (`agent.cluster.directory`)."""
+    """Publishes and reads membership advertisements. Implemented by `agent.cluster.directory`."""
 
     def tell(self, group: str, info: MemberInfo) -> None:
-        """What this agent says of itself from now on."""
+        """Publish this agent's advertisement."""
 
     def seen(self, group: str) -> dict[str, ObservedMember]:
-        """Agents that are, or were, there and have told a seat; without this one."""
+        """Return the other agents, live or not, that have advertised themselves for the group."""
 
     def own_zone(self) -> tuple[str, str]:
         """Zone and region of this agent."""
 
     def state(self, name: str) -> tuple[str, float]:
-        """What membership says of an agent (alive, suspect, dead, left, unknown), and for how many seconds."""
+        """Return an agent's SWIM state (alive, suspect, dead, left or unknown) and the seconds spent in it."""
 
 
 def leader_of(seen: dict[str, ObservedMember], group_id: int) -> str:
-    """Who says that it leads this group, the latest term first; empty for nobody."""
-    found = [(one.info.term, one.name) for one in seen.values() if one.alive and one.info.role == LEADER and one.info.group_id == group_id]
+    """Return the agent that claims to lead the group in the highest term, or an empty string."""
+    found = [
+        (member.info.term, member.name)
+        for member in seen.values()
+        if member.alive and member.info.role == LEADER and member.info.group_id == group_id
+    ]
     return max(found)[1] if found else ""
 
 
 def groups_of(seen: dict[str, ObservedMember]) -> dict[int, list[str]]:
-    """Groups that are there under the one name, by id, with their members' names. More than one must never be."""
+    """Return member names by group ID. There should never be more than one group."""
     groups: dict[int, list[str]] = {}
-    for one in seen.values():
-        if one.info.group_id and one.alive and one.info.role in MEMBER_ROLES:
-            groups.setdefault(one.info.group_id, []).append(one.name)
+    for member in seen.values():
+        if member.info.group_id and member.alive and member.info.role in MEMBER_ROLES:
+            groups.setdefault(member.info.group_id, []).append(member.name)
     return groups

@@ -15,35 +15,35 @@ from agent.core.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.runtime.compiled import mypyc_attr
 
 JOBS_MAX: Final = 10_000
-"""Commands of this agent's applications under way; more are refused (`busy`)."""
+"""In-flight commands from local applications. Further ones are refused (`busy`)."""
 LOOK_S: Final = 0.02
-"""How often parked commands look for a leader, while there are any."""
+"""How often parked commands check for a leader."""
 DEADLINES_S: Final = 0.25
-"""How exactly deadlines are kept."""
+"""Interval between deadline checks."""
 AGAIN: Final = frozenset(("not_leader", "transferring", "lost", "read_only", "stopped"))
-"""Nothing came of it, and another leader may take it."""
+"""Failures that had no effect, so the command can be retried with another leader."""
 MESSAGE_ITEMS_MAX: Final = 512
 MESSAGE_BYTES_MAX: Final = 512 * 1024
 
 Done = Callable[[str, Outcome | None], None]
-"""Called once: "" and the outcome, or why there is none (REFUSALS of `io`, `timeout`, `unknown`) and None."""
+"""Called once, with ("", outcome) or (reason, None). The reason is one of `io.REFUSALS`, `timeout` or `unknown`."""
 
 
 class LeaderRouting(Protocol):
-    """What the forwarder knows of others."""
+    """How the forwarder finds and reaches the leader."""
 
     def host(self) -> Proposer | None:
-        """The own replica, where there is one that may lead."""
+        """Return the local replica, if there is one that could lead."""
 
     def leader_name(self) -> str:
-        """The agent whose member leads, as far as is known; empty for nobody."""
+        """Return the leader's agent name, or an empty string if unknown."""
 
     def say(self, name: str, message: Commands | Outcomes) -> bool:
-        """Send to the agent; whether something leads there."""
+        """Send a message to the agent. Return False if there is no route to it."""
 
 
 class LocalJob(Job):
-    """An own application's command."""
+    """A command from a local application."""
 
     __slots__ = ("_owner", "deadline", "done", "doubt", "said", "ticket", "to", "tried", "why")
 
@@ -65,14 +65,14 @@ class LocalJob(Job):
         self.done = done
         self.ticket = 0
         self.to = ""
-        """The agent that has it; empty: the own replica, or nobody."""
+        """The agent it was forwarded to. Empty if it is local or parked."""
         self.said = False
-        """It may stand in somebody's log by now."""
+        """Whether the current attempt may have reached a log."""
         self.doubt = False
-        """Of an earlier saying nobody knows what came: no later refusal can undo that."""
+        """Whether an earlier attempt had an unknown outcome. A later refusal cannot rule that attempt out."""
         self.why = "not_leader"
         self.tried = False
-        """On the fast path, or it cannot take that."""
+        """Whether the fast path was already attempted or ruled out."""
 
     def finish(self, outcome: Outcome) -> None:
         self._owner.end(self, "", outcome)
@@ -82,15 +82,15 @@ class LocalJob(Job):
 
 
 class RemoteJob(Job):
-    """Another agent's command, which it brought here."""
+    """A command forwarded by another agent."""
 
     __slots__ = ("_answer", "_name", "_ticket")
 
-    def __init__(self, item: ForwardedCommand, name: str, answer: Callable[[str, CommandResult], None], now: float) -> None:
+    def __init__(self, item: ForwardedCommand, name: str, reply: Callable[[str, CommandResult], None], now: float) -> None:
         super().__init__(item.command, item.session, item.request, item.acked, False, now)
         self._ticket = item.ticket
         self._name = name
-        self._answer = answer
+        self._answer = reply
 
     def finish(self, outcome: Outcome) -> None:
         self._answer(self._name, CommandResult(self._ticket, "", encode_outcome(outcome)))
@@ -101,10 +101,10 @@ class RemoteJob(Job):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Forwarder:
-    """One group's, on one agent."""
+    """Routes one agent's commands for one group."""
 
-    def __init__(self, ways: LeaderRouting) -> None:
-        self._ways = ways
+    def __init__(self, routing: LeaderRouting) -> None:
+        self._routing = routing
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[int, LocalJob] = {}
         self._parked: list[LocalJob] = []
@@ -116,15 +116,15 @@ class Forwarder:
         self._flushing = False
         self._closed = False
         self.forwarded = 0
-        """Commands that went to another agent."""
+        """Commands forwarded to another agent."""
         self.local = 0
-        """Commands that the own replica took first."""
+        """Commands submitted to the local replica."""
         self.fast = 0
-        """Commands that the own replica took by the fast path."""
+        """Commands submitted on the fast path."""
         self.served = 0
-        """Other agents' commands."""
+        """Commands received from other agents."""
         self.again = 0
-        """Times that one was said again."""
+        """Retries."""
         self.failed_count: dict[str, int] = {}
         """Commands without an outcome, by reason."""
 
@@ -132,12 +132,15 @@ class Forwarder:
     def under_way(self) -> int:
         return len(self._jobs)
 
-    # -- own commands
+    # -- local commands
 
     def submit(
         self, command: bytes, done: Done, timeout_s: float, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
     ) -> None:
-        """Bring it to the leader; `done` is called once, never within this call. safe: see the module; a session's always is."""
+        """Send a command to the leader.
+
+        `done` is called once, never synchronously. `safe` allows a retry after an unknown outcome, and is implied by a session.
+        """
         if len(self._jobs) >= JOBS_MAX or self._closed:
             reason = "stopped" if self._closed else "busy"
             self.failed_count[reason] = self.failed_count.get(reason, 0) + 1
@@ -145,15 +148,15 @@ class Forwarder:
             return
         now = time.monotonic()
         job = LocalJob(self, command, session, request, acked, safe or session > 0, now, now + timeout_s, done)
-        self._bring(job)
+        self._dispatch(job)
         if self._timer is None:
-            self._look_later()
+            self._schedule_poll()
 
-    def _bring(self, job: LocalJob) -> None:
+    def _dispatch(self, job: LocalJob) -> None:
         self._last_ticket += 1
         job.ticket = self._last_ticket
         self._jobs[job.ticket] = job
-        host = self._ways.host()
+        host = self._routing.host()
         if host is not None and host.takes:
             job.to = ""
             job.said = True
@@ -167,7 +170,7 @@ class Forwarder:
                 job.said = True
                 self.fast += 1
                 return
-        name = self._ways.leader_name()
+        name = self._routing.leader_name()
         if not name:
             self._park(job)
             return
@@ -178,9 +181,9 @@ class Forwarder:
         self._flush_soon()
 
     def end(self, job: LocalJob, reason: str, outcome: Outcome | None) -> None:
-        """It is over."""
+        """Complete a job with an outcome or a failure reason."""
         if self._jobs.pop(job.ticket, None) is not job:
-            return  # it was given up before
+            return  # already abandoned
         if reason and job.doubt:
             reason = "unknown"
         if reason:
@@ -188,7 +191,7 @@ class Forwarder:
         job.done(reason, outcome)
 
     def failed(self, job: LocalJob, reason: str) -> None:
-        """One who had it says that nothing came of it; or (`unknown`) nobody knows."""
+        """Retry or end a job whose attempt was refused or had an `unknown` outcome."""
         if self._jobs.get(job.ticket) is not job:
             return
         if reason == "unknown":
@@ -202,42 +205,42 @@ class Forwarder:
             self.end(job, reason, None)
 
     def _park(self, job: LocalJob) -> None:
-        """It waits for a leader, who is looked for soon, whatever the timer was set for."""
+        """Hold a job until there is a leader, and bring the next check forward if needed."""
         self._parked.append(job)
         if self._timer is not None and self._timer.when() > self._loop.time() + LOOK_S:
             self._timer.cancel()
-            self._look_later()
+            self._schedule_poll()
 
     def take_outcomes(self, items: tuple[CommandResult, ...]) -> None:
-        """A peer answers."""
-        for told in items:
-            job = self._jobs.get(told.ticket)
+        """Handle the results of forwarded commands."""
+        for result in items:
+            job = self._jobs.get(result.ticket)
             if job is None:
                 continue
-            if told.reason:
-                self.failed(job, told.reason)
+            if result.reason:
+                self.failed(job, result.reason)
                 continue
             try:
-                outcome = decode_outcome(told.outcome)
-            except ValueError:  # msgspec's errors are
+                outcome = decode_outcome(result.outcome)
+            except ValueError:  # includes msgspec's errors
                 self.failed(job, "unknown")
                 continue
             if job.session and outcome.error != "session_not_found":
-                host = self._ways.host()
+                host = self._routing.host()
                 if host is not None and host.fast:
                     host.renewed(job.session, job.asked, outcome.revision)
             self.end(job, "", outcome)
 
     def lost(self, name: str) -> None:
-        """What was sent to that agent, or what it would have answered, may have been lost."""
+        """Treat commands forwarded to this agent as unknown, since they or their responses may have been lost."""
         if self._jobs:
             for job in [job for job in self._jobs.values() if job.to == name]:
                 self.failed(job, "unknown")
 
     def leader_changed(self) -> None:
-        """Who leads is somebody else: what the old one may still have is said again where that is safe."""
-        name = self._ways.leader_name()
-        host = self._ways.host()
+        """Retry the commands sent to the previous leader where that is safe, and resubmit parked ones."""
+        name = self._routing.leader_name()
+        host = self._routing.host()
         if name or (host is not None and host.takes):
             for job in [job for job in self._jobs.values() if job.to and job.to != name and job.safe]:
                 self.failed(job, "unknown")
@@ -245,40 +248,40 @@ class Forwarder:
 
     # -- time
 
-    def _look_later(self) -> None:
+    def _schedule_poll(self) -> None:
         wait_s = LOOK_S if self._parked else DEADLINES_S
-        self._timer = self._loop.call_later(wait_s, self._look)
+        self._timer = self._loop.call_later(wait_s, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         now = time.monotonic()
         self._unpark()
         if now >= self._deadlines_at:
             self._deadlines_at = now + DEADLINES_S
-            late = [job for job in self._jobs.values() if job.deadline <= now]
-            for job in late:
+            expired = [job for job in self._jobs.values() if job.deadline <= now]
+            for job in expired:
                 self.end(job, ("unknown" if job.said else "timeout") if job.why != "read_only" else "read_only", None)
-            if late:
+            if expired:
                 self._parked = [job for job in self._parked if job.ticket in self._jobs]
         if self._jobs:
-            self._look_later()
+            self._schedule_poll()
 
     def _unpark(self) -> None:
-        host = self._ways.host()
-        if self._parked and ((host is not None and host.takes) or self._ways.leader_name()):
+        host = self._routing.host()
+        if self._parked and ((host is not None and host.takes) or self._routing.leader_name()):
             parked, self._parked = self._parked, []
             for job in parked:
                 if self._jobs.pop(job.ticket, None) is job:
                     self.again += 1
-                    self._bring(job)
+                    self._dispatch(job)
 
-    # -- others' commands
+    # -- remote commands
 
     def take_commands(self, name: str, items: tuple[ForwardedCommand, ...]) -> None:
-        """Another agent brings these."""
-        host = self._ways.host()
+        """Handle commands forwarded by another agent."""
+        host = self._routing.host()
         if host is None or not host.takes:
-            leader = self._ways.leader_name()
+            leader = self._routing.leader_name()
             for item in items:
                 self._answer(name, CommandResult(item.ticket, "not_leader", b"", leader))
             return
@@ -287,8 +290,8 @@ class Forwarder:
         for item in items:
             host.submit(RemoteJob(item, name, self._answer, now))
 
-    def _answer(self, name: str, told: CommandResult) -> None:
-        self._answers.setdefault(name, []).append(told)
+    def _answer(self, name: str, result: CommandResult) -> None:
+        self._answers.setdefault(name, []).append(result)
         self._flush_soon()
 
     # -- sending
@@ -299,29 +302,29 @@ class Forwarder:
             self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
-        """Send what this turn has gathered."""
+        """Send the commands and results batched in this event-loop iteration."""
         self._flushing = False
         if self._out:
             out, self._out = self._out, {}
-            for name, asks in out.items():
-                for part in _parts(asks):
-                    if not self._ways.say(name, Commands(part)):
-                        self._unsaid(part)
+            for name, requests in out.items():
+                for part in _parts(requests):
+                    if not self._routing.say(name, Commands(part)):
+                        self._requeue_unsent(part)
         if self._answers:
-            answers, self._answers = self._answers, {}
-            for name, told in answers.items():
-                for at in range(0, len(told), MESSAGE_ITEMS_MAX):
-                    self._ways.say(name, Outcomes(tuple(told[at : at + MESSAGE_ITEMS_MAX])))
+            replies, self._answers = self._answers, {}
+            for name, results in replies.items():
+                for start in range(0, len(results), MESSAGE_ITEMS_MAX):
+                    self._routing.say(name, Outcomes(tuple(results[start : start + MESSAGE_ITEMS_MAX])))
 
-    def _unsaid(self, asks: tuple[ForwardedCommand, ...]) -> None:
-        """Nothing leads there: these have not left."""
-        for ask in asks:
-            job = self._jobs.get(ask.ticket)
+    def _requeue_unsent(self, requests: tuple[ForwardedCommand, ...]) -> None:
+        """Requeue commands that could not be sent."""
+        for request in requests:
+            job = self._jobs.get(request.ticket)
             if job is not None:
                 self.failed(job, "not_leader")
 
     def stop(self) -> None:
-        """Whoever waits hears that it is over."""
+        """Fail all pending commands."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -330,16 +333,16 @@ class Forwarder:
         self._parked.clear()
 
 
-def _parts(asks: list[ForwardedCommand]) -> list[tuple[ForwardedCommand, ...]]:
-    """In messages of bounded size."""
+def _parts(requests: list[ForwardedCommand]) -> list[tuple[ForwardedCommand, ...]]:
+    """Split commands into messages of bounded size."""
     parts: list[tuple[ForwardedCommand, ...]] = []
     part: list[ForwardedCommand] = []
     size = 0
-    for ask in asks:
-        if part and (len(part) >= MESSAGE_ITEMS_MAX or size + len(ask.command) > MESSAGE_BYTES_MAX):
+    for request in requests:
+        if part and (len(part) >= MESSAGE_ITEMS_MAX or size + len(request.command) > MESSAGE_BYTES_MAX):
             parts.append(tuple(part))
             part, size = [], 0
-        part.append(ask)
-        size += len(ask.command)
+        part.append(request)
+        size += len(request.command)
     parts.append(tuple(part))
     return parts

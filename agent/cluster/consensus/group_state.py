@@ -43,7 +43,7 @@ class GroupState:
         self.directory = directory
         self.life = Lifecycle(config, cluster, name, log, registry)
         self.off = ""
-        """Why this agent takes no part; empty: it does, or is on its way."""
+        """Why consensus is disabled on this agent. Empty while it is running or starting."""
         self.tell = tell
         self.place: Place = ("", 0)
         rng = Random(SystemRandom().getrandbits(64))
@@ -51,7 +51,7 @@ class GroupState:
         self.post = Messenger(config.group, self.transport, wire.encode, wire.decode)
         self.client_only = config.role == "client"
         self.leaving = False
-        """It is about to stop, and says so."""
+        """Whether this agent advertises that it is shutting down."""
         self.seen: dict[str, ObservedMember] = {}
         """The membership that other agents advertised at the last poll."""
         self.leader_info = ""
@@ -63,7 +63,7 @@ class GroupState:
 
     @property
     def machine(self) -> Machine | None:
-        """The own copy of the state, to be looked at in `ready` of a read; None where there is none."""
+        """The local state machine, if any. Read it inside a read's `ready` callback."""
         return self.life.member.machine if self.life.member is not None and not self.off else None
 
     @property
@@ -72,12 +72,12 @@ class GroupState:
         return host is not None and host.leads
 
     def machine_ms(self) -> int:
-        """Machine time, as a leader's command would say it; elsewhere, that of the last one applied."""
+        """Return the machine time for a new command or, if this replica cannot propose, that of the last applied one."""
         member = self.life.member
         return 0 if member is None else member.host.machine_ms() if member.host.takes else member.machine.time_ms
 
     def leader_name(self) -> str:
-        """The agent that leads, as far as it is known here; empty for nobody."""
+        """Return the remote leader's agent name, or an empty string if there is none."""
         host = self.host()
         if host is not None and host.leader:
             if name := self.post.name_of(host.leader):

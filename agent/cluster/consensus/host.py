@@ -30,15 +30,15 @@ from agent.runtime.log import Logger
 
 TIMER_SLACK_S: Final = 0.0005
 TICKETS_MAX: Final = 20_000
-"""Commands and reads that wait at once; more are refused (`busy`)."""
+"""Pending commands and reads. Further ones are refused (`busy`)."""
 FAST_WINDOW_MIN: Final = 1_024
-"""Of a session whose commands may take the fast path: far more than voters hold of it at once, in whatever order that is replayed."""
+"""Minimum session window for the fast path. It far exceeds what witnesses hold, so replay in any order stays within it."""
 PROPOSE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of one turn's commands."""
+"""Limit on the commands proposed in one event-loop iteration."""
 
 
 class Host:
-    """One replica. The callables are set by whoever puts it together, before `start`."""
+    """Runs one replica. The owner sets the callback attributes before `start`."""
 
     def __init__(
         self, me: int, core: Replica, log_store: HostLog, machine: Machine, log: Logger, machine_time: MachineTime | None = None
@@ -55,26 +55,26 @@ class Host:
         self.flush: Callable[[], None] = lambda: None
         self.on_changed: Callable[[io.Changed], None] = lambda changed: None
         self.on_began: Callable[[io.EpochStarted], None] = lambda began: None
-        self.read_chunk: Callable[[io.ReadChunk], None] = lambda wish: None
+        self.read_chunk: Callable[[io.ReadChunk], None] = lambda request: None
         self.store_chunk: Callable[[io.StoreChunk], None] = lambda chunk: None
         self.on_compact: Callable[[int], None] = log_store.compact
         self.role = "follower"
         self.term = 0
         self.members = Members()
         self.broken = ""
-        """Why it has stopped, where it has."""
+        """Why the replica stopped, or empty while it runs."""
         self._clock = time.monotonic
         self._loop = asyncio.get_running_loop()
         self._inputs: list[Input] = []
         self._proposals: list[tuple[int, bytes]] = []
         self._proposal_bytes = 0
         self.mode = ORDERED
-        """The epoch's."""
+        """The current epoch's mode."""
         self.roomy: Callable[[], bool] = lambda: True
-        """In a Byzantine epoch: whether the core takes another request now; while not, commands gather."""
-        self.conflicts: Conflicts | None = None  # looks at what commands touch, where somebody wants to know
+        """In a Byzantine epoch, whether the core accepts another request. Commands are batched until it does."""
+        self.conflicts: Conflicts | None = None  # conflict sampler, set only for mode selection
         self.fast = False
-        """Blind commands that come to a member that does not lead may be answered after one round trip (`core/raft/fast`)."""
+        """Whether a follower may acknowledge blind writes after one round trip (`core/raft/fast`)."""
         self._renewals = Renewals()
         self._proposal_keys: list[Keys | None] = []
         self._fast: list[tuple[int, bytes, Keys]] = []
@@ -82,14 +82,14 @@ class Host:
         self._reads = ReadQueue()
         self._ticket = 0
         self._jobs: dict[int, Job] = {}
-        self._wishes: dict[int, Callable[[str, int], None]] = {}
+        self._admin_callbacks: dict[int, Callable[[str, int], None]] = {}
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self._carry = self._table()
 
     def _table(self) -> dict[type, Callable[[Any], None]]:
-        """What is done about each effect of the core."""
+        """Map each effect type to its handler."""
         return {
             io.Send: self._on_send,
             io.Persist: self._on_persist,
@@ -107,7 +107,7 @@ class Host:
             io.Changed: self._on_changed_effect,
         }
 
-    # -- what is asked
+    # -- requests
 
     @property
     def leader(self) -> int:
@@ -119,7 +119,7 @@ class Host:
 
     @property
     def takes(self) -> bool:
-        """Whether commands may be given to this member: to a leader, and in a Byzantine epoch to each voter."""
+        """Whether this member accepts commands: the leader does, and so does every voter in a Byzantine epoch."""
         if self.mode == BYZANTINE:
             return self.me in self.members.voters
         return self.role == "leader"
@@ -130,7 +130,7 @@ class Host:
         return len(self._jobs) + self.applier.waiting
 
     def submit(self, job: Job) -> None:
-        """Propose a command. It ends in the job's `finish` or `fail`, never within this call."""
+        """Propose a command. The job's `finish` or `fail` is called later, never synchronously."""
         if len(self._jobs) + self.applier.waiting >= TICKETS_MAX or self.broken or self._proposal_bytes > PROPOSE_BYTES_MAX:
             reason = "stopped" if self.broken else "busy"
             self.stats.refuse(reason)
@@ -149,8 +149,10 @@ class Host:
             self._schedule()
 
     def submit_fast(self, job: Job) -> bool:
-        """Propose a command by the fast path, from a member that does not lead. False: it has to go the ordered way. What ends in the
-        job's `fail` may have had an effect (`unknown`), and may be said again under its session."""
+        """Propose a command on the fast path from a follower, or return False if it needs the ordered path.
+
+        A job that fails with `unknown` may have taken effect, and can be retried under its session.
+        """
         machine = self.applier.machine
         if not self.fast or self.leads or not self.leader or self.broken or self.me not in self.members.voters:
             return False
@@ -174,7 +176,7 @@ class Host:
         self._renewals.note(session, asked, revision)
 
     def read(self, ready: Ready, *, lease: bool = False) -> None:
-        """Call `ready` once the state machine has all that was committed before now. Never within this call."""
+        """Call `ready`, never synchronously, once everything committed before now is applied."""
         if self.broken:
             self._loop.call_soon(ready, "stopped", 0)
             return
@@ -183,41 +185,40 @@ class Host:
             self._schedule()
 
     def change(self, members: Members, answer: Callable[[str, int], None]) -> None:
-        """Change who belongs to the group; `answer` hears "" and the index, or why not."""
+        """Change the membership. `answer` receives ("", index) or (reason, 0)."""
         self._ticket += 1
-        self._wishes[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = answer
         self.feed(Change(self._ticket, members))
 
-    def transfer(self, to: int, answer: Callable[[str, int], None]) -> None:
-        """Hand the leadership over, to this member or (0) to whoever is best."""
+    def transfer(self, to: int, callback: Callable[[str, int], None]) -> None:
+        """Transfer leadership to `to`, or to the best candidate if 0."""
         self._ticket += 1
-        self._wishes[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = callback
         self.feed(Transfer(self._ticket, to))
 
-    def end_epoch(self, data: bytes, answer: Callable[[str, int], None]) -> None:
-        """Propose what ends the epoch (an encoded `Epoch`); `answer` hears "" when it stands in the log, or why not."""
+    def end_epoch(self, data: bytes, callback: Callable[[str, int], None]) -> None:
+        """Propose an encoded `Epoch`. `callback` receives an empty reason once it is in the log, or the refusal."""
         self._ticket += 1
-        self._wishes[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = callback
         self.feed(Propose(((self._ticket, data),), EPOCH))
 
     def machine_ms(self) -> int:
-        """Machine time as a leader says it."""
+        """Return the machine time to stamp on a new command."""
         return self.time.now_ms()
 
-    # -- turns
+    # -- driving the core
 
     def feed(self, event: Input) -> None:
-        """An input for the next turn."""
+        """Queue an input for the next event-loop iteration."""
         self._inputs.append(event)
         if not self._scheduled:
             self._schedule()
 
     def start(self) -> None:
-        """Let the core run."""
         self.feed(Wake())
 
     def stop(self) -> None:
-        """At once; the log is closed by whoever opened it."""
+        """Stop immediately. The log's owner closes it."""
         self.fail("stopped")
 
     def _schedule(self) -> None:
@@ -229,7 +230,7 @@ class Host:
         if self.broken:
             return
         try:
-            self._steps()
+            self._step_core()
             self.flush()
             if self.applier.queued:
                 self.applier.run()
@@ -239,15 +240,15 @@ class Host:
         self.flush()
         self._set_timer()
 
-    def _steps(self) -> None:
+    def _step_core(self) -> None:
         now = self._clock()
-        step, carry = self.core.step, self._carry
+        step, handlers = self.core.step, self._carry
         inputs = self._inputs
         if inputs:
             self._inputs = []
             for event in inputs:
                 for effect in step(now, event):
-                    carry[type(effect)](effect)
+                    handlers[type(effect)](effect)
         if self._proposals and (self.mode != BYZANTINE or self.roomy()):
             items, self._proposals = tuple(self._proposals), []
             self._proposal_bytes = 0
@@ -255,11 +256,11 @@ class Host:
             self.stats.batch.add(len(items))
             keys, self._proposal_keys = self._proposal_keys, []
             for effect in step(now, Propose(items, keys=tuple(keys) if len(keys) == len(items) else ())):
-                carry[type(effect)](effect)
+                handlers[type(effect)](effect)
         if self._fast:
             fast, self._fast = tuple(self._fast), []
             for effect in step(now, io.FastPropose(fast)):
-                carry[type(effect)](effect)
+                handlers[type(effect)](effect)
         for lease, reads in self._reads.due(now):
             if len(self._reads) > TICKETS_MAX:
                 for ready in reads:
@@ -268,7 +269,7 @@ class Host:
             self._ticket += 1
             self._reads.asked(self._ticket, reads)
             for effect in step(now, Read(self._ticket, lease)):
-                carry[type(effect)](effect)
+                handlers[type(effect)](effect)
 
     def _wake(self) -> None:
         self._timer = None
@@ -276,18 +277,18 @@ class Host:
         self.feed(Wake())
 
     def _set_timer(self) -> None:
-        at = min(self.core.next_wake(), self._reads.due_at)
-        if at >= self._timer_at - TIMER_SLACK_S and self._timer is not None:
-            return  # the timer that is set comes first; it looks again
+        wake_at = min(self.core.next_wake(), self._reads.due_at)
+        if wake_at >= self._timer_at - TIMER_SLACK_S and self._timer is not None:
+            return  # the existing timer fires first and will reschedule
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if at < inf:
-            self._timer_at = at
-            self._timer = self._loop.call_later(max(at - self._clock(), 0.0) + TIMER_SLACK_S, self._wake)
+        if wake_at < inf:
+            self._timer_at = wake_at
+            self._timer = self._loop.call_later(max(wake_at - self._clock(), 0.0) + TIMER_SLACK_S, self._wake)
 
     def _applied(self, index: int) -> None:
-        """The applier has come so far."""
+        """Report the applied index to the core."""
         if self.mode == BYZANTINE:
             self.time.follow()
         for effect in self.core.step(self._clock(), Applied(index)):
@@ -305,7 +306,7 @@ class Host:
         self.applier.queue(effect.entries)
 
     def _on_fast_decided(self, effect: io.FastDecided) -> None:
-        """It will be executed; its revision is not known yet."""
+        """Acknowledge a command that is certain to execute. Its revision is not known yet."""
         self._fast_tickets.discard(effect.ticket)
         job = self._jobs.pop(effect.ticket, None)
         if job is not None:
@@ -324,17 +325,17 @@ class Host:
         if job is not None:
             self.applier.expect(effect.index, effect.term, job)
             return
-        answer = self._wishes.pop(effect.ticket, None)
-        if answer is not None:
-            answer("", effect.index)
+        callback = self._admin_callbacks.pop(effect.ticket, None)
+        if callback is not None:
+            callback("", effect.index)
 
     def _on_refused(self, effect: io.Refused) -> None:
         job = self._jobs.pop(effect.ticket, None)
         if job is not None:
-            # A command of which a core says so was on its way when an epoch ended, or behind a snapshot.
+            # A "lost" command was in flight at the end of an epoch or is covered by a snapshot, so it may have executed.
             reason = "unknown" if effect.reason == "lost" else effect.reason
             if effect.ticket in self._fast_tickets and reason != "unknown":
-                reason = "not_leader"  # too much for the fast path, perhaps; the ordered one may take it
+                reason = "not_leader"  # a fast path limit may be the cause, so retry on the ordered path
             else:
                 self.stats.refuse(reason)
             self._fast_tickets.discard(effect.ticket)
@@ -345,9 +346,9 @@ class Host:
             for ready in reads:
                 self._loop.call_soon(ready, effect.reason, 0)
             return
-        answer = self._wishes.pop(effect.ticket, None)
-        if answer is not None:
-            answer(effect.reason, 0)
+        callback = self._admin_callbacks.pop(effect.ticket, None)
+        if callback is not None:
+            callback(effect.reason, 0)
 
     def _on_read_ready(self, effect: io.ReadReady) -> None:
         reads = self._reads.take(effect.ticket)
@@ -366,20 +367,20 @@ class Host:
     def _on_began(self, effect: io.EpochStarted) -> None:
         self.mode = effect.mode
         self.fast = effect.mode == FAST
-        self._renewals.clear()  # a liar may have said the time
+        self._renewals.clear()  # a Byzantine node may have set the time
         self.time.trusting = effect.mode != BYZANTINE
         if effect.mode == BYZANTINE:
             self.time.settle()
         self.on_began(effect)
 
-    # -- the end
+    # -- failure
 
     def _on_fault(self, text: str) -> None:
         self.stats.faults += 1
         self.log.error("consensus_fault", text=text)
 
     def fail(self, why: str) -> None:
-        """Stop for good: nothing goes on from a state that is not understood."""
+        """Stop permanently and fail all waiters, since continuing from an unknown state is unsafe."""
         if self.broken:
             return
         self.broken = why
@@ -392,7 +393,7 @@ class Host:
             job.fail("stopped", 0)
         for ready in self._reads.take_all():
             ready("stopped", 0)
-        for answer in self._wishes.values():
-            answer("stopped", 0)
-        self._wishes.clear()
+        for callback in self._admin_callbacks.values():
+            callback("stopped", 0)
+        self._admin_callbacks.clear()
         self.applier.stop()

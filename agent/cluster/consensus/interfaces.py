@@ -17,9 +17,9 @@ class HostLog(Protocol):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Job:
-    """A command on its way, from whoever asked until its outcome. `finish` or `fail` is called once.
+    """An in-flight command. Either `finish` or `fail` is called once.
 
-    session, request, acked: for exactly once, 0 without. safe: it may be said again where it is not known what became of it.
+    `session`, `request` and `acked` provide exactly-once execution, and are 0 otherwise. `safe` allows a retry after an unknown outcome.
     """
 
     __slots__ = ("acked", "asked", "command", "request", "safe", "session")
@@ -33,33 +33,32 @@ class Job:
         self.asked = asked
 
     def finish(self, outcome: Outcome) -> None:
-        """It stands in the log, and this came of it."""
+        """Report the command's outcome."""
         raise NotImplementedError
 
     def fail(self, reason: str, leader: int) -> None:
-        """It was not taken, or lost its place: it has had no effect by this asking, and will not have any. A word of `io.REFUSALS`."""
+        """Report a failed attempt. A reason from `io.REFUSALS` means that it will never take effect; `unknown` means that it may."""
         raise NotImplementedError
 
 
 class Proposer(Protocol):
-    """What a forwarder needs of who may execute commands here: a group's host, or who acts for a region. `fast`: `submit_fast` may work."""
+    """The forwarder's view of a replica host or a region's representative. `fast` means that `submit_fast` may succeed."""
 
     fast: bool
 
     @property
     def takes(self) -> bool:
-        """Whether it takes commands now."""
+        """Whether it currently accepts commands."""
 
     def submit(self, job: Job) -> None:
-        """It ends in the job's `finish` or `fail`, never within this call."""
+        """Propose a command. The job's `finish` or `fail` is called later, never synchronously."""
 
     def submit_fast(self, job: Job) -> bool:
-        """False: it has to go the ordered way."""
+        """Try the fast path. Return False if the command needs the ordered path."""
 
     def renewed(self, session: int, asked: float, revision: int) -> None:
-        """Another agent, which leads, has executed a command under this session that was asked for at that time, and answered with this
-        revision. Called where `fast`."""
+        """Record that the remote leader executed a session command submitted at `asked`, giving `revision`. Called only if `fast`."""
 
 
 Ready = Callable[[str, int], None]
-"""Called when a read may look at the state machine: "" and the index, or why not and 0."""
+"""Called with ("", index) when the state machine may be read, or with (reason, 0)."""

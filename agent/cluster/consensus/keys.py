@@ -21,14 +21,14 @@ FILE: Final = "member.key"
 
 
 def kept_key(folder: Path, log: Logger) -> bytes:
-    """The folder's key; made where there is none. Blocking. Raises StandingError, OSError."""
+    """Load the directory's key, creating it if missing. Blocks. Raises MemberStateError or OSError."""
     path = folder / FILE
     try:
         with path.open("rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             key = file.read(KEY_BYTES + 1)
     except FileNotFoundError:
-        return _made(folder)
+        return _create_key(folder)
     if len(key) != KEY_BYTES:
         raise MemberStateError(
             f"{path}: found {len(key)} bytes, expected {KEY_BYTES}: restore it, or move the whole directory away to rejoin as a new member"
@@ -38,24 +38,24 @@ def kept_key(folder: Path, log: Logger) -> bytes:
     return key
 
 
-def _made(folder: Path) -> bytes:
+def _create_key(folder: Path) -> bytes:
     key = new_key()
     atomic_file.write(folder / FILE, key)
     return key
 
 
-def public_of(own: bytes) -> bytes:
-    return Ed25519Keys(own, {}).public
+def public_of(private_key: bytes) -> bytes:
+    return Ed25519Keys(private_key, {}).public
 
 
-def keys_of(me: int, own: bytes) -> Callable[[EpochState], Keys]:
-    """For the epochs' cores: each has the keys that its members have in the log."""
+def keys_of(me: int, private_key: bytes) -> Callable[[EpochState], Keys]:
+    """Return a function that builds an epoch's keys from the public keys in its membership."""
 
-    def found(state: EpochState) -> Keys:
-        keys = Ed25519Keys(own, {peer.id: peer.key for peer in state.members.peers if peer.key})
-        mine = next((peer.key for peer in state.members.peers if peer.id == me), b"")
-        if mine and mine != keys.public:
+    def for_epoch(state: EpochState) -> Keys:
+        keys = Ed25519Keys(private_key, {peer.id: peer.key for peer in state.members.peers if peer.key})
+        logged_key = next((peer.key for peer in state.members.peers if peer.id == me), b"")
+        if logged_key and logged_key != keys.public:
             raise ValueError(f"the group's key for this agent does not match its {FILE}: it cannot participate in a Byzantine epoch")
         return Keys(keys.sign, keys.verify)
 
-    return found
+    return for_epoch

@@ -18,9 +18,9 @@ from agent.core.modes.epoch import BYZANTINE
 from agent.runtime.log import Logger
 
 TICK_S: Final = 0.1
-"""What ends by itself ends so exactly."""
+"""Interval between expiry checks."""
 OTHERS_MS: Final = 1_000
-"""A voter that does not lead waits so long for who does."""
+"""How long other voters wait for the leader to advance time before doing it themselves."""
 
 
 class _Tick(Job):
@@ -40,7 +40,7 @@ class _Tick(Job):
 
 
 class LeaderTasks:
-    """Of one host. `tell(text)`: an event for people."""
+    """The tasks of one replica host. `tell(text)` publishes an operator event."""
 
     def __init__(
         self, config: ConsensusConfig, host: Host, machine: Machine, group_id: int, log: Logger, tell: Callable[[str], None]
@@ -56,7 +56,7 @@ class LeaderTasks:
         self.ticking = False
         self.changes = 0
         self.last_change = ""
-        """For people."""
+        """Reason for the last membership change, shown to operators."""
         self._changed_at = 0.0
         self._view: tuple[object, ...] = ()
         self._view_since = 0.0
@@ -64,7 +64,7 @@ class LeaderTasks:
         self._pending = False
 
     def tick(self) -> None:
-        """Let what is due end. In a Byzantine epoch, where who leads may keep silent about the time, each voter sees to it."""
+        """Advance machine time if an expiry is due. In a Byzantine epoch every voter does so, since the leader may withhold ticks."""
         host = self._host
         if not host.takes or self.ticking:
             return
@@ -82,28 +82,32 @@ class LeaderTasks:
         return machine.kv.history.bytes > self._history_size and machine.shared.limits.history_bytes == Limits().history_bytes
 
     def look(self, seen: dict[str, ObservedMember]) -> None:
-        """`seen`: all agents with a seat, ourselves among them."""
+        """Apply the next membership change, if any. `seen` holds all advertising agents, including this one."""
         host = self._host
         now = time.monotonic()
-        if not host.leads or host.mode == BYZANTINE:  # whose members change with the next epoch only
+        if not host.leads or host.mode == BYZANTINE:  # Byzantine membership changes only between epochs
             self._view, self._pending = (), False
             return
         self._note_missing(seen, now)
-        stable = tuple(sorted((one.name, one.alive, one.info.member, one.info.wants) for one in seen.values())), host.term, host.members
+        stable = (
+            tuple(sorted((observed.name, observed.alive, observed.info.member, observed.info.wants) for observed in seen.values())),
+            host.term,
+            host.members,
+        )
         if stable != self._view:
             self._view, self._view_since = stable, now
-        someone_leaves = any(one.info.leaving and one.alive for one in seen.values())
+        someone_leaves = any(observed.info.leaving and observed.alive for observed in seen.values())
         pause_s = 0.0 if someone_leaves else self._settle_s
         if self._pending or now - self._view_since < pause_s or now - self._changed_at < pause_s:
             return
-        found = plan(
+        change = plan(
             View(host.members, host.me, self._group_id, seen, lambda member: now - self._missing.get(member, now)), self._voter_policy
         )
-        if found is not None:
-            self._change(found, now)
+        if change is not None:
+            self._change(change, now)
 
     def _note_missing(self, seen: dict[str, ObservedMember], now: float) -> None:
-        """Members that membership does not know, or whose agent takes no part: for how long."""
+        """Track since when each member has been unknown to SWIM or not participating."""
         missing = set()
         for peer in self._host.members.peers:
             row = seen.get(peer.name)
@@ -111,18 +115,18 @@ class LeaderTasks:
                 missing.add(peer.id)
         self._missing = {member: self._missing.get(member, now) for member in missing}
 
-    def _change(self, found: Plan, now: float) -> None:
+    def _change(self, change: Plan, now: float) -> None:
         self._pending = True
         self._changed_at = now
 
-        def answered(reason: str, index: int) -> None:
+        def on_result(reason: str, index: int) -> None:
             self._pending = False
             if reason:
-                self._log.info("consensus_change_refused", why=found.why, reason=reason)
+                self._log.info("consensus_change_refused", why=change.why, reason=reason)
                 return
             self.changes += 1
-            self.last_change = found.why
-            self._log.info("consensus_change", why=found.why, voters=len(found.members.voters), learners=len(found.members.learners))
-            self._tell(found.why)
+            self.last_change = change.why
+            self._log.info("consensus_change", why=change.why, voters=len(change.members.voters), learners=len(change.members.learners))
+            self._tell(change.why)
 
-        self._host.change(found.members, answered)
+        self._host.change(change.members, on_result)

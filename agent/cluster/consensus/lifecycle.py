@@ -39,14 +39,14 @@ from agent.runtime.wal.memory import MemoryWal
 from agent.runtime.wal.store import Wal
 
 COMMAND_BYTES_MAX: Final = (1 << 20) + (64 << 10)
-"""A value of 1 MiB with its key, its conditions and whose command it is."""
+"""Fits a 1 MiB value with its key, conditions and envelope."""
 PBFT_BATCH_BYTES: Final = COMMAND_BYTES_MAX + COMMAND_BYTES
 FIRST_INDEX: Final = 1
 FIRST_TERM: Final = 1
 
 
 class Membership:
-    """A member that runs: its host, core, log, state machine and snapshots, and what it agrees to where the mode is to be another."""
+    """A running member: its host, core, log, state machine, snapshots and mode switch consents."""
 
     def __init__(
         self,
@@ -88,23 +88,23 @@ class Membership:
 
 
 class Lifecycle:
-    """One agent's way into its group. `look` is called again and again until `member` is there."""
+    """Brings an agent into its group. Call `look` repeatedly until `member` is set."""
 
     def __init__(self, config: ConsensusConfig, cluster: str, name: str, log: Logger, registry: Registry | None = None) -> None:
         self.config = config
         self.registry = registry if registry is not None else built_in()
         self.member: Membership | None = None
         self.why = "not started"
-        """For people: what is waited for."""
+        """What the agent is waiting for, shown to operators."""
         self._cluster = cluster
         self._name = name
         self._log = log
         self._folder = Path(config.data) / config.group if config.data else None
         self.standing = MemberState(cluster=cluster, group=config.group, member=draw_id())
-        self._founding: Bootstrap | None = None
+        self._bootstrap: Bootstrap | None = None
         self._key = b""
         self.public_key = b""
-        """Of the pair by which a Byzantine epoch knows this agent's word; empty until `begin`."""
+        """Authenticates this agent in Byzantine epochs. Empty until `begin`."""
 
     @property
     def group_id(self) -> int:
@@ -112,18 +112,18 @@ class Lifecycle:
 
     @property
     def ballot(self) -> int:
-        return self._founding.ballot if self._founding is not None else 0
+        return self._bootstrap.ballot if self._bootstrap is not None else 0
 
     @property
     def promised(self) -> int:
-        return self._founding.ballot if self._founding is not None and self._founding.promised else 0
+        return self._bootstrap.ballot if self._bootstrap is not None and self._bootstrap.promised else 0
 
     @property
     def floor(self) -> int:
-        return self._founding.own_floor if self._founding is not None else 0
+        return self._bootstrap.own_floor if self._bootstrap is not None else 0
 
     async def begin(self) -> None:
-        """Read what is kept, and go on where that says. Raises StandingError, WalCorrupt, WalInUse, OSError."""
+        """Load the persisted state and resume from it. Raises MemberStateError, WalCorrupt, WalInUse or OSError."""
         if self._folder is None:
             self._key = new_key()
         else:
@@ -145,14 +145,14 @@ class Lifecycle:
             await self._keep(self.standing)
 
     def _check(self, found: MemberState) -> None:
-        for what, ours, theirs in (("cluster", self._cluster, found.cluster), ("group", self.config.group, found.group)):
+        for field, ours, theirs in (("cluster", self._cluster, found.cluster), ("group", self.config.group, found.group)):
             if ours != theirs:
                 raise MemberStateError(
-                    f"{self._folder}: belongs to the {what} {theirs!r}, expected {ours!r}: give this agent its own directory"
+                    f"{self._folder}: belongs to the {field} {theirs!r}, expected {ours!r}: give this agent its own directory"
                 )
 
     async def look(self, seen: dict[str, ObservedMember]) -> None:
-        """One step on the way. Raises as `begin`."""
+        """Take the next bootstrap or join step. Raises the same errors as `begin`."""
         if self.member is not None:
             return
         now = time.monotonic()
@@ -164,8 +164,8 @@ class Lifecycle:
         if not config.bootstrap and not config.bootstrap_expect:
             self.why = "no group exists yet, and this agent is not configured to create one (bootstrap, bootstrap_expect)"
             return
-        if self._founding is None:
-            self._founding = Bootstrap(
+        if self._bootstrap is None:
+            self._bootstrap = Bootstrap(
                 self._cluster,
                 config.group,
                 self._name,
@@ -173,23 +173,25 @@ class Lifecycle:
                 config.bootstrap,
                 config.bootstrap_expect,
                 config.timing.settle,
-                self.standing.floor if self.standing.state == "promised" else floor_now(),  # others count on what it told them
+                self.standing.floor if self.standing.state == "promised" else floor_now(),  # others rely on the promised floor
             )
             if self.standing.state == "promised":
-                self._founding.keep(self.standing.voters, self.standing.floor, now)
-        founding = self._founding
-        step = founding.look(now, {name: one.info for name, one in seen.items() if one.alive})
-        self.why = founding.why
+                self._bootstrap.keep(self.standing.voters, self.standing.floor, now)
+        bootstrap = self._bootstrap
+        step = bootstrap.look(now, {name: observed.info for name, observed in seen.items() if observed.alive})
+        self.why = bootstrap.why
         if step == "promise":
-            await self._keep(replace(self.standing, state="promised", voters=founding.voters, floor=founding.floor))
-            founding.keep(founding.voters, founding.floor, now)
+            await self._keep(replace(self.standing, state="promised", voters=bootstrap.voters, floor=bootstrap.floor))
+            bootstrap.keep(bootstrap.voters, bootstrap.floor, now)
         elif step == "found":
-            fresh = replace(self.standing, state="founding", group_id=founding.ballot, voters=founding.voters, floor=founding.floor)
+            fresh = replace(self.standing, state="founding", group_id=bootstrap.ballot, voters=bootstrap.voters, floor=bootstrap.floor)
             await self._keep(fresh)
-            self._log.info("consensus_founded", group=config.group, id=f"{founding.ballot:x}", voters=[name for name, _ in founding.voters])
+            self._log.info(
+                "consensus_founded", group=config.group, id=f"{bootstrap.ballot:x}", voters=[name for name, _ in bootstrap.voters]
+            )
             await self._open()
         elif step == "withdraw":
-            self._founding = None
+            self._bootstrap = None
             await self._keep(MemberState(cluster=self._cluster, group=config.group, member=draw_id()))
 
     async def _join(self, groups: dict[int, list[str]]) -> None:
@@ -199,21 +201,21 @@ class Lifecycle:
             return
         group_id = next(iter(groups))
         await self._keep(replace(self.standing, state="joining", group_id=group_id, voters=(), floor=0))
-        self._founding = None
+        self._bootstrap = None
         await self._open()
 
     async def forget(self) -> None:
-        """The member that this agent was is no more: another life begins. Raises OSError."""
+        """Discard the old membership and log, and take a new member ID. Raises OSError."""
         self.member = None
-        self._founding = None
+        self._bootstrap = None
         await self._keep(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
         if self._folder is not None:
             await asyncio.to_thread(shutil.rmtree, self._folder / kept.WAL, True)
 
-    async def _keep(self, standing: MemberState) -> None:
+    async def _keep(self, member_state: MemberState) -> None:
         if self._folder is not None:
-            await asyncio.to_thread(kept.write, self._folder, standing)
-        self.standing = standing
+            await asyncio.to_thread(kept.write, self._folder, member_state)
+        self.standing = member_state
 
     # -- the member
 
@@ -232,10 +234,10 @@ class Lifecycle:
             machine.adopt(await asyncio.to_thread(read_snapshot, self.registry, store.read_snapshot(recovered.snapshot)))
         machine_time = MachineTime(machine)
         consents = Consents()
-        judge = ProposalValidator(machine_time, consents)
+        validator = ProposalValidator(machine_time, consents)
         group = f"{standing.cluster}/{standing.group}/{standing.group_id:x}".encode()
         keys = keys_of(store.me, self._key)
-        core = self._core(store.me, recovered, group, keys, judge.acceptable)
+        core = self._core(store.me, recovered, group, keys, validator.acceptable)
         host = Host(store.me, core, store, machine, self._log, machine_time)
         host.roomy = lambda: core.roomy
         host.applier.stand_on(recovered.snapshot)
@@ -249,7 +251,7 @@ class Lifecycle:
         self.why = "is a member, or is waiting for the leader to add it"
 
     def _core(self, me: int, recovered: Recovered, group: bytes, keys: KeysOf, acceptable: Acceptable) -> Epochs:
-        """Raises StandingError where log and epoch do not belong together."""
+        """Create the core. Raises MemberStateError if the log does not match its epoch."""
         random = Random(SystemRandom().getrandbits(64))
         make = maker(me, group, raft_config(self.config), pbft_config(self.config), random, keys, acceptable)
         try:
@@ -258,29 +260,29 @@ class Lifecycle:
             raise MemberStateError(f"{self._folder}: {error}") from None
 
     async def _open_store(self, beginning: InitialLog | None) -> tuple[LogStore, Recovered]:
-        standing = self.standing
+        member_state = self.standing
         if self._folder is None:
-            return MemoryWal.open(lambda: standing.member, beginning)
-        group = f"{standing.group}/{standing.group_id:x}"
+            return MemoryWal.open(lambda: member_state.member, beginning)
+        group = f"{member_state.group}/{member_state.group_id:x}"
         opener: Callable[..., tuple[Wal, Recovered]] = Wal.open
-        return await asyncio.to_thread(opener, self._folder / kept.WAL, group, lambda: standing.member, self._log, beginning)
+        return await asyncio.to_thread(opener, self._folder / kept.WAL, group, lambda: member_state.member, self._log, beginning)
 
 
-def beginning_of(standing: MemberState) -> InitialLog:
-    """What all first voters begin from: an empty state machine, and nothing that only one agent knows."""
+def beginning_of(member_state: MemberState) -> InitialLog:
+    """Return the initial state, an empty state machine that must be identical on all first voters."""
     data = b""
-    if standing.floor:
-        machine = Machine()  # without parts that not every member may have
+    if member_state.floor:
+        machine = Machine()  # only built-in parts, which every member has
         machine.clear(FIRST_INDEX)
-        machine.kv.begin(standing.floor)
+        machine.kv.begin(member_state.floor)
         data = b"".join(machine.snapshot())
-    peers = tuple(sorted((Peer(member, name) for name, member in standing.voters), key=lambda peer: peer.id))
+    peers = tuple(sorted((Peer(member, name) for name, member in member_state.voters), key=lambda peer: peer.id))
     members = Members(voters=tuple(peer.id for peer in peers), peers=peers)
     return InitialLog(SnapshotMeta(FIRST_INDEX, FIRST_TERM, members), data, HardState(FIRST_TERM))
 
 
 def raft_config(config: ConsensusConfig) -> RaftConfig:
-    """The core's, from the file's."""
+    """Derive the Raft configuration from the agent's settings."""
     margin = min(max(config.snapshots.size // 4, COMMAND_BYTES_MAX), RaftConfig().margin_bytes)
     return RaftConfig(
         heartbeat_s=config.timing.heartbeat, election_s=config.timing.election, max_command_bytes=COMMAND_BYTES_MAX, margin_bytes=margin
@@ -288,7 +290,7 @@ def raft_config(config: ConsensusConfig) -> RaftConfig:
 
 
 def pbft_config(config: ConsensusConfig) -> PbftConfig:
-    """A command that Raft takes, PBFT takes too. A primary that lets one wait is given up about as soon as a leader that is gone."""
+    """Derive a PBFT configuration with Raft's command size limit and about the same failover time."""
     return PbftConfig(
         max_batch_bytes=PBFT_BATCH_BYTES, request_timeout_s=2.0 * config.timing.election, snapshot_bytes=config.snapshots.size
     )

@@ -14,14 +14,14 @@ from agent.core.machine.envelope import UNREADABLE, unseal
 from agent.core.machine.machine import Machine
 
 SLACK_MS: Final = 5_000
-"""Between two correct members' reckonings: delays, and what one has not applied yet."""
+"""Allowed difference between correct members' estimates, which covers network delay and apply lag."""
 DRIFT: Final = 0.01
 SETTLE_S: Final = 10.0
-"""For so long after a start, a switch or a state that was fetched, a member takes over what is decided: it cannot know better."""
+"""After a start, mode switch or state transfer, a member has no reliable estimate and trusts committed time for this long."""
 
 
 class MachineTime:
-    """`clock`: monotonic seconds."""
+    """`clock` returns monotonic seconds."""
 
     def __init__(self, machine: Machine, clock: Callable[[], float] = time.monotonic) -> None:
         self._machine = machine
@@ -30,43 +30,46 @@ class MachineTime:
         self._since = 0.0
         self._settled_at = 0.0
         self.trusting = True
-        """What is decided is right. False in a Byzantine epoch."""
+        """Whether committed timestamps are trusted. False in a Byzantine epoch."""
 
     def now_ms(self) -> int:
         now_ms = self._ms + int((self._clock() - self._since) * 1000.0)
-        decided_ms = self._machine.time_ms
-        if decided_ms <= now_ms:
+        committed_ms = self._machine.time_ms
+        if committed_ms <= now_ms:
             return now_ms
         if self.trusting:
-            # We began to lead before all that the last leader decided was applied here. Time must not stand still until ours is there.
+            # We were elected before applying all of the previous leader's entries. Jump ahead so that time does not stall.
             self.begin()
-        return decided_ms
+        return committed_ms
 
     def begin(self) -> None:
-        """Somebody (we, or in a Byzantine epoch anyone) begins to lead: on from here. While nobody led, the time stood still."""
+        """Resume from the machine's time, which stood still without a leader.
+
+        Called when this member becomes leader, or when any member does in a Byzantine epoch.
+        """
         self._ms, self._since = self._machine.time_ms, self._clock()
 
     def settle(self) -> None:
-        """What is known here of the time is old."""
+        """Reset an outdated estimate and trust committed time for `SETTLE_S`."""
         self.begin()
         self._settled_at = self._clock() + SETTLE_S
 
     def follow(self) -> None:
-        """Commands were applied, in a Byzantine epoch."""
-        now, decided_ms = self._clock(), self._machine.time_ms
-        took_ms = (now - self._since) * 1000.0
-        own_ms = self._ms + int(took_ms)
-        if decided_ms > own_ms:
-            own_ms = decided_ms if now < self._settled_at else min(decided_ms, self._ms + int(took_ms * (1.0 + DRIFT)))
+        """Move the estimate toward committed time after applying commands in a Byzantine epoch."""
+        now, committed_ms = self._clock(), self._machine.time_ms
+        elapsed_ms = (now - self._since) * 1000.0
+        own_ms = self._ms + int(elapsed_ms)
+        if committed_ms > own_ms:
+            own_ms = committed_ms if now < self._settled_at else min(committed_ms, self._ms + int(elapsed_ms * (1.0 + DRIFT)))
         self._ms, self._since = own_ms, now
 
     def allows(self, data: bytes) -> bool:
-        """May a command say the time that this one says? What is no envelope says none, and changes nothing."""
+        """Whether the command's timestamp is plausible. A malformed envelope has none and is harmless."""
         now = self._clock()
         if now < self._settled_at:
             return True
         try:
-            said_ms = unseal(data).time_ms
+            claimed_ms = unseal(data).time_ms
         except UNREADABLE:
             return True
-        return said_ms <= self._ms + (now - self._since) * 1000.0 + SLACK_MS
+        return claimed_ms <= self._ms + (now - self._since) * 1000.0 + SLACK_MS

@@ -22,8 +22,13 @@ State = Literal["new", "promised", "founding", "joining", "member"]
 
 
 class MemberState(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """new: of no group yet. promised: to found one with `voters`, which numbers beyond `floor`. founding, joining: the log is to be made,
-    for that group. member: it has been made."""
+    """The persisted membership. `state` is one of:
+
+    - `new`: not in a group yet.
+    - `promised`: committed to bootstrapping with `voters` and `floor`.
+    - `founding`, `joining`: the log for `group_id` must still be created.
+    - `member`: the log exists.
+    """
 
     format: Literal[1] = 1
     cluster: str
@@ -36,16 +41,16 @@ class MemberState(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class MemberStateError(Exception):
-    """The file cannot be used; the text says what is wrong and the way out."""
+    """The stored state is unusable. The message gives the problem and the remedy."""
 
 
 def draw_id() -> int:
-    """A member's id, for one life of a log."""
+    """Return a random member ID for a new log."""
     return secrets.randbelow(2**53 - 1) + 1
 
 
 def read(folder: Path) -> MemberState | None:
-    """None where there is none. Raises StandingError or OSError."""
+    """Read the state, or return None if there is none. Raises MemberStateError or OSError."""
     path = folder / FILE
     try:
         with path.open("rb") as file:
@@ -62,9 +67,9 @@ def read(folder: Path) -> MemberState | None:
         raise MemberStateError(f"{path}: {error}; restore it, or move the whole directory away to rejoin as a new member") from None
 
 
-def write(folder: Path, standing: MemberState) -> None:
-    """Durable when it returns. Raises OSError."""
-    fields = msgspec.structs.asdict(standing)
-    if not standing.floor:  # which earlier builds refuse; a member's has none, so they can go on from its folder
+def write(folder: Path, state: MemberState) -> None:
+    """Write the state durably. Raises OSError."""
+    fields = msgspec.structs.asdict(state)
+    if not state.floor:  # older builds reject the field; members have no floor, so they can downgrade
         del fields["floor"]
     atomic_file.write(folder / FILE, msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n")

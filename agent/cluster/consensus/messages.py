@@ -13,7 +13,7 @@ Reason = Annotated[str, Meta(max_length=64)]
 
 
 class ForwardedCommand(Struct, frozen=True, array_like=True, gc=False):
-    """A command. `ticket`: the asker's own, comes back in the answer."""
+    """A forwarded command. The sender chooses `ticket`, which the result echoes."""
 
     ticket: Number
     session: Number
@@ -23,7 +23,7 @@ class ForwardedCommand(Struct, frozen=True, array_like=True, gc=False):
 
 
 class CommandResult(Struct, frozen=True, array_like=True, gc=False):
-    """`reason` empty: `outcome` came of it. Else a word of `io.REFUSALS`, or `unknown`; `leader`: the name of who leads, if known."""
+    """An `outcome`, or else a `reason` from `io.REFUSALS` or `unknown`. `leader` is the leader's name, if known."""
 
     ticket: Number
     reason: Reason = ""
@@ -32,7 +32,7 @@ class CommandResult(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Query(Struct, frozen=True, array_like=True, gc=False):
-    """A read of the state machine, as octets that `agent.state` knows. `lease`: as `io.Read`."""
+    """A state machine query, encoded by `agent.state`. `lease` is as in `io.Read`."""
 
     ticket: Number
     lease: bool
@@ -56,8 +56,12 @@ class Answers(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Order(Struct, frozen=True, array_like=True, tag=5):
-    """An operator's wish, for the leader. `what`: add, remove or transfer, and `name` an agent's; mode, and `name` that mode's, `pinned`:
-    whatever the configuration or the rules want; or rules: what they want, and by which figures."""
+    """An admin command for the leader. `what` is one of:
+
+    - `add`, `remove`, `transfer`: act on the agent `name`.
+    - `mode`: switch to mode `name`. `pinned` overrides the configuration and the rules.
+    - `rules`: return the mode recommendation and its measurements.
+    """
 
     ticket: Number
     what: Reason
@@ -66,7 +70,7 @@ class Order(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Ordered(Struct, frozen=True, array_like=True, tag=6):
-    """Done, or why not. `detail`: what was asked for, as JSON."""
+    """The result of an admin command. `problem` is empty on success, and `detail` is the JSON response."""
 
     ticket: Number
     problem: Annotated[str, Meta(max_length=512)] = ""
@@ -74,13 +78,13 @@ class Ordered(Struct, frozen=True, array_like=True, tag=6):
 
 
 class GlobalEnvelope(Struct, frozen=True, array_like=True, tag=16):
-    """A word about the global group, as `cluster.hierarchy.messages` has it."""
+    """Wraps a global group message from `cluster.hierarchy.messages`."""
 
     payload: bytes
 
 
 class Consent(Struct, frozen=True, array_like=True, tag=7):
-    """A voter of a Byzantine epoch wants the next one, of this number, to be of this mode; signed by its key."""
+    """A Byzantine epoch voter's signed consent to start epoch `number` in `mode`."""
 
     member: Number
     number: Number
@@ -90,8 +94,7 @@ class Consent(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Window(Struct, frozen=True, array_like=True, tag=8):
-    """What a member has measured since it said so last: commands and those that touched what another under way touched; messages sent to
-    members and those of them that were lost; messages that no correct member makes."""
+    """A member's counts since its last report: commands, conflicting commands, messages sent and lost, and invalid messages."""
 
     commands: Number = 0
     conflicts: Number = 0

@@ -12,11 +12,11 @@ from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import REPLICA, SERVICE, Frame
 
 UNREACHABLE_S: Final = 0.1
-"""A core is told no more often than this that a peer cannot be reached."""
+"""Minimum interval between `Unreachable` inputs for one peer."""
 
 
 class Messenger:
-    """One group's. `encode` and `decode` are the core's own (`decode` raises ValueError)."""
+    """Sends and receives one group's messages. `encode` and `decode` are the core's codec, and `decode` raises ValueError."""
 
     def __init__(self, group: str, transport: PeerTransport, encode: Callable[[Any], bytes], decode: Callable[[bytes], object]) -> None:
         self._group = group
@@ -26,21 +26,21 @@ class Messenger:
         self._loop = asyncio.get_running_loop()
         self.host: Host | None = None
         self.wire_group = ""
-        """The group's name and id: members of two groups of one name never hear each other."""
+        """The group's name and ID, which isolates groups that share a name."""
         self.on_service: Callable[[str, messages.Message], None] = lambda name, message: None
         self.on_lost: Callable[[str], None] = lambda name: None
         self._names: dict[int, str] = {}
         self._ids: dict[str, int] = {}
         self._last: tuple[object, bytes] | None = None
-        self._told: dict[int, float] = {}
+        self._unreachable_at: dict[int, float] = {}
         self.undecodable = 0
-        """Messages that nobody can read;"""
+        """Malformed messages."""
         self.wrong = 0
-        """those of them that were to be a core's, which no correct member and no network makes."""
+        """Malformed consensus protocol messages, which neither a correct member nor the network can cause."""
         self.strangers = 0
 
     def attach(self, host: Host, group_id: int) -> None:
-        """This is the member that frames are for."""
+        """Route frames to and from this replica."""
         self.host = host
         self.wire_group = f"{self._group}/{group_id:x}"
         host.send = self.send
@@ -50,14 +50,14 @@ class Messenger:
         self.host = None
 
     def know(self, members: Members) -> None:
-        """These belong to the group; who belonged to it before is still answered (it may not have heard)."""
+        """Update the member names. Former members stay addressable, since they may not know of their removal."""
         if len(self._names) > 4096:
             self._names.clear()
         self._names.update((peer.id, peer.name) for peer in members.peers)
         self._ids = {peer.name: peer.id for peer in members.peers}
 
     def meet(self, member: int, name: str) -> None:
-        """This one is a member as its seat says, though our own list does not (yet)."""
+        """Record a member that advertises itself but is not in our membership yet."""
         self._names.setdefault(member, name)
 
     def name_of(self, member: int) -> str:
@@ -72,21 +72,21 @@ class Messenger:
             return
         last = self._last
         if last is not None and last[0] is message:
-            payload = last[1]  # the same to several
+            payload = last[1]  # reuse the encoding of a broadcast
         else:
             payload = self._encode(message)
             self._last = (message, payload)
         self._transport.send(name, Frame(self.wire_group, REPLICA, host.me, to, payload))
 
     def say(self, name: str, message: messages.Message) -> bool:
-        """To the agent of that name."""
+        """Send a service message to the named agent."""
         me = self.host.me if self.host is not None else 0
         return self._transport.send(name, Frame(self._group, SERVICE, me, 0, messages.encode(message)))
 
     # -- in
 
     def on_frames(self, name: str, frames: list[Frame]) -> None:
-        """A peer has sent these."""
+        """Decode and dispatch a peer's frames."""
         host = self.host
         for frame in frames:
             if frame.channel == REPLICA:
@@ -102,19 +102,19 @@ class Messenger:
                 host.feed(Receive(frame.sender, message))
             elif frame.channel == SERVICE and frame.group == self._group:
                 try:
-                    said = messages.decode(frame.payload)
+                    service_message = messages.decode(frame.payload)
                 except messages.UNREADABLE:
                     self.undecodable += 1
                     continue
-                self.on_service(name, said)
+                self.on_service(name, service_message)
 
     def on_unreachable(self, name: str) -> None:
-        """What was sent to that agent lately is lost."""
+        """Report that recent messages to this agent were lost."""
         self.on_lost(name)
         host, member = self.host, self._ids.get(name)
         if host is None or member is None or host.broken:
             return
         now = self._loop.time()
-        if now - self._told.get(member, -1.0) >= UNREACHABLE_S:
-            self._told[member] = now
+        if now - self._unreachable_at.get(member, -1.0) >= UNREACHABLE_S:
+            self._unreachable_at[member] = now
             host.feed(Unreachable(member))

@@ -17,14 +17,14 @@ from agent.core.gossip.facts import LEARNER, VOTER
 from agent.core.replica.log import Members, Peer
 
 LEARNERS_MAX: Final = 64
-"""Agents that hold the state without voting; more ask others."""
+"""Limit on non-voting replicas. Further agents use remote reads."""
 VOTERS_LEAST: Final = 3
-"""Below this, losing one is not survived: no voter is given up without another in its place."""
+"""Fewer voters cannot survive a failure, so a failed voter is then removed only with a replacement."""
 FOR_GOOD_S: Final = float("inf")
 
 
 class VoterPolicy(Struct, frozen=True):
-    """How a group should be. replace_after_s: how long a voter must have been gone."""
+    """The desired group size. A voter is replaced after being down for `replace_after_s`."""
 
     voters: int = 3
     learners: int = 2
@@ -37,7 +37,7 @@ class Plan(Struct, frozen=True):
 
 
 class View:
-    """Who is who, as the leader sees it. `gone_s(id)`: for how long a member has been gone that membership does not know."""
+    """The leader's view of the members. `gone_s(id)` returns the downtime of a member that SWIM does not know."""
 
     def __init__(
         self, members: Members, me: int, group_id: int, seen: Mapping[str, ObservedMember], gone_s: Callable[[int], float]
@@ -50,7 +50,7 @@ class View:
         self._gone_s = gone_s
 
     def gone_s(self, member: int) -> float:
-        """0 where it is there; infinite where it will not come back under this id."""
+        """Return the member's downtime: 0 if it is up, or infinity if it cannot return under this ID."""
         if member == self.me:
             return 0.0
         row = self.seen.get(self.peers[member].name)
@@ -60,7 +60,7 @@ class View:
             return max(row.failed_s, 1e-9)
         if row.info.member == member:
             return 0.0
-        # It is there with another log; or (0) it takes no part at present, and may again.
+        # The agent is up with a different log, or (ID 0) is not participating but may resume.
         return FOR_GOOD_S if row.info.member else max(self._gone_s(member), 1e-9)
 
     def alive(self, members: Iterable[int]) -> set[int]:
@@ -71,7 +71,7 @@ class View:
         return member != self.me and row is not None and row.info.member == member and row.info.leaving
 
     def able(self, wants: int) -> list[ObservedMember]:
-        """Agents that may be taken in, or are learners already, and want at least this much."""
+        """Return the eligible non-voters, including current learners, that accept at least the role `wants`."""
         voters = {self.peers[member].name for member in self.members.voters if self.gone_s(member) != FOR_GOOD_S}
         return [
             row
@@ -87,23 +87,32 @@ class View:
 
 
 def plan(view: View, voter_policy: VoterPolicy) -> Plan | None:
-    """The next change; None where all is well, or nothing can be done now."""
+    """Return the next membership change, or None if none is needed or possible."""
     members = view.members
     if members.outgoing:
-        return None  # a change is under way, and ends by itself
+        return None  # joint consensus is in progress and ends automatically
     if len(view.alive(members.voters)) <= len(members.voters) // 2:
         return None  # nothing could be committed
     if members.target:
-        return _given_up(view, voter_policy)
-    for step in (_gone_learners, _gone_voters, _leaving, _told_otherwise, _too_few, _too_many, _zones, _learners):
+        return _cancel_promotion(view, voter_policy)
+    for step in (
+        _remove_failed_learners,
+        _replace_failed_voters,
+        _leaving,
+        _update_metadata,
+        _add_voters,
+        _remove_extra_voter,
+        _balance_zones,
+        _add_learner,
+    ):
         found = step(view, voter_policy)
         if found is not None:
             return found
     return None
 
 
-def _given_up(view: View, voter_policy: VoterPolicy) -> Plan | None:
-    """A change waits for a learner to catch up that is not there any more."""
+def _cancel_promotion(view: View, voter_policy: VoterPolicy) -> Plan | None:
+    """Cancel a promotion whose learner has disappeared."""
     for member in view.members.target:
         if member in view.members.learners and (view.gone_s(member) > voter_policy.replace_after_s or view.leaving(member)):
             return _plan(
@@ -112,7 +121,7 @@ def _given_up(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return None
 
 
-def _gone_learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _remove_failed_learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
     for learner in view.members.learners:
         row = view.seen.get(view.peers[learner].name)
         gone_s = view.gone_s(learner)
@@ -122,7 +131,7 @@ def _gone_learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return None
 
 
-def _gone_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _replace_failed_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
     gone = [(view.gone_s(voter), voter) for voter in view.members.voters]
     gone = sorted(((s, voter) for s, voter in gone if s > voter_policy.replace_after_s), reverse=True)
     for gone_s, voter in gone:
@@ -131,7 +140,7 @@ def _gone_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
             if gone_s == FOR_GOOD_S
             else f"{_name(view, voter)} has been gone for {gone_s:.0f} s"
         )
-        found = _swap(view, voter, why) or _give_up(view, voter, len(gone), why)
+        found = _swap(view, voter, why) or _remove_voter(view, voter, len(gone), why)
         if found is not None:
             return found
     return None
@@ -143,83 +152,85 @@ def _leaving(view: View, voter_policy: VoterPolicy) -> Plan | None:
             why = f"{_name(view, voter)} leaves"
             found = _swap(view, voter, why)
             if found is None and len(view.members.voters) > 1:
-                found = _checked(view, set(view.members.voters) - {voter}, why)
+                found = _plan_if_quorum(view, set(view.members.voters) - {voter}, why)
             if found is not None:
                 return found
     return None
 
 
 def _swap(view: View, voter: int, why: str) -> Plan | None:
-    """Another in its place."""
+    """Replace the voter with the best spare, if any."""
     rest = set(view.members.voters) - {voter}
-    spare = _best(view, rest)
-    return _checked(view, rest | {spare.info.member}, f"{why}; {spare.name} takes its place", spare) if spare is not None else None
+    spare = _best_candidate(view, rest)
+    return _plan_if_quorum(view, rest | {spare.info.member}, f"{why}; {spare.name} takes its place", spare) if spare is not None else None
 
 
-def _give_up(view: View, voter: int, gone: int, why: str) -> Plan | None:
-    """Without it, where that makes the rest safer or at least not less safe: two of five that are gone, not one of three."""
+def _remove_voter(view: View, voter: int, gone: int, why: str) -> Plan | None:
+    """Remove a failed voter without replacement if fault tolerance does not suffer: with two of five down, but not one of three."""
     rest = set(view.members.voters) - {voter}
     if len(rest) < VOTERS_LEAST or gone < 2:
         return None
-    return _checked(view, rest, why)
+    return _plan_if_quorum(view, rest, why)
 
 
-def _too_few(view: View, voter_policy: VoterPolicy) -> Plan | None:
-    """By two where it is an odd number now: an even number of voters survives no more than one less does."""
+def _add_voters(view: View, voter_policy: VoterPolicy) -> Plan | None:
+    """Add voters, two at a time if the count is odd, since an even count tolerates no more failures than one fewer."""
     voters = set(view.members.voters)
     missing = voter_policy.voters - len(voters)
     if missing <= 0:
         return None
-    coming: list[ObservedMember] = []
+    joining: list[ObservedMember] = []
     for _ in range(min(missing, 2 if len(voters) % 2 else 1)):
-        spare = _best(view, voters | {row.info.member for row in coming}, coming)
+        spare = _best_candidate(view, voters | {row.info.member for row in joining}, joining)
         if spare is None:
             return None
-        coming.append(spare)
-    names = " and ".join(row.name for row in coming)
-    return _checked(
-        view, voters | {row.info.member for row in coming}, f"{len(voters)} of {voter_policy.voters} voters; {names} joins", *coming
+        joining.append(spare)
+    names = " and ".join(row.name for row in joining)
+    return _plan_if_quorum(
+        view, voters | {row.info.member for row in joining}, f"{len(voters)} of {voter_policy.voters} voters; {names} joins", *joining
     )
 
 
-def _too_many(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _remove_extra_voter(view: View, voter_policy: VoterPolicy) -> Plan | None:
     voters = set(view.members.voters)
     if len(voters) <= voter_policy.voters:
         return None
     zones = Counter(view.peers[voter].zone for voter in voters)
-    going = max(voters - {view.me}, key=lambda voter: (zones[view.peers[voter].zone], -view.peers[voter].priority, _name(view, voter)))
-    return _checked(view, voters - {going}, f"{len(voters)} voters, {voter_policy.voters} wanted: {_name(view, going)} is demoted")
+    demoted = max(voters - {view.me}, key=lambda voter: (zones[view.peers[voter].zone], -view.peers[voter].priority, _name(view, voter)))
+    return _plan_if_quorum(
+        view, voters - {demoted}, f"{len(voters)} voters, {voter_policy.voters} wanted: {_name(view, demoted)} is demoted"
+    )
 
 
-def _zones(view: View, voter_policy: VoterPolicy) -> Plan | None:
-    """A zone that has none in place of one that has two; while everybody is well."""
+def _balance_zones(view: View, voter_policy: VoterPolicy) -> Plan | None:
+    """Move a vote from a zone with several voters to one with none, but only while all voters are up."""
     voters = set(view.members.voters)
     if len(view.alive(voters)) < len(voters):
         return None
     zones = Counter(view.peers[voter].zone for voter in voters)
     crowded = [voter for voter in sorted(voters) if view.peers[voter].zone and zones[view.peers[voter].zone] > 1 and voter != view.me]
-    spare = _best(view, voters)
+    spare = _best_candidate(view, voters)
     if not crowded or spare is None or not spare.zone or zones[spare.zone]:
         return None
-    going = min(crowded, key=lambda voter: (-zones[view.peers[voter].zone], view.peers[voter].priority, _name(view, voter)))
-    why = f"zone {spare.zone} has no voter, {view.peers[going].zone} has {zones[view.peers[going].zone]}"
-    return _checked(view, voters - {going} | {spare.info.member}, why, spare)
+    demoted = min(crowded, key=lambda voter: (-zones[view.peers[voter].zone], view.peers[voter].priority, _name(view, voter)))
+    why = f"zone {spare.zone} has no voter, {view.peers[demoted].zone} has {zones[view.peers[demoted].zone]}"
+    return _plan_if_quorum(view, voters - {demoted} | {spare.info.member}, why, spare)
 
 
-def _learners(view: View, voter_policy: VoterPolicy) -> Plan | None:
+def _add_learner(view: View, voter_policy: VoterPolicy) -> Plan | None:
     members = view.members
-    held = {view.peers[learner].name for learner in members.learners}
-    if len(held) >= LEARNERS_MAX:
+    learners = {view.peers[learner].name for learner in members.learners}
+    if len(learners) >= LEARNERS_MAX:
         return None
     for row in view.able(LEARNER):
-        wanted = row.info.wants == LEARNER or len(held) < voter_policy.learners
-        if wanted and row.name not in held:
+        wanted = row.info.wants == LEARNER or len(learners) < voter_policy.learners
+        if wanted and row.name not in learners:
             return _plan(view, set(members.voters), add=(row,), why=f"{row.name} holds the state")
     return None
 
 
-def _told_otherwise(view: View, voter_policy: VoterPolicy) -> Plan | None:
-    """Zones, regions and priorities as their agents say them now."""
+def _update_metadata(view: View, voter_policy: VoterPolicy) -> Plan | None:
+    """Update the members' zones, regions, priorities and keys from their advertisements."""
     others = []
     for peer in view.members.peers:
         row = view.seen.get(peer.name)
@@ -231,24 +242,24 @@ def _told_otherwise(view: View, voter_policy: VoterPolicy) -> Plan | None:
     return _plan(view, set(view.members.voters), add=others, why=f"zone, region, priority or key of {names}", keep_learners=True)
 
 
-def _best(view: View, voters: set[int], besides: Iterable[ObservedMember] = ()) -> ObservedMember | None:
-    """Of those that may vote and do not: a zone that has fewest, one that has the state already, the higher priority, the first name."""
-    taken = {row.name for row in besides}
+def _best_candidate(view: View, voters: set[int], chosen: Iterable[ObservedMember] = ()) -> ObservedMember | None:
+    """Choose a new voter. Prefer the zone with the fewest voters, then a learner, a durable log, higher priority and name order."""
+    taken = {row.name for row in chosen}
     zones = Counter(view.peers[voter].zone for voter in voters if voter in view.peers)
-    zones.update(row.zone for row in besides)
-    held = set(view.members.learners)
+    zones.update(row.zone for row in chosen)
+    learners = set(view.members.learners)
     spares = [row for row in view.able(VOTER) if row.name not in taken and row.info.member not in voters]
     return min(
         spares,
-        key=lambda row: (zones[row.zone], row.info.member not in held, not row.info.durable, -row.info.priority, row.name),
+        key=lambda row: (zones[row.zone], row.info.member not in learners, not row.info.durable, -row.info.priority, row.name),
         default=None,
     )
 
 
-def _checked(view: View, voters: set[int], why: str, *coming: ObservedMember) -> Plan | None:
-    """None where a majority of those voters is not there."""
-    there = view.alive(voter for voter in voters if voter in view.peers) | {row.info.member for row in coming}
-    return _plan(view, voters, add=coming, why=why) if len(there) > len(voters) // 2 else None
+def _plan_if_quorum(view: View, voters: set[int], why: str, *joining: ObservedMember) -> Plan | None:
+    """Return the plan only if a majority of the new voters is up."""
+    live = view.alive(voter for voter in voters if voter in view.peers) | {row.info.member for row in joining}
+    return _plan(view, voters, add=joining, why=why) if len(live) > len(voters) // 2 else None
 
 
 def _plan(
@@ -276,7 +287,7 @@ def _plan(
 
 
 def peer_of(row: ObservedMember, known: Peer | None) -> Peer:
-    """A member as its agent says it now. Its key is taken once, and never replaced: who could replace it could speak for it."""
+    """Build a `Peer` from an advertisement. A known key is never replaced, since that would allow impersonation."""
     key = known.key if known is not None and known.key else row.info.key
     return Peer(row.info.member, row.name, row.zone, row.region, row.info.priority, key)
 

@@ -16,35 +16,35 @@ from agent.cluster.consensus.interfaces import Ready
 
 Consistency = Literal["linearizable", "lease", "stale"]
 READS_MAX: Final = 50_000
-"""Reads that wait at once."""
+"""Limit on pending reads."""
 AGAIN: Final = frozenset(("not_leader", "lost", "transferring"))
 LOOK_S: Final = 0.02
 REFRESH_S: Final = 10.0
-"""For so long after the last stale read the state machine is kept fresh for the next."""
+"""How long background refreshes continue after the last stale read."""
 
 
-class _Wait:
-    """A read under way."""
+class _PendingRead:
+    """A pending read."""
 
     __slots__ = ("asked", "deadline", "late", "lease", "ready")
 
-    def __init__(self, ready: Ready, consistency: Consistency, asked: float, deadline: float) -> None:
+    def __init__(self, ready: Ready, consistency: Consistency, started_at: float, deadline: float) -> None:
         self.ready: Ready | None = ready
         self.lease = consistency == "lease"
         self.late = "stale" if consistency == "stale" else "timeout"
-        """Why it ends when its time is over."""
-        self.asked = asked
+        """The failure reason to report at the deadline."""
+        self.asked = started_at
         self.deadline = deadline
 
 
 class Reader:
-    """`host()`: the own replica, or None where there is none (now)."""
+    """`host()` returns the local replica, or None if there currently is none."""
 
     def __init__(self, host: Callable[[], Host | None]) -> None:
         self._host = host
         self._loop = asyncio.get_running_loop()
-        self._waits: set[_Wait] = set()
-        self._again: list[_Wait] = []
+        self._waits: set[_PendingRead] = set()
+        self._retries: list[_PendingRead] = []
         self._timer: asyncio.TimerHandle | None = None
         self.fresh_at = -inf
         """The state machine has all that was committed before this moment."""
@@ -55,8 +55,10 @@ class Reader:
         self.failed: dict[str, int] = {}
 
     def read(self, consistency: Consistency, ready: Ready, timeout_s: float, max_staleness_s: float = inf) -> None:
-        """Call `ready` when the state machine may be looked at, or with why not (`timeout`, `stale`, `busy`, `stopped`) at the latest
-        when the time is over. A stale read may be ready within this call; others never."""
+        """Call `ready` when the state machine may be read, or with a failure reason by the timeout.
+
+        The reasons are `timeout`, `stale`, `busy` and `stopped`. Only a stale read may complete synchronously.
+        """
         self.counts[consistency] = self.counts.get(consistency, 0) + 1
         host = self._host()
         now = time.monotonic()
@@ -69,35 +71,35 @@ class Reader:
             self.failed["busy"] = self.failed.get("busy", 0) + 1
             self._loop.call_soon(ready, "busy", 0)
             return
-        wait = _Wait(ready, consistency, now, now + timeout_s)
+        wait = _PendingRead(ready, consistency, now, now + timeout_s)
         self._waits.add(wait)
         self._ask(wait)
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(LOOK_S, self._poll)
 
     def age_s(self) -> float:
-        """How old the state machine may be; infinity where it was never known to be fresh."""
+        """Return an upper bound on the state machine's staleness, or infinity if unknown."""
         host = self._host()
         return time.monotonic() - (self.fresh_at if host is None else max(self.fresh_at, host.applier.fresh_at))
 
-    def _ask(self, wait: _Wait) -> None:
+    def _ask(self, wait: _PendingRead) -> None:
         host = self._host()
         if host is None or host.broken:
-            self._again.append(wait)
+            self._retries.append(wait)
             return
         host.read(lambda reason, index: self._heard(wait, reason, index), lease=wait.lease)
 
-    def _heard(self, wait: _Wait, reason: str, index: int) -> None:
+    def _heard(self, wait: _PendingRead, reason: str, index: int) -> None:
         if wait.ready is None:
             return
         if reason in AGAIN:
-            self._again.append(wait)
+            self._retries.append(wait)
             return
         if not reason:
             self.fresh_at = max(self.fresh_at, wait.asked)
         self._end(wait, reason, index)
 
-    def _end(self, wait: _Wait, reason: str, index: int) -> None:
+    def _end(self, wait: _PendingRead, reason: str, index: int) -> None:
         self._waits.discard(wait)
         ready, wait.ready = wait.ready, None
         if ready is not None:
@@ -105,17 +107,17 @@ class Reader:
                 self.failed[reason] = self.failed.get(reason, 0) + 1
             ready(reason, index)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         now = time.monotonic()
-        again, self._again = self._again, []
-        for wait in again:
+        retries, self._retries = self._retries, []
+        for wait in retries:
             if wait.deadline > now:
                 self._ask(wait)
         for wait in [wait for wait in self._waits if wait.deadline <= now]:
             self._end(wait, wait.late, 0)
         if self._waits:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(LOOK_S, self._poll)
 
     # -- bounded staleness
 
@@ -137,9 +139,9 @@ class Reader:
             host.read(lambda reason, index: self._refreshed(now, reason))
         self._refreshing = self._loop.call_later(min(max(self._stale_s / 3.0, 0.05), 1.0), self._refresh)
 
-    def _refreshed(self, asked: float, reason: str) -> None:
+    def _refreshed(self, started_at: float, reason: str) -> None:
         if not reason:
-            self.fresh_at = max(self.fresh_at, asked)
+            self.fresh_at = max(self.fresh_at, started_at)
 
     def stop(self) -> None:
         for timer in (self._timer, self._refreshing):

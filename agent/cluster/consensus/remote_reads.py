@@ -13,14 +13,14 @@ from agent.cluster.consensus.messages import Answers, CommandResult, Query, Ques
 WAITING_MAX: Final = 10_000
 LOOK_S: Final = 0.1
 ANSWER_BYTES_MAX: Final = 7 * 1024 * 1024
-"""A value of 1 MiB fits, whatever JSON makes of it, and a record between agents has room for it."""
+"""Fits a 1 MiB value with worst-case JSON escaping, and still fits one peer transport record."""
 
 Answer = Callable[[str, bytes], None]
-"""Called once: "" and the answer, or why there is none."""
+"""Called once, with ("", response) or (reason, b"")."""
 
 
 class ReadableGroup(Protocol):
-    """What is needed of a group: who leads, how to speak to it, and how to make the own copy fresh."""
+    """The group operations that remote reads need: finding the leader, messaging and refreshing the local copy."""
 
     def leader_name(self) -> str: ...
     def say(self, name: str, message: Questions | Answers) -> bool: ...
@@ -37,48 +37,48 @@ class _PendingRead:
 
 
 class RemoteReader:
-    """`on_question(question)` answers from the own state machine; `agent.state` sets it. It may raise ValueError: the question is none."""
+    """`agent.state` sets `on_question`, which runs a query on the local state machine and raises ValueError if it is malformed."""
 
     def __init__(self, service: ReadableGroup) -> None:
         self._service = service
         self._loop = asyncio.get_running_loop()
-        self.on_question: Callable[[bytes], bytes] = _nobody
-        self._asked: dict[int, _PendingRead] = {}
+        self.on_question: Callable[[bytes], bytes] = _reject_query
+        self._pending: dict[int, _PendingRead] = {}
         self._last = 0
         self._timer: asyncio.TimerHandle | None = None
         self.served = 0
 
     def ask(self, question: bytes, lease: bool, answer: Answer, timeout_s: float) -> None:
-        """Ask the leader's agent. `answer` is called once, never within this call."""
+        """Send a query to the leader. `answer` is called once, never synchronously."""
         name = self._service.leader_name()
-        if not name or len(self._asked) >= WAITING_MAX:
+        if not name or len(self._pending) >= WAITING_MAX:
             self._loop.call_soon(answer, "busy" if name else "timeout", b"")
             return
         self._last += 1
-        self._asked[self._last] = _PendingRead(answer, time.monotonic() + timeout_s, name)
+        self._pending[self._last] = _PendingRead(answer, time.monotonic() + timeout_s, name)
         if not self._service.say(name, Questions((Query(self._last, lease, question),))):
             self._loop.call_soon(self._end, self._last, "timeout", b"")
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(LOOK_S, self._expire)
 
     def _end(self, ticket: int, reason: str, data: bytes) -> None:
-        asked = self._asked.pop(ticket, None)
-        if asked is not None:
-            asked.answer(reason, data)
+        pending = self._pending.pop(ticket, None)
+        if pending is not None:
+            pending.answer(reason, data)
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         self._timer = None
         now = time.monotonic()
-        for ticket in [ticket for ticket, asked in self._asked.items() if asked.deadline <= now]:
+        for ticket in [ticket for ticket, pending in self._pending.items() if pending.deadline <= now]:
             self._end(ticket, "timeout", b"")
-        if self._asked:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+        if self._pending:
+            self._timer = self._loop.call_later(LOOK_S, self._expire)
 
     def take(self, name: str, message: Questions | Answers) -> None:
-        """Another agent asks, or answers."""
+        """Handle another agent's queries or responses."""
         if isinstance(message, Answers):
-            for told in message.items:
-                self._end(told.ticket, told.reason, told.outcome)
+            for result in message.items:
+                self._end(result.ticket, result.reason, result.outcome)
             return
         for item in message.items:
             self._serve(name, item)
@@ -102,9 +102,9 @@ class RemoteReader:
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        for ticket in list(self._asked):
+        for ticket in list(self._pending):
             self._end(ticket, "stopped", b"")
 
 
-def _nobody(question: bytes) -> bytes:
+def _reject_query(question: bytes) -> bytes:
     raise ValueError("this agent does not serve remote reads")

@@ -10,29 +10,31 @@ from typing import Final
 from agent.core.raft.config import RaftConfig
 
 SESSIONS_MAX: Final = 1_024
-"""Sessions that are remembered; of one that is not, the next command goes the ordered way."""
+"""Sessions tracked. The next command of an untracked session takes the ordered path."""
 DECIDED_S: Final = RaftConfig().fast_timeout_s
-"""A command has its place in the leader's log so soon after it was asked for, or is not decided by the fast path."""
+"""A command that the fast path decides is in the leader's log within this time of its submission."""
 
 
 class Renewals:
     def __init__(self, decided_s: float = DECIDED_S) -> None:
         self._decided_s = decided_s
-        self._asked: dict[int, tuple[float, int]] = {}
-        """When by a monotonic clock, and the state machine's revision then; the latest that was noted is the last."""
+        self._renewals: dict[int, tuple[float, int]] = {}
+        """Session -> (monotonic submission time, revision), most recently updated last."""
 
-    def note(self, session: int, asked: float, revision: int) -> None:
-        """A command under this session, asked for at that time, was executed by the leader's time, and answered with this revision."""
-        self._asked[session] = max((asked, revision), self._asked.pop(session, (asked, revision)))
-        if len(self._asked) > SESSIONS_MAX:
-            del self._asked[next(iter(self._asked))]
+    def note(self, session: int, submitted_at: float, revision: int) -> None:
+        """Record that the leader stamped and executed a session command submitted at `submitted_at`, giving `revision`."""
+        self._renewals[session] = max((submitted_at, revision), self._renewals.pop(session, (submitted_at, revision)))
+        if len(self._renewals) > SESSIONS_MAX:
+            del self._renewals[next(iter(self._renewals))]
 
     def clear(self) -> None:
-        self._asked.clear()
+        self._renewals.clear()
 
     def reach(self, session: int, ttl_ms: int, now: float, revision: int) -> bool:
-        """Whether the session is still there when a command that is asked for now is executed, however much later than it is answered.
-        Half of its time is left for clocks that differ. `revision`: of the own state machine, which has at least what the last answer
-        came from, or says nothing of how full the group's is."""
-        asked, least = self._asked.get(session, (-inf, 0))
-        return revision >= least and 2000.0 * (now + self._decided_s - asked) <= ttl_ms
+        """Whether the session will still exist when a command submitted now executes, however long after its acknowledgement.
+
+        Half the TTL is reserved for clock differences. The local `revision` must have reached that of the last response, or the local state
+        says nothing about how full the group's is.
+        """
+        submitted_at, min_revision = self._renewals.get(session, (-inf, 0))
+        return revision >= min_revision and 2000.0 * (now + self._decided_s - submitted_at) <= ttl_ms

@@ -9,20 +9,20 @@ from agent.core.replica.log import Members
 
 
 def state(service: GroupState) -> str:
-    """off, client, founding, joining (also: not let in yet), or member."""
+    """Return off, client, founding, joining (which includes waiting to be added) or member."""
     if service.off:
         return "off"
     if service.config.role == "client":
         return "client"
-    life = service.life
-    if life.member is None:
-        return "founding" if life.ballot or service.config.bootstrap or service.config.bootstrap_expect else "joining"
-    host = life.member.host
+    lifecycle = service.life
+    if lifecycle.member is None:
+        return "founding" if lifecycle.ballot or service.config.bootstrap or service.config.bootstrap_expect else "joining"
+    host = lifecycle.member.host
     return "member" if host.me in (*host.members.voters, *host.members.learners, *host.members.outgoing) else "joining"
 
 
 def members(service: GroupState) -> list[dict[str, Any]]:
-    """Who belongs to the group, and which other agents have a seat."""
+    """List the group's members and the other live agents that advertise themselves for it."""
     local = service.life.member
     rows = []
     named = set()
@@ -38,7 +38,7 @@ def members(service: GroupState) -> list[dict[str, Any]]:
                     "name": peer.name,
                     "id": peer.id,
                     "role": "leader" if peer.id == host.leader else "voter" if peer.id in known.voters else "learner",
-                    "becomes": _becomes(peer.id, known),
+                    "becomes": _pending_role(peer.id, known),
                     "zone": peer.zone,
                     "region": peer.region,
                     "priority": peer.priority,
@@ -68,14 +68,14 @@ def members(service: GroupState) -> list[dict[str, Any]]:
     return rows
 
 
-def _becomes(member: int, known: Members) -> str:
+def _pending_role(member: int, known: Members) -> str:
     if known.target:
         return "voter" if member in known.target and member not in known.voters else "" if member in known.target else "none"
     return "none" if member in known.outgoing and member not in known.voters else ""
 
 
 def _match(local: Membership, member: int) -> int | None:
-    """Up to where the leader knows a member's log to be as its own; None for who does not lead."""
+    """Return a member's match index, which only the leader knows. For the local member, return its commit index."""
     host = local.host
     if member == host.me:
         return int(host.core.commit)

@@ -39,13 +39,13 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 0.25
 SLOW_S: Final = 0.05
-"""A write to the log that lasts so long is told to the core."""
+"""Log writes slower than this are reported to the core."""
 HAND_OVER_S: Final = 3.0
-"""How long an agent that stops waits until another leads, and (in memory) until it is no voter any more."""
+"""How long shutdown waits for a leadership transfer and, for an in-memory voter, for its removal."""
 
 
 class ConsensusError(Exception):
-    """There is no outcome, or the state cannot be looked at. `reason`: see `Consensus`."""
+    """A command or read failed. See `Consensus` for the values of `reason`."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -53,10 +53,10 @@ class ConsensusError(Exception):
 
 
 class Consensus(GroupState):
-    """One agent's part in a group. `own_place(port)`: the place that other agents are told, once it listens on that port.
+    """One agent's participation in a group. `own_place(port)` returns the address to advertise for the bound port.
 
-    Reasons of what did not work: `busy`, `timeout` (nothing came of it), `unknown` (nobody knows what came of it), `read_only` (no disk
-    takes anything), `too_large`, `invalid`, `stopped`, and `off` (this agent takes no part: `why`).
+    Failure reasons are `busy`, `timeout` (no effect), `unknown` (may have taken effect), `read_only` (no writable disk), `too_large`,
+    `invalid`, `stopped` and `off` (consensus is disabled on this agent; the `off` attribute says why).
     """
 
     Failed = ConsensusError
@@ -88,25 +88,25 @@ class Consensus(GroupState):
         self.presence = Advertiser(self)
         self._leader = 0
         self.watchers: list[Callable[[int], None]] = []
-        """Called with the index at the end of each slice of entries that were applied, and when a snapshot took the state's place. They
-        must not raise or block."""
+        """Called with the index after each slice of applied entries and after a snapshot is installed. They must not raise or block."""
         self.changed_watchers: list[Callable[[], None]] = []
-        """Called when the group's role here, leader, term or members changed."""
+        """Called when the local role, leader, term or membership changes."""
         self.lost_watchers: list[Callable[[str], None]] = []
-        """Called with an agent's name when what was sent to it lately is lost."""
+        """Called with an agent's name when recent messages to it were lost."""
         self.on_carried: Callable[[str, bytes], None] = lambda name, payload: None
-        """Takes what agents of the region say of the global group (`cluster.hierarchy`)."""
+        """Receives global group messages from agents in this region (`cluster.hierarchy`)."""
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    # -- what others need
+    # -- commands and reads
 
     def submit(
         self, command: bytes, done: Done, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
     ) -> None:
-        """Have a command executed: `done("", outcome)` or `done(reason, None)`, never within this call. timeout_s 0: as configured.
+        """Execute a command, then call `done("", outcome)` or `done(reason, None)`, never synchronously.
 
-        safe: it may be said twice (a session's commands always may)."""
+        A `timeout_s` of 0 uses the configured timeout. `safe` means that the command may be sent twice, which a session implies.
+        """
         if self.off:
             self._loop.call_soon(done, "off", None)
             return
@@ -115,25 +115,27 @@ class Consensus(GroupState):
     def read(
         self, consistency: Consistency, ready: Callable[[str, int], None], timeout_s: float = 0.0, max_staleness_s: float = inf
     ) -> None:
-        """`ready("", index)` when `machine` may be looked at, at once and then; or `ready(reason, 0)`. A stale one may be ready within
-        this call."""
+        """Call `ready("", index)` when `machine` may be read, or `ready(reason, 0)`.
+
+        Read the machine inside the callback. A stale read may complete synchronously.
+        """
         if self.off or self.client_only:
             self._loop.call_soon(ready, "off", 0)
             return
         self.reader.read(consistency, ready, timeout_s or self.config.timing.request, max_staleness_s)
 
     def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        """Have an agent that has the state answer a question, once its copy is fresh. Never answered within this call."""
+        """Run a query on a remote replica once its copy is fresh. `answer` is never called synchronously."""
         self.asking.ask(question, lease, answer, timeout_s)
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        """Answer other agents' questions so, from the own copy; it raises ValueError for what is no question."""
+        """Set the handler that runs other agents' queries on the local copy. It must raise ValueError for a malformed query."""
         self.asking.on_question = answer
 
     async def propose(
         self, command: bytes, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
     ) -> Outcome:
-        """`submit` for who waits. Raises ConsensusError."""
+        """The awaitable form of `submit`. Raises ConsensusError."""
         future: asyncio.Future[Outcome] = self._loop.create_future()
 
         def done(reason: str, outcome: Outcome | None) -> None:
@@ -147,7 +149,7 @@ class Consensus(GroupState):
         return await future
 
     async def wait_read(self, consistency: Consistency = "linearizable", timeout_s: float = 0.0, max_staleness_s: float = inf) -> int:
-        """`read` for who waits: the index. Nothing else must run between this and looking. Raises ConsensusError."""
+        """The awaitable form of `read`, returning the index. Read the machine before awaiting again. Raises ConsensusError."""
         future: asyncio.Future[int] = self._loop.create_future()
 
         def ready(reason: str, index: int) -> None:
@@ -161,14 +163,14 @@ class Consensus(GroupState):
         return await future
 
     def subscribe(self, watcher: Callable[[int], None]) -> Callable[[], None]:
-        """Call `watcher` with the index at the end of each slice of entries that were applied, until the result is called."""
+        """Call `watcher` with the index after each slice of applied entries. Return a function that unsubscribes."""
         self.watchers.append(watcher)
         return lambda: self.watchers.remove(watcher) if watcher in self.watchers else None
 
-    # -- life
+    # -- lifecycle
 
     async def start(self, place: Place) -> None:
-        """Listen, and begin to find the way into the group. Raises OSError where the place is taken."""
+        """Listen, and start bootstrapping or joining the group. Raises OSError if the address is in use."""
         await self.transport.start(place)
         self.place = self._own_place(self.transport.place[1])
         self._task = self._loop.create_task(self._live())
@@ -184,13 +186,13 @@ class Consensus(GroupState):
                 if not self.off and not self.client_only and self.life.member is None:
                     await self._guarded(self.life.look(self.seen))
                     self._adopt()
-                await self._look()
+                await self._poll()
             except Exception:
                 self.log.error("consensus_fault", text=traceback.format_exc(limit=-5))
             await asyncio.sleep(LOOK_S)
 
     async def _guarded(self, work: Awaitable[object]) -> None:
-        """What makes this agent take no part: said, counted, and nothing else of the agent's is touched."""
+        """Await `work`. On failure, report it and disable consensus without affecting the rest of the agent."""
         try:
             await work
         except (MemberStateError, WalCorrupt, WalInUse, OSError) as error:
@@ -204,7 +206,7 @@ class Consensus(GroupState):
         self.tell("consensus", f"off: {why}")
 
     def _adopt(self) -> None:
-        """A member has been made: connect it."""
+        """Connect and start a newly created member."""
         member = self.life.member
         if member is None or self.leader_tasks is not None:
             return
@@ -241,7 +243,7 @@ class Consensus(GroupState):
         for watcher in self.lost_watchers:
             watcher(name)
 
-    # -- now and then
+    # -- periodic work
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._tick)
@@ -257,13 +259,13 @@ class Consensus(GroupState):
         except Exception:
             member.host.fail(traceback.format_exc(limit=-5))
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         member = self.life.member
         if member is not None and not self.leaving:
             if member.host.broken and not self.off:
                 self._switch_off(member.host.broken)
             elif member.host.role == "removed":
-                await self._begin_again(member)
+                await self._rejoin(member)
         self.presence.look(self.seen)
         self.transport.recheck()
         host = self.host()
@@ -272,8 +274,8 @@ class Consensus(GroupState):
         self.modes.look()
         self.forwarder.leader_changed()
 
-    async def _begin_again(self, member: Membership) -> None:
-        """The group goes on without the member that this agent was: as another, it may come in again."""
+    async def _rejoin(self, member: Membership) -> None:
+        """Discard a membership that the group removed, so that the agent can rejoin under a new ID."""
         self.tell("consensus", "is no longer a member and is asking to rejoin")
         self.log.info("consensus_removed", member=member.host.me)
         self.post.detach()
@@ -298,24 +300,24 @@ class Consensus(GroupState):
         else:
             self.orders.take(name, message)
 
-    # -- the end
+    # -- shutdown
 
     async def hand_over(self) -> None:
-        """Let another lead, if this one does; within a bound."""
+        """If this member leads, transfer leadership and wait at most `HAND_OVER_S`."""
         host = self.host()
         if host is None or not host.leads or len(host.members.voters) < 2:
             return
         host.transfer(0, lambda reason, index: None)
-        await self._until(lambda: not host.leads or bool(host.broken))
+        await self._wait_until(lambda: not host.leads or bool(host.broken))
 
     async def stop(self) -> None:
-        """Hand over, say goodbye, close the log."""
+        """Transfer leadership, leave the group if the state is only in memory, and close the log."""
         await self.hand_over()
         host = self.host()
         if host is not None and self.config.memory and not self.off and len(host.members.voters) > 1:
-            self.leaving = True  # what is in memory ends here: the others must not count on it
+            self.leaving = True  # the in-memory log will be lost, so the group must not rely on it
             self.presence.publish()
-            await self._until(lambda: host.role == "removed" or host.me not in host.applier.members.voters)
+            await self._wait_until(lambda: host.role == "removed" or host.me not in host.applier.members.voters)
         if self._timer is not None:
             self._timer.cancel()
         if self._task is not None:
@@ -331,24 +333,24 @@ class Consensus(GroupState):
             await member.stop()
         await self.transport.stop()
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
         end_at = time.monotonic() + HAND_OVER_S
         while not condition() and time.monotonic() < end_at:  # noqa: ASYNC110 - what is waited for has no event
             await asyncio.sleep(0.02)
 
     def status(self) -> dict[str, Any]:
-        """All that `GET /consensus` says."""
-        life, config = self.life, self.config
-        member = life.member
+        """Return the body of `GET /consensus`."""
+        lifecycle, config = self.life, self.config
+        member = lifecycle.member
         host = member.host if member is not None else None
         return {
             "name": self.name,
             "group": config.group,
-            "group_id": f"{life.group_id:x}" if life.group_id else "",
-            "member": life.standing.member if config.role != "client" else 0,
+            "group_id": f"{lifecycle.group_id:x}" if lifecycle.group_id else "",
+            "member": lifecycle.standing.member if config.role != "client" else 0,
             "state": report.state(self),
             "ready": not self.off and bool(self.leads or self.leader_name()),
-            "reason": self.off or (life.why if not self.client_only and (host is None or not host.leader) else ""),
+            "reason": self.off or (lifecycle.why if not self.client_only and (host is None or not host.leader) else ""),
             "role": SEAT_ROLES[self.presence.own_info().role],
             "leader": host.leader if host is not None else 0,
             "leader_name": self.name if self.leads else self.leader_name(),

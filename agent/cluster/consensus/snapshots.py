@@ -17,15 +17,15 @@ from agent.runtime.log import Logger
 from agent.runtime.wal.interfaces import LogStore, SnapshotSink
 
 SLICE_S: Final = 0.0005
-"""For so long pieces are made before the loop has its turn,"""
+"""How long to serialize before yielding to the event loop."""
 PAUSE_S: Final = 0.005
-"""and for so long it has it."""
+"""Pause between slices."""
 URGENT_SLICE_S: Final = 0.002
 """The slice, with no pause, once writes outpace the snapshot: the log stays in memory until the snapshot is complete."""
 
 
 class Snapshots:
-    """Of one host. `entries`, `size`: how much after the last one the next is taken."""
+    """One replica's snapshots. A new one is due after `entries` entries or `size` bytes."""
 
     def __init__(self, host: Host, store: LogStore, machine: Machine, entries: int, size: int, log: Logger) -> None:
         self._host = host
@@ -40,7 +40,6 @@ class Snapshots:
         self._incoming: tuple[SnapshotMeta, SnapshotSink] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self.newest = SnapshotMeta()
-        """The newest one."""
         self.taken_at = 0.0
         self.waiters: list[Callable[[str, int], None]] = []
         host.applier.on_mark = self.take_exactly
@@ -50,13 +49,13 @@ class Snapshots:
 
     @property
     def last(self) -> int:
-        """Index of the newest one."""
+        """Index of the newest snapshot."""
         return self.newest.index
 
     # -- taking
 
     def look(self) -> None:
-        """Begin one where it is time. In a Byzantine epoch the core says where: everywhere at the same place."""
+        """Start a snapshot if one is due. In a Byzantine epoch the core instead picks the same index on all members."""
         applier = self._host.applier
         if self._host.mode == BYZANTINE:
             return
@@ -75,15 +74,15 @@ class Snapshots:
             self.look()
 
     def _shift(self) -> int:
-        """Each member takes its snapshots at other places in the log: while one is busy with it, the others agree."""
+        """Stagger snapshot indices across members, so that the others keep committing while one is busy."""
         members = self._host.members
-        everybody = (*members.voters, *members.learners)
-        if self._host.me not in everybody:
+        replicas = (*members.voters, *members.learners)
+        if self._host.me not in replicas:
             return 0
-        return self._entries * everybody.index(self._host.me) // len(everybody)
+        return self._entries * replicas.index(self._host.me) // len(replicas)
 
     def take(self, done: Callable[[str, int], None] | None = None) -> None:
-        """Begin one now, unless one is under way; `done` hears "" and its index, or why there is none."""
+        """Start a snapshot unless one is in progress. `done` receives a failure reason (empty on success) and the index."""
         applier = self._host.applier
         if done is not None:
             if applier.index == self.last and self._sink is None:
@@ -94,12 +93,12 @@ class Snapshots:
             return
         meta = SnapshotMeta(applier.index, applier.term, applier.members, applier.epoch)
         applier.bytes_since = 0
-        pieces = self._machine.snapshot()
+        chunks = self._machine.snapshot()
         self._sink = self._store.begin_snapshot(meta)
-        self._make(pieces, self._sink)
+        self._make(chunks, self._sink)
 
     def take_exactly(self, index: int) -> None:
-        """One of this very state, which the core asks for; one of its own that is under way is thrown away for it."""
+        """Snapshot exactly the current state at the core's request, abandoning any snapshot in progress."""
         applier, newest = self._host.applier, self.newest
         if newest.index == index and (newest.members, newest.epoch) == (applier.members, applier.epoch):
             self._host.feed(SnapshotTaken(newest))
@@ -113,24 +112,24 @@ class Snapshots:
         self.newest = SnapshotMeta()
         self.take()
 
-    def _make(self, pieces: Iterator[bytes], sink: SnapshotSink) -> None:
+    def _make(self, chunks: Iterator[bytes], sink: SnapshotSink) -> None:
         self._timer = None
         try:
             urgent = self._host.applier.bytes_since > self._size // 8
             end_at = time.monotonic() + (URGENT_SLICE_S if urgent else SLICE_S)
-            for piece in pieces:
-                if piece:
-                    sink.append(piece)
+            for chunk in chunks:
+                if chunk:
+                    sink.append(chunk)
                 if time.monotonic() >= end_at:
-                    self._timer = self._loop.call_later(0 if urgent else PAUSE_S, self._make, pieces, sink)
+                    self._timer = self._loop.call_later(0 if urgent else PAUSE_S, self._make, chunks, sink)
                     return
-            sink.commit(self._taken)
+            sink.commit(self._on_written)
         except Exception:
             self._log.error("consensus_snapshot_failed", text=traceback.format_exc(limit=-4))
             sink.abandon()
-            self._taken(SnapshotMeta(), False)
+            self._on_written(SnapshotMeta(), False)
 
-    def _taken(self, meta: SnapshotMeta, ok: bool) -> None:
+    def _on_written(self, meta: SnapshotMeta, ok: bool) -> None:
         self._sink = None
         if ok:
             self.newest = meta
@@ -141,7 +140,7 @@ class Snapshots:
         for done in waiters:
             done("" if ok else "failed", meta.index)
 
-    # -- giving and taking over
+    # -- sending and installing
 
     def read_chunk(self, chunk_request: ReadChunk) -> None:
         data = self._store.read_chunk(chunk_request.meta, chunk_request.offset, chunk_request.size)
@@ -160,24 +159,24 @@ class Snapshots:
         if chunk.last:
             self._incoming = None
             self._host.applier.halted = True
-            sink.commit(self._arrived)
+            sink.commit(self._on_received)
 
     def forget_incoming(self) -> None:
-        """What is being received is of an epoch that is over."""
+        """Discard a partly received snapshot, as when its epoch has ended."""
         if self._incoming is not None:
             self._incoming[1].abandon()
             self._incoming = None
 
-    def _arrived(self, meta: SnapshotMeta, ok: bool) -> None:
+    def _on_received(self, meta: SnapshotMeta, ok: bool) -> None:
         if not ok:
             self._host.applier.halted = False
             self._host.feed(SnapshotStored(meta, False))
             return
-        task = self._loop.create_task(self._take_over(meta))
+        task = self._loop.create_task(self._install(meta))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _take_over(self, meta: SnapshotMeta) -> None:
+    async def _install(self, meta: SnapshotMeta) -> None:
         host = self._host
         try:
             machine = self._machine

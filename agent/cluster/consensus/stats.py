@@ -9,31 +9,31 @@ SIZES: Final[tuple[int, ...]] = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
 
 
 class HostStats:
-    """Of one host since its start."""
+    """Cumulative statistics of one replica host."""
 
     def __init__(self) -> None:
         self.commit_s = Histogram(BOUNDS_S)
-        """From the proposal to the outcome, of commands proposed here."""
+        """Latency from submission to outcome of locally proposed commands."""
         self.batch = Histogram(tuple(float(size) for size in SIZES))
-        """Commands of one turn."""
+        """Commands proposed per event-loop iteration."""
         self.fsync_s = Histogram(BOUNDS_S)
         self.elections = 0
-        """Times that this member stood for election."""
+        """Elections started by this member."""
         self.proposed = 0
         self.fast_s = Histogram(BOUNDS_S)
-        """From the proposal to the answer, of commands that were answered before they were committed."""
+        """Latency of commands acknowledged on the fast path."""
         self.refused: dict[str, int] = {}
         self.applied = 0
         self.reads = 0
-        """Reads that were made ready."""
+        """Reads confirmed by the core."""
         self.faults = 0
-        """Times that who was told an outcome raised: each is a bug."""
+        """Exceptions raised by callbacks. Each indicates a bug."""
         self.snapshots = 0
         self.snapshots_installed = 0
         self.undecodable = 0
-        """Messages of members that no core can read."""
+        """Malformed messages from members."""
         self.strangers = 0
-        """Messages of whom the group does not know, or for a member that is not here any more."""
+        """Messages from unknown senders, or addressed to a former local member."""
 
     def refuse(self, reason: str) -> None:
         self.refused[reason] = self.refused.get(reason, 0) + 1

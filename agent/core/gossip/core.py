@@ -49,28 +49,29 @@ from agent.core.gossip.state import NodeState
 
 HOUSEKEEP_S: Final = 5.0
 SEEN: Final = "seen"
-"""The key under which members say which ended lives they have all of; see `departed`."""
+"""The key under which members report ended generations that they have received completely (see `departed`)."""
 CATCH_UP_S: Final = 1.0
-"""Who does not know every live member's state asks a random one for everything, by stream: after so long, and then ever less often
-(a member may have none: a Serf agent, for one)."""
+"""Initial delay before a member that lacks some live member's state requests a full sync from a random peer. It backs off, because some
+members, such as Serf agents, never have any state.
+"""
 CATCH_UP_MAX_S: Final = 60.0
 
 
 class GossipConfig(Struct, frozen=True):
-    """How often and how much. Seconds, octets."""
+    """Gossip intervals in seconds and sizes in bytes."""
 
     interval: float = 0.5
-    """Between exchanges that this agent opens. A change reaches 1,000 agents in about ten of them."""
+    """Time between exchanges started by this agent. A change reaches 1,000 agents in about ten intervals."""
     packets: int = 4
-    """Packets of deltas in one answer; what is beyond waits for the next exchange, newest first."""
+    """Delta packets per response, newest changes first. The rest wait for the next exchange."""
     stream_bytes: int = 262_144
-    """Deltas in one stream."""
+    """Size of the deltas in one stream."""
     limits: Limits = field(default_factory=Limits)
     invalidation: InvalidationConfig = field(default_factory=InvalidationConfig)
 
 
 class GossipCore:
-    """See the package for the host's duties. name, generation: this life of this agent. chance: seeded in the simulator."""
+    """The gossip core for one generation of an agent. The package docstring lists the host's duties. The simulator seeds `rng`."""
 
     def __init__(self, name: str, generation: int, config: GossipConfig, rng: Rng, now: float) -> None:
         self.name = name
@@ -81,7 +82,7 @@ class GossipCore:
         self.nodes = Nodes(name, generation, config.limits, now)
         self.invalidations = Invalidator(name, generation, config.invalidation, rng, self.live, now)
         self.unreadable = 0
-        """Payloads that were no message of ours."""
+        """Payloads that could not be decoded."""
         self._effects: list[Effect] = self.invalidations.effects
         self._exchange_at = now + config.interval * rng.random()
         self._housekeep_at = now + HOUSEKEEP_S
@@ -89,14 +90,14 @@ class GossipCore:
         self._catch_up_at = now + CATCH_UP_S
         self._catch_up_s = CATCH_UP_S
         self.met = False
-        """Whether states have been exchanged with anybody."""
+        """Whether state has been exchanged with any peer."""
 
     def next_wake(self) -> float:
-        """No later than this the host gives `Wake`."""
+        """Return the time by which the host must feed `Wake`."""
         return min(self._exchange_at, self._housekeep_at, self.invalidations.next_wake())
 
     def step(self, now: float, item: Input) -> tuple[Effect, ...]:
-        """One input; its effects, to be carried out in order. ValueError: an `Invalidate` or `Publish` that cannot be said."""
+        """Process one input and return the effects to execute, in order. Raises ValueError for an invalid `Invalidate` or `Publish`."""
         if isinstance(item, Received):
             self._receive(now, item.payload)
         elif isinstance(item, MemberUp):
@@ -118,14 +119,14 @@ class GossipCore:
         return effects
 
     def push_pull(self, now: float) -> bytes:
-        """Our user part of a push/pull: where we stand. What the other lacks follows by stream, both ways."""
+        """Return our digest, the user part of a push/pull. Each side then streams what the other lacks."""
         return encode(Exchange((), self.nodes.positions(now), self.invalidations.repairs.positions(), self.name))
 
     # -- time
 
     def _wake(self, now: float) -> None:
         if now >= self._exchange_at:
-            # Within a tenth of the interval, so that agents started together do not stay in step.
+            # Add 10% jitter so that agents started together do not stay synchronized.
             self._exchange_at = now + self.config.interval * (0.9 + 0.2 * self.rng.random())
             peers = pick(self.rng, self.live, 1)
             if peers and len(self.nodes.by_name) <= len(self.live) and now >= self._catch_up_at:
@@ -141,30 +142,30 @@ class GossipCore:
         self.invalidations.wake(now)
 
     def _prune(self, now: float) -> None:
-        """Origins that are gone leave the vector, once every live member says that it has all they issued."""
+        """Prune departed origins from the version vector once every live member reports having all their invalidations."""
         departed = self.invalidations.departed
-        ripe = departed.look(now)
-        if not ripe:
+        candidates = departed.look(now)
+        if not candidates:
             return
-        said = departed.report(ripe, now, len(self.live) + 1)
-        if said is not None and self.nodes.own.value(SEEN) != said:
-            with suppress(ValueError):  # no room beside the host's own keys: origins are pruned by their age alone then
-                self._publish(now, Publish(((SEEN, said),)))
+        report = departed.report(candidates, now, len(self.live) + 1)
+        if report is not None and self.nodes.own.value(SEEN) != report:
+            with suppress(ValueError):  # at the key limit, origins are pruned by age alone
+                self._publish(now, Publish(((SEEN, report),)))
         members: dict[str, Member] = {}
         for name in self.live:
             state = self.nodes.by_name.get(name)
             if state is None:
-                return  # who is there and has not said anything yet may lack anything
+                return  # a live member that has not reported yet may lack anything
             members[name] = Member(state.generation, state.value(SEEN) or b"")
-        departed.prune(ripe, members, now)
+        departed.prune(candidates, members, now)
 
     # -- members
 
     def _member_up(self, name: str) -> None:
         if name != self.name:
-            at = bisect_left(self.live, name)
-            if at == len(self.live) or self.live[at] != name:
-                self.live.insert(at, name)
+            index = bisect_left(self.live, name)
+            if index == len(self.live) or self.live[index] != name:
+                self.live.insert(index, name)
                 self._catch_up_s = CATCH_UP_S
             self.nodes.member_up(name)
 
@@ -176,38 +177,38 @@ class GossipCore:
 
     # -- our own state
 
-    def _publish(self, now: float, order: Publish) -> None:
+    def _publish(self, now: float, request: Publish) -> None:
         limits, own = self.config.limits, self.nodes.own
-        for key, value in order.items:
+        for key, value in request.items:
             if not 0 < len(key.encode()) <= limits.key_bytes_max:
                 raise ValueError(f"a key has 1 to {limits.key_bytes_max} bytes, not {len(key.encode())}")
             if value is not None and len(value) > limits.value_bytes_max:
                 raise ValueError(f"the value of {key} has {len(value)} bytes, more than {limits.value_bytes_max}")
-        if len(own.items.keys() | {key for key, _ in order.items}) > limits.keys_max:
+        if len(own.items.keys() | {key for key, _ in request.items}) > limits.keys_max:
             raise ValueError(f"more than {limits.keys_max} keys (those deleted within {limits.tombstone_grace:g} s count)")
-        told: list[NodeDelta] = []
-        for key, value in order.items:
+        deltas: list[NodeDelta] = []
+        for key, value in request.items:
             if self.nodes.put(key, value, now):
                 item = Item(key, own.floor, value)
-                told.append(NodeDelta(self.name, own.generation, own.collected, own.floor - 1, own.floor, own.floor, (item,)))
-        if order.urgent:
-            self._tell(told, ())
+                deltas.append(NodeDelta(self.name, own.generation, own.collected, own.floor - 1, own.floor, own.floor, (item,)))
+        if request.urgent:
+            self._spread_rumour(deltas, ())
 
-    def _tell(self, deltas: list[NodeDelta], but: tuple[str, ...]) -> None:
-        """By rumour, within what a broadcast may take; what is larger is left to the exchanges."""
+    def _spread_rumour(self, deltas: list[NodeDelta], exclude: tuple[str, ...]) -> None:
+        """Spread deltas as rumours. Those too large for a broadcast are left to anti-entropy."""
         batch: list[NodeDelta] = []
-        room = BROADCAST_BYTES - 16
+        budget = BROADCAST_BYTES - 16
         for delta in [*deltas, None]:
-            if batch and (delta is None or delta_bytes(delta) > room):
+            if batch and (delta is None or delta_bytes(delta) > budget):
                 payload = encode(Delta(tuple(batch), rumour=True))
-                peers = tuple(name for name in pick(self.rng, self.live, self.config.invalidation.fanout) if name not in but)
+                peers = tuple(name for name in pick(self.rng, self.live, self.config.invalidation.fanout) if name not in exclude)
                 if peers:
                     self._effects.append(SendPacket(peers, payload))
                     self._effects.append(Broadcast(payload))
-                batch, room = [], BROADCAST_BYTES - 16
-            if delta is not None and delta_bytes(delta) <= room:
+                batch, budget = [], BROADCAST_BYTES - 16
+            if delta is not None and delta_bytes(delta) <= budget:
                 batch.append(delta)
-                room -= delta_bytes(delta)
+                budget -= delta_bytes(delta)
 
     # -- messages
 
@@ -220,9 +221,9 @@ class GossipCore:
         if isinstance(message, Invalidations):
             self.invalidations.on_invalidations(now, message)
         elif isinstance(message, Delta):
-            news = [delta for delta in message.nodes if self._apply(delta, now)]
-            if message.rumour and news:
-                self._tell(news, tuple(delta.node for delta in news))
+            updates = [delta for delta in message.nodes if self._apply(delta, now)]
+            if message.rumour and updates:
+                self._spread_rumour(updates, tuple(delta.node for delta in updates))
         elif isinstance(message, Digest):
             self._on_digest(message, now)
         elif isinstance(message, Acknowledge):
@@ -242,8 +243,8 @@ class GossipCore:
         return bool(changes)
 
     def _on_digest(self, digest: Digest, now: float) -> None:
-        self._meet_self(digest.positions, now)
-        self._give(digest.sender, self.nodes.lacking(digest.positions, now), now)
+        self._check_own_position(digest.positions, now)
+        self._send_deltas(digest.sender, self.nodes.lacking(digest.positions, now), now)
         if digest.answer > 0:
             positions = self.nodes.wanted(digest.positions)
             if digest.answer > 1:
@@ -251,12 +252,12 @@ class GossipCore:
             if positions:
                 self._send([digest.sender], Digest(self.name, min(digest.answer, 2) - 1, positions))
 
-    def _meet_self(self, positions: tuple[Position, ...], now: float) -> None:
+    def _check_own_position(self, positions: tuple[Position, ...], now: float) -> None:
         for position in positions:
             if position.node == self.name:
                 self.nodes.meet_self(position.generation, position.floor, now)
 
-    def _give(self, to: str, lacking: list[tuple[NodeState, Position | None]], now: float) -> None:
+    def _send_deltas(self, to: str, lacking: list[tuple[NodeState, Position | None]], now: float) -> None:
         packets, left = pack(lacking, PACKET_BYTES - 16, self.config.packets)
         for deltas in packets:
             self._send([to], Delta(tuple(deltas)))
@@ -265,13 +266,13 @@ class GossipCore:
             self._stream(to, large)
 
     def _stream(self, to: str, lacking: list[tuple[NodeState, Position | None]]) -> None:
-        room = self.config.stream_bytes
+        budget = self.config.stream_bytes
         deltas: list[NodeDelta] = []
         for state, position in lacking:
-            delta = state.delta_for(position, room)
+            delta = state.delta_for(position, budget)
             if delta is not None:
                 deltas.append(delta)
-                room -= delta_bytes(delta)
+                budget -= delta_bytes(delta)
         if deltas:
             self._effects.append(SendStream(to, encode(Exchange(tuple(deltas), sender=self.name))))
 
@@ -297,7 +298,7 @@ class GossipCore:
         for position in message.streams:
             self.invalidations.learn(position, now, message.sender)
         if message.digest and message.sender and message.sender != self.name:
-            self._meet_self(message.digest, now)
+            self._check_own_position(message.digest, now)
             self._stream(message.sender, self.nodes.lacking(message.digest, now) + self.nodes.unknown_to(message.digest, now))
 
     def _send(self, to: list[str], message: Message) -> None:

@@ -20,37 +20,37 @@ if TYPE_CHECKING:
     from agent.core.gossip.invalidation import Invalidator
 
 RECENT_S: Final = 1_800.0
-"""Streams that have been quiet for longer are not compared: one side may have forgotten them already."""
+"""Streams idle for longer are not compared, since one side may already have pruned them."""
 
 
 def region_of(origin: str) -> str:
-    """The region that an origin is called by; empty where it is of the hearer's own."""
+    """Return the region prefix of an origin, or an empty string for a local origin."""
     return origin.partition(BORDER)[0] if BORDER in origin else ""
 
 
 def outside(origin: str, region: str) -> str:
-    """What an origin of that region is called elsewhere; one of a third region keeps its name."""
+    """Qualify an origin with `region`, unless it is already qualified."""
     return origin if BORDER in origin or not region else region + BORDER + origin
 
 
 def inside(origin: str, region: str) -> str:
-    """What it is called within that region."""
+    """Strip the origin's region prefix if it is `region`."""
     return origin.partition(BORDER)[2] if region and region_of(origin) == region else origin
 
 
 def renamed(context: Iterable[Stream], region: str, *, out: bool) -> tuple[Stream, ...]:
-    """A context as it is said outside the region, or within it."""
+    """Translate a context's origins for use outside (`out`) or inside the region."""
     name = outside if out else inside
-    return tuple(Stream(name(each.origin, region), each.generation, each.sequence) for each in context)
+    return tuple(Stream(name(stream.origin, region), stream.generation, stream.sequence) for stream in context)
 
 
 def shown(origin: str) -> str:
-    """For people."""
+    """Format an origin for display."""
     return origin.replace(BORDER, "/")
 
 
 class BridgedInput(Struct, frozen=True):
-    """An input for the core of one side."""
+    """An input for the WAN or LAN gossip core."""
 
     to_wan: bool
     item: Input
@@ -63,39 +63,43 @@ class Bridge:
         self.region = region
         self.name = name
         self._ahead: dict[tuple[bool, str, int], int] = {}
-        """What one side knew beyond the other when that was looked at last: side, stream → number."""
+        """Streams on which one side was ahead at the last comparison: (to_wan, origin, generation) -> sequence number."""
         self.made_up = 0
-        """Numbers that one side had missed."""
+        """Count of sequence numbers that one side had missed."""
 
     def carry_out(self, item: Invalidation) -> BridgedInput | None:
-        """The region hears it; None: it came from outside."""
+        """Forward a LAN invalidation to the WAN, unless it came from another region."""
         if BORDER in item.origin:
             return None
         return BridgedInput(True, _repeat(item, outside(item.origin, self.region)))
 
     def carry_in(self, item: Invalidation) -> BridgedInput | None:
-        """The gateways hear it. What another gateway of this region said is news only where the region has fallen apart."""
+        """Forward a WAN invalidation to the LAN. One from this region is new here only if the region is partitioned."""
         name = inside(item.origin, self.region)
         return BridgedInput(False, _repeat(item, name)) if BORDER in item.origin and name != self.name else None
 
     def compare(self, now: float, lan: "Invalidator", wan: "Invalidator") -> list[BridgedInput]:
-        """To be called each second: what one side is ahead by at two looks running is made up for."""
+        """Repair streams on which one side was ahead in two consecutive calls. Call it once a second."""
         found: list[BridgedInput] = []
         ahead: dict[tuple[bool, str, int], int] = {}
         for to_wan, stream, other in self._pairs(lan, wan):
             theirs = (wan if to_wan else lan).streams.get((other, stream.generation))
             known = theirs.highest if theirs is not None else 0
-            if stream.highest > known and now - stream.advanced_at < RECENT_S and not self._is_over(wan if to_wan else lan, stream, other):
+            if (
+                stream.highest > known
+                and now - stream.advanced_at < RECENT_S
+                and not self._is_obsolete(wan if to_wan else lan, stream, other)
+            ):
                 key = (to_wan, other, stream.generation)
                 if key in self._ahead:
-                    found.extend(self._make_up(to_wan, stream, known, other, lan if to_wan else wan))
+                    found.extend(self._backfill(to_wan, stream, known, other, lan if to_wan else wan))
                 else:
                     ahead[key] = stream.highest
         self._ahead = ahead
         return found
 
     def _pairs(self, lan: "Invalidator", wan: "Invalidator") -> Iterator[tuple[bool, StreamState, str]]:
-        """Whether it is to be said to the gateways, the stream, and what it is called there."""
+        """Yield (to_wan, stream, the origin's name on the other side)."""
         for (origin, _), stream in sorted(lan.streams.items()):
             if BORDER not in origin:
                 yield True, stream, outside(origin, self.region)
@@ -104,17 +108,17 @@ class Bridge:
             if BORDER in origin and name != self.name:
                 yield False, stream, name
 
-    def _is_over(self, there: "Invalidator", stream: StreamState, other: str) -> bool:
-        """An earlier life than those that are told apart there."""
-        return there.stream_key(other, stream.generation) is None
+    def _is_obsolete(self, target: "Invalidator", stream: StreamState, other: str) -> bool:
+        """Whether the generation is older than those that the other side tracks."""
+        return target.stream_key(other, stream.generation) is None
 
-    def _make_up(self, to_wan: bool, stream: StreamState, known: int, other: str, here: "Invalidator") -> Iterator[BridgedInput]:
+    def _backfill(self, to_wan: bool, stream: StreamState, known: int, other: str, source: "Invalidator") -> Iterator[BridgedInput]:
         numbers = range(known + 1, stream.highest + 1)
         self.made_up += len(numbers)
         fetch: list[int] = []
         if len(numbers) <= MISSING_MAX:
             for number in numbers:
-                item = here.ring.get(stream.origin, stream.generation, number)
+                item = source.ring.get(stream.origin, stream.generation, number)
                 if item is not None:
                     yield BridgedInput(to_wan, _repeat(item, other))
                 else:

@@ -19,14 +19,14 @@ from agent.core.gossip.streams import BORDER, StreamKey, StreamState
 
 GONE_S: Final = 10.0
 TOLD_MAX: Final = 48
-"""Lives that a member says it has all of; as many of those that it pruned last it goes on to name, for those who have yet to."""
+"""Complete generations per report. As many recently pruned ones are repeated for members that have not pruned them yet."""
 PRUNED_MAX: Final = 1_024
 MARK_BYTES: Final = 8
 SKEW_MS: Final = 2_000
-"""Generations are times of day of several hosts: 500 ms apart at most, as the hybrid clock has it, and some for starting."""
+"""Generations are wall times of different hosts. This allows the hybrid clock's 500 ms of skew, plus startup time."""
 REPORT_S: Final = 5.0
 REPORTS_A_SECOND: Final = 4.0
-"""Reports that all members together make: 3 kB a second at most."""
+"""Cluster-wide report budget, which amounts to at most 3 kB/s."""
 
 
 class StreamTable(Protocol):
@@ -41,63 +41,63 @@ class StreamTable(Protocol):
 
 
 class Member:
-    """What a live member has said. generation: milliseconds since 1970 at its start."""
+    """A live member's report. `generation` is its start time in Unix milliseconds."""
 
     __slots__ = ("generation", "marks")
 
-    def __init__(self, generation: int, said: bytes) -> None:
+    def __init__(self, generation: int, report: bytes) -> None:
         self.generation = generation
-        self.marks = {said[at : at + MARK_BYTES] for at in range(0, len(said) - MARK_BYTES + 1, MARK_BYTES)}
+        self.marks = {report[offset : offset + MARK_BYTES] for offset in range(0, len(report) - MARK_BYTES + 1, MARK_BYTES)}
 
 
 class DepartedOrigins:
-    """Of one agent's vector."""
+    """Pruning state for one agent's version vector."""
 
     def __init__(self, core: StreamTable, started: float) -> None:
         self.core = core
         self.pruned: dict[StreamKey, int] = {}
-        """Life → how many it had issued, the latest last."""
+        """Final sequence number of each pruned stream, most recently pruned last."""
         self.count = 0
         self._gone: dict[StreamKey, float] = {}
-        """When it was noticed."""
+        """When each departure was noticed."""
         self._started = started
         self._started_ms = core.own.generation
         self._reported_at = float("-inf")
 
     def knows(self, origin: str, generation: int, sequence: int) -> bool:
-        """Whether that number is one of a life that was pruned with it."""
+        """Whether a pruned stream already covered this sequence number."""
         return sequence <= self.pruned.get((origin, generation), 0)
 
     def recall(self, stream: StreamState, now: float) -> None:
-        """A stream that was pruned is there again: it goes on from where it was."""
+        """Resume a pruned stream that reappeared from its recorded sequence number."""
         count = self.pruned.pop((stream.origin, stream.generation), 0)
         if count:
             stream.adopt(count, now)
 
     def look(self, now: float) -> list[StreamState]:
-        """Now and then: the lives that are over, and of which nothing is missing here; the oldest first."""
+        """Return the ended streams that have no local gaps, oldest first. Call it periodically."""
         core = self.core
         gone: dict[StreamKey, float] = {}
         for key, stream in core.streams.items():
-            over = stream.generation < core.newest.get(stream.origin, 0) or stream.origin not in core.live
-            if over and stream is not core.own and BORDER not in stream.origin:
+            ended = stream.generation < core.newest.get(stream.origin, 0) or stream.origin not in core.live
+            if ended and stream is not core.own and BORDER not in stream.origin:
                 gone[key] = self._gone.get(key, now)
         self._gone = gone
-        ripe = [core.streams[key] for key, since in gone.items() if now - since >= GONE_S and not core.streams[key].missing]
-        return sorted(ripe, key=lambda stream: (stream.generation, stream.origin))
+        candidates = [core.streams[key] for key, since in gone.items() if now - since >= GONE_S and not core.streams[key].missing]
+        return sorted(candidates, key=lambda stream: (stream.generation, stream.origin))
 
-    def report(self, ripe: list[StreamState], now: float, members: int) -> bytes | None:
-        """What to say of them; None: not yet."""
+    def report(self, candidates: list[StreamState], now: float, members: int) -> bytes | None:
+        """Encode a report on the given streams, or return None if it is too soon."""
         if now - self._reported_at < max(REPORT_S, members / REPORTS_A_SECOND):
             return None
         self._reported_at = now
         latest = list(self.pruned.items())[-TOLD_MAX:]
-        told = [mark_of(stream.origin, stream.generation, stream.highest) for stream in ripe[:TOLD_MAX]]
-        return b"".join([*told, *(mark_of(*key, count) for key, count in latest)])
+        marks = [mark_of(stream.origin, stream.generation, stream.highest) for stream in candidates[:TOLD_MAX]]
+        return b"".join([*marks, *(mark_of(*key, count) for key, count in latest)])
 
-    def prune(self, ripe: list[StreamState], members: Mapping[str, Member], now: float) -> None:
-        """Drop those that every live member has, as it says. members: all of them but this one."""
-        for stream in ripe:
+    def prune(self, candidates: list[StreamState], members: Mapping[str, Member], now: float) -> None:
+        """Drop the streams that all other live `members` report as complete."""
+        for stream in candidates:
             key = (stream.origin, stream.generation)
             gone_ms = self._started_ms + (self._gone[key] - self._started) * 1000.0
             if _all_have(members, stream, gone_ms + SKEW_MS):
@@ -109,15 +109,15 @@ class DepartedOrigins:
                     del self.pruned[next(iter(self.pruned))]
 
 
-def _all_have(members: Mapping[str, Member], stream: StreamState, born_after_ms: float) -> bool:
+def _all_have(members: Mapping[str, Member], stream: StreamState, started_after_ms: float) -> bool:
     mark = mark_of(stream.origin, stream.generation, stream.highest)
     for name, member in members.items():
-        is_later_life = name == stream.origin and member.generation > stream.generation
-        if mark not in member.marks and member.generation <= born_after_ms and not is_later_life:
+        is_later_generation = name == stream.origin and member.generation > stream.generation
+        if mark not in member.marks and member.generation <= started_after_ms and not is_later_generation:
             return False
     return True
 
 
 def mark_of(origin: str, generation: int, count: int) -> bytes:
-    """What stands for a life with all its numbers."""
+    """Return the hash that identifies a complete stream in reports."""
     return blake2b(f"{origin}\0{generation}\0{count}".encode(), digest_size=MARK_BYTES).digest()

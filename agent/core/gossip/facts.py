@@ -19,23 +19,25 @@ HEALTH_LEVELS: Final = ("ok", "degraded", "unhealthy", "leaving")
 
 
 class Health(Struct, frozen=True, array_like=True):
-    """Key `health`. level: an index of HEALTH_LEVELS. Urgent."""
+    """Key `health`. `level` indexes HEALTH_LEVELS. Urgent."""
 
     level: Annotated[int, Meta(ge=0, le=3)] = 0
     reason: Annotated[str, Meta(max_length=256)] = ""
 
 
 class Latency(Struct, frozen=True, array_like=True):
-    """Of one service as this agent sees it; seconds."""
+    """One service's latency in seconds, as observed by this agent."""
 
     p50: Share = 0.0
     p99: Share = 0.0
 
 
 class Load(Struct, frozen=True, array_like=True):
-    """Key `load`. cpu, memory: share of the limit, 1.0 is all of it. loop_lag: seconds. ai: share of what the application's own
-    processing can take, as it reports over the admin API (1.0: all of it). in_flight, queue: requests at the local application.
-    Published through `damper.Damper`."""
+    """Key `load`, published through `damper.Damper`.
+
+    `cpu` and `memory` are fractions of the limit. `loop_lag` is in seconds. `ai` is the fraction of processing capacity that the
+    application reports through the admin API. `in_flight` and `queue` count requests at the local application.
+    """
 
     cpu: Share = 0.0
     memory: Share = 0.0
@@ -54,20 +56,20 @@ BREAKER_HALF_OPEN: Final = 2
 
 
 class EndpointState(Struct, frozen=True, array_like=True):
-    """What an agent has come to think of one endpoint."""
+    """An agent's circuit breaker and ejection state for one endpoint."""
 
     breaker: Annotated[int, Meta(ge=0, le=2)] = BREAKER_CLOSED
     ejected: bool = False
 
 
 class EndpointReports(Struct, frozen=True, array_like=True):
-    """Key `judge:<service>`. By address; only those that are not closed and in. Urgent."""
+    """Key `judge:<service>`. Endpoints that are ejected or whose breaker is not closed, by address. Urgent."""
 
     endpoints: Annotated[dict[Short, EndpointState], Meta(max_length=64)] = {}
 
 
 class EndpointFact(Struct, frozen=True, array_like=True):
-    """Key `endpoint:<service>:<port>`. An application that this agent stands beside. Urgent."""
+    """Key `endpoint:<service>:<port>`. An endpoint of this agent's local application. Urgent."""
 
     service: Short
     address: Short
@@ -80,21 +82,24 @@ class EndpointFact(Struct, frozen=True, array_like=True):
 
 
 class RemoteEndpoints(Struct, frozen=True, array_like=True):
-    """Key `far:<region>:<part>`. Endpoints of a whole region, as its gateways tell other regions and those tell their agents. Urgent."""
+    """Key `far:<region>:<part>`. A region's endpoints, relayed by gateways to the agents of other regions. Urgent."""
 
     endpoints: Annotated[tuple[EndpointFact, ...], Meta(max_length=256)] = ()
 
 
 class RemoteRegions(Struct, frozen=True, array_like=True):
-    """Key `regions`. From gateways: what others call this region, and the other regions with a gateway that is there, with the round trip
-    to the nearest of theirs, seconds (0: not measured)."""
+    """Key `regions`, published by gateways.
+
+    `own` is this region's name. `seconds` maps each region with a live gateway to the round-trip time to its nearest one, or 0 if
+    unmeasured.
+    """
 
     own: Short = ""
     seconds: Annotated[dict[Short, Share], Meta(max_length=64)] = {}
 
 
 class HotKeys(Struct, frozen=True, array_like=True):
-    """Key `hot`. A Bloom filter of the keys that are asked for most and held; see `bloom`."""
+    """Key `hot`. A Bloom filter of the most requested cached keys (see `bloom`)."""
 
     bits: Annotated[bytes, Meta(max_length=2048)]
     hashes: Annotated[int, Meta(ge=1, le=16)]
@@ -102,13 +107,13 @@ class HotKeys(Struct, frozen=True, array_like=True):
 
 
 class HotObjects(Struct, frozen=True, array_like=True):
-    """Key `asked`. The objects that an agent is asked for most: namespace, zero octet and key → reads a second."""
+    """Key `asked`. Reads per second of the agent's most requested objects, keyed by namespace, a zero byte and key."""
 
     rates: Annotated[dict[Annotated[bytes, Meta(max_length=1024)], Share], Meta(max_length=32)] = {}
 
 
 class CacheUse(Struct, frozen=True, array_like=True):
-    """Key `cache`. What the agent's store holds, and how many requests it was asked for and answered since the start."""
+    """Key `cache`. The cache's size, and its cumulative hits and lookups (`asked`)."""
 
     entries: Count = 0
     size_bytes: Count = 0
@@ -117,28 +122,37 @@ class CacheUse(Struct, frozen=True, array_like=True):
 
 
 class RoundTrips(Struct, frozen=True, array_like=True):
-    """Key `peers`. By member, the smoothed round trip of our probes, seconds; a few members at most, so that it fits a packet."""
+    """Key `peers`. Smoothed probe round-trip times in seconds, for few enough members to fit a packet."""
 
     seconds: Annotated[dict[Short, Share], Meta(max_length=24)] = {}
 
 
 Id = Annotated[int, Meta(ge=0, lt=2**53)]
 ABSENT: Final = 0
-"""It is of no group (yet), or waits to be let in."""
+"""Not in a group, or waiting to be added."""
 LEARNER: Final = 1
 VOTER: Final = 2
 LEADER: Final = 3
 CLIENT: Final = 4
-"""It asks, and wants to be no member."""
+"""Uses the group without becoming a member."""
 SEAT_ROLES: Final = ("absent", "learner", "voter", "leader", "client")
 
 
 class MemberInfo(Struct, frozen=True, array_like=True):
-    """Key `seat:<group>`. An agent's place in a consensus group. group_id: 0 where it is of none. member: the id of its log. address,
-    port: where it hears members. role: of SEAT_ROLES; wants: the most that it may be, LEARNER, VOTER or CLIENT. expect, ballot, promised:
-    of founding. durable: its log outlives the process. leaving: it is about to stop for good. tags: digest of what its build knows.
-    key: public, by which a Byzantine epoch knows its word; an agent that tells none knows no epochs. floor: beyond which a group that it
-    founds is to number; 0 from builds that begin with 1. Urgent."""
+    """Key `seat:<group>`. An agent's membership in a consensus group. Urgent.
+
+    - `group_id`: 0 if it is in no group.
+    - `member`: the ID of its log.
+    - `address`, `port`: its consensus listener.
+    - `role`: an index into SEAT_ROLES.
+    - `wants`: the highest role it accepts: LEARNER, VOTER or CLIENT.
+    - `durable`: whether its log survives a restart.
+    - `leaving`: whether it is about to stop permanently.
+    - `expect`, `ballot`, `promised`: bootstrap state.
+    - `tags`: a digest of the commands that its build supports.
+    - `key`: its public key for Byzantine epochs. An agent without one does not support epochs.
+    - `floor`: a group that it bootstraps starts its sequence numbers above this. 0 from builds that start at 1.
+    """
 
     group_id: Id = 0
     member: Id = 0
@@ -159,9 +173,11 @@ class MemberInfo(Struct, frozen=True, array_like=True):
 
 
 class RegionEndpoint(Struct, frozen=True, array_like=True):
-    """Key `door:<group>`. Where an agent hears other regions' global group. member: of the global group that its region is, or would be;
-    group_id: the global group's that it has promised to be of, 0 for none. leads: it leads its region. name: the agent's, where another
-    tells of it. Urgent."""
+    """Key `door:<group>`. An agent's listener for global consensus. Urgent.
+
+    `member` is its region's actual or prospective ID in the global group. `group_id` is the global group that it promised to join, or 0.
+    `leads` means that it leads its region. `name` identifies the agent when another member relays the fact.
+    """
 
     member: Id = 0
     group_id: Id = 0
@@ -172,14 +188,13 @@ class RegionEndpoint(Struct, frozen=True, array_like=True):
 
 
 class RegionEndpoints(Struct, frozen=True, array_like=True):
-    """Key `doors:<group>:<region>`. A region's doors, as its gateways tell other regions and those tell their agents. Urgent."""
+    """Key `doors:<group>:<region>`. A region's global consensus endpoints, relayed by gateways to other regions' agents. Urgent."""
 
     doors: Annotated[tuple[RegionEndpoint, ...], Meta(max_length=16)] = ()
 
 
 class CacheSharing(Struct, frozen=True, array_like=True):
-    """Key `shares`. What an agent shares of what it has cached with the agents of its region, and where it hears their questions. spaces:
-    names such as `http.web`. Urgent."""
+    """Key `shares`. An agent's peer cache listener, and the namespaces (such as `http.web`) it shares within its region. Urgent."""
 
     address: Short
     port: Annotated[int, Meta(ge=1, le=65535)]
@@ -187,7 +202,7 @@ class CacheSharing(Struct, frozen=True, array_like=True):
 
 
 class CoordinatorEndpoint(Struct, frozen=True, array_like=True):
-    """Key `chair`. Where a coordinator hears agents. leads: it is the one that decides now. Urgent."""
+    """Key `chair`. A coordinator's listener for agents, and whether it is the leader. Urgent."""
 
     address: Short
     port: Annotated[int, Meta(ge=1, le=65535)]
@@ -251,12 +266,12 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(fact: Fact) -> bytes:
-    """The value of a fact."""
+    """Encode a fact as a gossip value."""
     return _encoder.encode(fact)
 
 
 def decode(key: str, value: bytes) -> Fact | None:
-    """The fact that a key's value states; None: a kind that we do not know. UnreadableError names the key and what is wrong."""
+    """Decode a gossip value, or return None for an unknown kind. Raises UnreadableError, naming the key."""
     kind = _KINDS.get(key.partition(":")[0])
     if kind is None:
         return None
@@ -267,7 +282,7 @@ def decode(key: str, value: bytes) -> Fact | None:
 
 
 def readable(key: str, value: bytes) -> Fact | None:
-    """The same, and None for what cannot be read, which was counted when it came."""
+    """Like `decode`, but return None for a malformed value, which was already counted on receipt."""
     try:
         return decode(key, value)
     except UnreadableError:

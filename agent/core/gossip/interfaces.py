@@ -6,7 +6,7 @@ from agent.core.gossip.facts import EndpointFact, EndpointReports, Health, HotKe
 
 
 class AnnouncedEndpoint(Struct, frozen=True):
-    """An endpoint, and the member that announces it. far: of another region; the member is the gateway that tells of it."""
+    """An endpoint and the member that announces it. If `far`, it is in another region and `member` is the relaying gateway."""
 
     member: str
     fact: EndpointFact
@@ -14,35 +14,37 @@ class AnnouncedEndpoint(Struct, frozen=True):
 
 
 class ReportedLoad(Struct, frozen=True):
-    """The load that a member told last, and how long ago."""
+    """A member's last reported load, and the report's age."""
 
     load: Load
     age_s: float = 0.0
 
 
 class LocalFacts(Struct, frozen=True):
-    """All that this agent says of itself. What was there the last time and is not any more is withdrawn."""
+    """Everything this agent publishes about itself. Previously published facts that are absent here are withdrawn."""
 
     health: Health = Health()
     load: Load = Load()
     judgements: dict[str, EndpointReports] = {}
-    """By service; those alone of which there is anything to say."""
+    """By service, omitting services with nothing to report."""
     endpoints: tuple[EndpointFact, ...] = ()
-    """Of the local application; the healthy ones alone."""
+    """The local application's healthy endpoints."""
     hot: HotKeys | None = None
 
 
 class RegionResult(Struct, frozen=True):
-    """How far an invalidation came in one region."""
+    """Acknowledgements of an invalidation in one region."""
 
     acked: int
     of: int
 
 
 class PurgeResult(Struct, frozen=True):
-    """How far an invalidation came: `acked` of `of` live members, ourselves included. early: who has it but lacks what its caller had
-    seen before. context: for the `after` of a later one. Where there are other regions, their members count too, and are named with
-    their region; regions: each that answered; unreachable: those of which nothing is known."""
+    """Acknowledgements of an invalidation: `acked` out of `of` live members, including this one.
+
+    `early` lists members that applied it but lack its causal predecessors. `context` can be passed as a later purge's `after`. Members of
+    other regions also count, and their names include the region. `regions` holds those that responded, and `unreachable` the rest.
+    """
 
     acked: int
     of: int

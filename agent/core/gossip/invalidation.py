@@ -34,62 +34,63 @@ from agent.core.gossip.tree import children
 from agent.core.gossip.waits import Wait, Waits
 
 FENCE: Final = "fence"
-"""Names nothing: it asks who has what its `after` names."""
+"""Invalidates nothing. It only checks which members have applied its `after` context."""
 OBJECT_KINDS: Final = ("object", "objects")
-"""Of the object cache: `core.objects.words` says what host and value are."""
+"""Object cache kinds. `core.objects.invalidation` defines their host and value."""
 KINDS: Final = ("url", "prefix", "host", "tag", "service", "all", *OBJECT_KINDS, FENCE)
 LIVES: Final = 2
-"""Lives of one origin that are told apart."""
+"""Generations tracked per origin."""
 ITEM_BYTES_MAX: Final = 984
-"""All of one invalidation. None of ours is larger; a larger one is applied, but neither kept nor passed on. One that no broadcast holds
-goes to a few peers, and by repair to the rest."""
+"""Maximum size of an invalidation. This agent never issues a larger one, and applies one without storing or forwarding it. An invalidation
+too large for a broadcast goes to a few peers and reaches the rest by repair.
+"""
 SUBJECT_BYTES_MAX: Final = 400
-"""Host and value of one invalidation. A longer URL or prefix goes as the prefix of what fits, which drops more, never less."""
+"""Maximum size of host plus value. A longer URL or prefix is truncated to a prefix, which can only invalidate more."""
 ACKS_A_SECOND: Final = 10_000
-"""Acknowledgements are spread so that an origin gets no more than about so many a second."""
+"""Acknowledgements are jittered so that an origin receives at most about this many per second."""
 ACK_SPREAD_MAX_S: Final = 0.2
 
 
 class InvalidationConfig(Struct, frozen=True):
-    """How invalidations travel. Seconds."""
+    """Invalidation delivery settings. Durations are in seconds."""
 
     fanout: int = 4
-    """Peers that each member tells at once: 4 reach 1,000 members in five steps."""
+    """Peers that each member forwards to immediately. 4 reaches 1,000 members in five hops."""
     batch: float = 0.01
-    """The first one goes at once; those that follow within this time go together."""
+    """The first invalidation is sent immediately, and those that follow within this time are batched."""
     outbox_max: int = 1_024
-    """What waits to be passed on; what is beyond it is left to repair."""
+    """Invalidations queued for forwarding. Overflow is left to repair."""
     ring_entries: int = 8_192
     ring_bytes: int = 2 * 1024 * 1024
     gap_patience: float = 0.25
-    """A missing number may just be overtaken; so long it is not asked for."""
+    """Delay before requesting a missing sequence number, which may only be reordered."""
     ask_again: float = 0.4
     asks_max: int = 8
-    """After so many that brought nothing the missing numbers are lost (of another region not: they may be on their way)…"""
+    """Failed repair requests before a gap is declared lost. Other regions' streams are exempt, since they may still be in transit."""
     give_up: float = 10.0
-    """…and so is a number that has been missing for so long."""
+    """Age at which a gap is declared lost."""
     digest: float = 1.0
-    """One random peer is told where the streams stand, while any moved within `active`; every tenth time otherwise."""
+    """Interval for sending stream positions to a random peer. It is ten times longer if no stream advanced within `active`."""
     active: float = 30.0
     retain: float = 3_600.0
-    """A stream whose origin is gone is forgotten after so long."""
+    """How long to keep the stream of a departed origin."""
     streams_max: int = 10_000
 
 
 class Invalidator:
-    """The core. Calls append to `effects`; the gossip core hands them on."""
+    """The invalidation protocol. Methods append to `effects`, which the gossip core returns to the host."""
 
     def __init__(self, name: str, generation: int, config: InvalidationConfig, rng: Rng, live: list[str], now: float) -> None:
         self.name = name
         self.config = config
         self.rng = rng
         self.live = live
-        """The other live members, sorted; the gossip core keeps it."""
+        """The other live members, sorted. Maintained by the gossip core."""
         self.effects: list[Effect] = []
         self.own = StreamState(name, generation, now)
         self.streams: dict[tuple[str, int], StreamState] = {(name, generation): self.own}
         self.newest: dict[str, int] = {name: generation}
-        """Origin → the highest generation of it that is known."""
+        """The highest known generation of each origin."""
         self.ring = Ring(config.ring_entries, config.ring_bytes)
         self.shed = EvictedSummary()
         self.departed = DepartedOrigins(self, now)
@@ -106,44 +107,44 @@ class Invalidator:
 
     # -- issuing
 
-    def invalidate(self, now: float, order: Invalidate) -> None:
-        """ValueError: it cannot be said."""
-        item = self._make(order)
+    def invalidate(self, now: float, request: Invalidate) -> None:
+        """Issue an invalidation. Raises ValueError if the request is invalid or too large."""
+        item = self._make(request)
         self.own.take(item.sequence, now)
         self._keep(item)
-        self.effects.append(Issued(order.request, item.sequence, self.context()))
-        if order.wait_s > 0.0:
-            self._wait(order, item, now)
-        self._pass_on(item, now)
+        self.effects.append(Issued(request.request, item.sequence, self.context()))
+        if request.wait_s > 0.0:
+            self._wait(request, item, now)
+        self._forward(item, now)
 
-    def _wait(self, order: Invalidate, item: Invalidation, now: float) -> None:
-        for position in order.after:
+    def _wait(self, request: Invalidate, item: Invalidation, now: float) -> None:
+        for position in request.after:
             self.learn(position, now, "")
-        wait = Wait(order.request, item, {self.name, *self.live}, now, order.wait_s)
-        early = not self.has(order.after)
+        wait = Wait(request.request, item, {self.name, *self.live}, now, request.wait_s)
+        early = not self.has(request.after)
         (wait.early if early else wait.acked).add(self.name)
         self.effects.extend(self.waits.add(wait))
         if early:
             self._acknowledge(item, now)
 
-    def _make(self, order: Invalidate) -> Invalidation:
-        kind, host, value = order.kind, order.host, order.value
+    def _make(self, request: Invalidate) -> Invalidation:
+        kind, host, value = request.kind, request.host, request.value
         if kind not in KINDS:
             raise ValueError(f"an invalidation is of a kind among {', '.join(KINDS)}, not {kind}")
-        if len(order.after) > CONTEXT_MAX or context_bytes(order.after) > CONTEXT_BYTES_MAX:
+        if len(request.after) > CONTEXT_MAX or context_bytes(request.after) > CONTEXT_BYTES_MAX:
             raise ValueError(f"a context names at most {CONTEXT_MAX} streams in {CONTEXT_BYTES_MAX} bytes")
         own = self.own
-        ack = order.wait_s > 0.0
-        item = Invalidation(self.name, own.generation, own.highest + 1, kind, order.soft, host, b"", ack, order.after)
-        room = min(ITEM_BYTES_MAX - invalidation_bytes(item), SUBJECT_BYTES_MAX - len(host))
-        if len(value) > room:
-            if kind not in ("url", "prefix") or room < 0:
-                raise ValueError(f"an invalidation target has at most {room + len(host)} bytes, not {len(host) + len(value)}")
-            kind, value = "prefix", value[:room]
+        ack = request.wait_s > 0.0
+        item = Invalidation(self.name, own.generation, own.highest + 1, kind, request.soft, host, b"", ack, request.after)
+        budget = min(ITEM_BYTES_MAX - invalidation_bytes(item), SUBJECT_BYTES_MAX - len(host))
+        if len(value) > budget:
+            if kind not in ("url", "prefix") or budget < 0:
+                raise ValueError(f"an invalidation target has at most {budget + len(host)} bytes, not {len(host) + len(value)}")
+            kind, value = "prefix", value[:budget]
         return msgspec.structs.replace(item, kind=kind, value=value)
 
     def context(self) -> tuple[Stream, ...]:
-        """What has been seen here, of the streams that moved last."""
+        """Return the local causal context, limited to the most recently active streams."""
         seen = [stream for stream in self.streams.values() if stream.floor > 0]
         seen.sort(key=lambda stream: (-stream.advanced_at, stream.origin))
         positions = [stream.position(stream.floor) for stream in seen[:CONTEXT_MAX]]
@@ -152,12 +153,12 @@ class Invalidator:
         return tuple(positions)
 
     def has(self, context: tuple[Stream, ...]) -> bool:
-        """Whether all that a context names has been applied here, or made up for."""
+        """Whether every invalidation in the context was applied here or covered by `MarkStale`."""
         for position in context:
             stream = self.streams.get((position.origin, position.generation))
             if stream is None:
                 if position.generation < self.newest.get(position.origin, 0):
-                    continue  # of a life long forgotten
+                    continue  # a generation that is no longer tracked
                 if self.departed.knows(position.origin, position.generation, position.sequence):
                     continue
                 return False
@@ -176,7 +177,7 @@ class Invalidator:
                 self.duplicates += 1
                 continue
             stream = self.stream(item.origin, item.generation, now)
-            if stream is None:  # nothing to number it by; applied once too often does no harm
+            if stream is None:  # cannot deduplicate, but applying twice is harmless
                 self.effects.append(Apply(item))
                 continue
             for position in item.after:
@@ -184,7 +185,7 @@ class Invalidator:
             if stream.seen(item.sequence):
                 self.duplicates += 1
                 if item.ack and not message.rumour:
-                    self._acknowledge(item, now)  # told again directly: our acknowledgement was lost
+                    self._acknowledge(item, now)  # a direct resend means that our acknowledgement was lost
                 continue
             self.repairs.repaired += item.sequence <= stream.highest and not message.rumour
             self._stale_if(stream.learn(item.sequence, now), stream)
@@ -194,29 +195,29 @@ class Invalidator:
             if invalidation_bytes(item) <= ITEM_BYTES_MAX:
                 self._keep(item)
                 if message.rumour:
-                    self._pass_on(item, now)
+                    self._forward(item, now)
             if item.ack:
                 self._acknowledge(item, now)
             self.repairs.note(stream, now)
-        self._context_may_be_complete(now)
+        self._complete_early_acks(now)
 
     def stream(self, origin: str, generation: int, now: float) -> StreamState | None:
-        """The state of a stream, made if need be. None: of a life that is over, or the table is full."""
+        """Get or create a stream. Return None if its generation is obsolete or the table is full."""
         stream = self.streams.get((origin, generation))
         if stream is not None:
             return stream
         if self.stream_key(origin, generation) is None or len(self.streams) >= self.config.streams_max:
             return None
-        lives = self._lives(origin)
-        if len(lives) >= LIVES:
-            del self.streams[(origin, lives[0])]
+        generations = self._generations(origin)
+        if len(generations) >= LIVES:
+            del self.streams[(origin, generations[0])]
         self.newest[origin] = max(self.newest.get(origin, 0), generation)
         stream = self.streams[(origin, generation)] = StreamState(origin, generation, now)
         self.departed.recall(stream, now)
         return stream
 
     def forget(self, stream: StreamState) -> None:
-        """It is over, and need not be known any more."""
+        """Stop tracking an ended stream."""
         key = (stream.origin, stream.generation)
         del self.streams[key]
         self.repairs.gaps.pop(key, None)
@@ -224,26 +225,26 @@ class Invalidator:
             del self.newest[stream.origin]
 
     def stream_key(self, origin: str, generation: int) -> tuple[str, int] | None:
-        """What `streams` has, or would have, that stream by. None: its life is over."""
-        # The life before the newest may still have its last words on their way; those before it are over.
-        lives = self._lives(origin)
-        return None if len(lives) >= LIVES and generation < lives[0] else (origin, generation)
+        """Return the stream's key in `streams`, or None if its generation is obsolete."""
+        # The previous generation's last messages may still be in flight. Older generations are obsolete.
+        generations = self._generations(origin)
+        return None if len(generations) >= LIVES and generation < generations[0] else (origin, generation)
 
-    def _lives(self, origin: str) -> list[int]:
+    def _generations(self, origin: str) -> list[int]:
         return sorted(held.generation for held in self.streams.values() if held.origin == origin) if origin in self.newest else []
 
     def want(self, order: Want, now: float) -> None:
-        """Ask for what was not asked for before."""
+        """Request sequence numbers that were previously skipped."""
         stream = self.streams.get((order.origin, order.generation))
         if stream is not None and stream is not self.own:
             stream.want(order.sequences, now)
             self.repairs.note(stream, now)
 
     def learn(self, position: Stream, now: float, hint: str) -> None:
-        """Someone says that a stream goes that far."""
+        """Record a peer's report that a stream has reached `position`."""
         if position.origin == self.name:
             if (self.own.generation, self.own.highest) < (position.generation, position.sequence) and position.generation < NUMBER_MAX:
-                self._reborn(position.generation + 1, now)
+                self._restart_stream(position.generation + 1, now)
             return
         if self.departed.knows(position.origin, position.generation, position.sequence):
             return
@@ -254,7 +255,7 @@ class Invalidator:
             self.repairs.note(stream, now)
 
     def adopt(self, positions: tuple[Stream, ...], now: float) -> None:
-        """We join: what was issued until now concerns nothing that we fetch from now on; whatever we hold is to be validated."""
+        """On joining, skip all earlier invalidations and mark the existing cache stale. They cannot affect later fetches."""
         for position in positions:
             if position.origin == self.name:
                 self.learn(position, now, "")
@@ -263,11 +264,11 @@ class Invalidator:
             if stream is not None:
                 stream.adopt(position.sequence, now)
         self.effects.append(MarkStale(now, "", "joined: earlier invalidations are unknown"))
-        self._context_may_be_complete(now)
+        self._complete_early_acks(now)
 
-    def _reborn(self, generation: int, now: float) -> None:
-        """Others know more of our stream than we do: we restarted with the same generation. Take a new one."""
-        said = self.ring.of(self.name, self.own.generation)
+    def _restart_stream(self, generation: int, now: float) -> None:
+        """Move to a new generation because peers are ahead of our own stream, which means that a restart reused a generation."""
+        issued = self.ring.of(self.name, self.own.generation)
         del self.streams[(self.name, self.own.generation)]
         self.own = StreamState(self.name, generation, now)
         self.shed = EvictedSummary()
@@ -275,11 +276,11 @@ class Invalidator:
         self.newest[self.name] = generation
         self.effects.extend(wait.answer() for wait in self.waits.by_sequence.values())
         self.waits.by_sequence.clear()
-        for item in said:  # others took these numbers for ones that they knew
-            again = msgspec.structs.replace(item, generation=generation, sequence=self.own.highest + 1, ack=False)
-            self.own.take(again.sequence, now)
-            self._keep(again)
-            self._pass_on(again, now)
+        for item in issued:  # peers discarded these as duplicates
+            reissued = msgspec.structs.replace(item, generation=generation, sequence=self.own.highest + 1, ack=False)
+            self.own.take(reissued.sequence, now)
+            self._keep(reissued)
+            self._forward(reissued, now)
 
     def _stale_if(self, older_than: float, stream: StreamState) -> None:
         if older_than:
@@ -295,8 +296,8 @@ class Invalidator:
         spread = min(len(self.live) / ACKS_A_SECOND, ACK_SPREAD_MAX_S)
         self._acks_at = min(self._acks_at, now + spread * self.rng.random())
 
-    def _context_may_be_complete(self, now: float) -> None:
-        """What was acknowledged early may now be acknowledged in full."""
+    def _complete_early_acks(self, now: float) -> None:
+        """Fully acknowledge early invalidations whose predecessors have now arrived."""
         if self._early:
             waiting, self._early = self._early, []
             for item in waiting:
@@ -306,15 +307,15 @@ class Invalidator:
                     self._early.append(item)
 
     def _keep(self, item: Invalidation) -> None:
-        """For whoever asks for it."""
-        for gone in self.ring.add(item):
-            if gone.origin == self.name and gone.generation == self.own.generation:
-                self.shed.note(gone)
+        """Store an invalidation for repair requests."""
+        for evicted in self.ring.add(item):
+            if evicted.origin == self.name and evicted.generation == self.own.generation:
+                self.shed.note(evicted)
 
     def given_up(self, stream: StreamState, older_than: float, reason: str, now: float, hosts: tuple[bytes, ...]) -> None:
-        """Numbers of a stream are lost."""
+        """Mark the cache stale after invalidations of a stream were lost."""
         self.effects.append(MarkStale(older_than, stream.origin, reason, hosts))
-        self._context_may_be_complete(now)
+        self._complete_early_acks(now)
 
     def on_ack(self, ack: Acknowledge) -> None:
         if ack.origin == self.name and ack.generation == self.own.generation:
@@ -333,13 +334,13 @@ class Invalidator:
             self._flush(now)
         if now >= self._acks_at:
             self._send_acks()
-        answers, again = self.waits.due(now)
-        self.effects.extend(answers)
-        for item, names in again:
+        results, resends = self.waits.due(now)
+        self.effects.extend(results)
+        for item, names in resends:
             self.send(names, Invalidations((item,)))
         self.repairs.wake(now)
 
-    def _pass_on(self, item: Invalidation, now: float) -> None:
+    def _forward(self, item: Invalidation, now: float) -> None:
         if len(self._outbox) < self.config.outbox_max:
             self._outbox.append(item)
         if now - self._flushed_at >= self.config.batch:
@@ -348,7 +349,7 @@ class Invalidator:
             self._flush_at = self._flushed_at + self.config.batch
 
     def _flush(self, now: float) -> None:
-        """Tell a few peers at once, and hand over to membership's broadcast what reaches the rest."""
+        """Send queued invalidations directly to a few peers, and broadcast them to reach the rest."""
         self._flush_at = float("inf")
         self._flushed_at = now
         by_origin: dict[str, list[Invalidation]] = {}

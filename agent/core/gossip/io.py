@@ -6,47 +6,46 @@ from agent.core.gossip.messages import Invalidation, Stream
 
 
 class Wake(Struct, frozen=True, gc=False):
-    """The time that `next_wake` named has come."""
+    """The time returned by `next_wake` has been reached."""
 
 
 class MemberUp(Struct, frozen=True, gc=False):
-    """Membership: this one is there (join, refute, update)."""
+    """A member joined, refuted a suspicion or was updated."""
 
     name: str
 
 
 class MemberGone(Struct, frozen=True, gc=False):
-    """Membership: this one left, died or was reaped."""
+    """A member left, failed or was reaped."""
 
     name: str
 
 
 class Received(Struct, frozen=True, gc=False):
-    """A user message came: by broadcast, by packet or by stream, all the same."""
+    """A user message arrived by broadcast, packet or stream."""
 
     payload: bytes
 
 
 class PushPullIn(Struct, frozen=True, gc=False):
-    """The user part of a push/pull came. join: it is the answer to our joining, so it tells what there is before we cached anything."""
+    """The user part of a push/pull. `join` marks the response to our join, which describes the state before we cached anything."""
 
     payload: bytes
     join: bool = False
 
 
 class Publish(Struct, frozen=True):
-    """Set (bytes) or delete (None) keys of our own. urgent: tell at once rather than at the next exchanges; for what is rare."""
+    """Set (bytes) or delete (None) local keys. `urgent` spreads them without waiting for an exchange, and is for rare changes."""
 
     items: tuple[tuple[str, bytes | None], ...]
     urgent: bool = False
 
 
 class Invalidate(Struct, frozen=True):
-    """Tell everyone to drop (or, soft, to validate) what `kind`, `host` and `value` name; the host has done so here already.
+    """Purge the target on all members, or revalidate it if `soft`. The host has already done so locally.
 
-    request: the host's number for it, which `Issued` and `PurgeAnswer` repeat. wait_s: answer when all have acknowledged, or after so
-    long; 0 does not wait. after: the context that the caller passed. Kind `fence` names nothing:
-    who acknowledges it has what `after` names.
+    `request` is the host's ID, echoed in `Issued` and `PurgeAnswer`. `wait_s` is the timeout for all acknowledgements, or 0 not to wait.
+    `after` is the caller's causal context. Kind `fence` purges nothing, and an acknowledgement only confirms `after`.
     """
 
     request: int
@@ -59,7 +58,7 @@ class Invalidate(Struct, frozen=True):
 
 
 class Want(Struct, frozen=True):
-    """These numbers of a stream, which were taken as the past when we joined, are wanted after all."""
+    """Fetch sequence numbers of a stream that were skipped on joining."""
 
     origin: str
     generation: int
@@ -70,28 +69,30 @@ Input = Wake | MemberUp | MemberGone | Received | PushPullIn | Publish | Invalid
 
 
 class SendPacket(Struct, frozen=True, gc=False):
-    """One user message in one datagram to each of these members, now."""
+    """Send the payload immediately as one datagram to each member."""
 
     to: tuple[str, ...]
     payload: bytes
 
 
 class Broadcast(Struct, frozen=True, gc=False):
-    """Hand it to membership's fair queue: sent to random members, so many times as is in proportion to log n. Membership forwards
-    nothing: each member that this is news to broadcasts it again."""
+    """Queue a membership broadcast, which goes to O(log n) random members.
+
+    The membership layer does not forward it, so each member rebroadcasts it on first receipt.
+    """
 
     payload: bytes
 
 
 class SendStream(Struct, frozen=True, gc=False):
-    """One user message by stream to this member: too much for packets."""
+    """Send a payload that is too large for packets over a stream."""
 
     to: str
     payload: bytes
 
 
 class Changed(Struct, frozen=True, gc=False):
-    """A key of another node has a new value; None: it is gone."""
+    """Another node's key changed. A `value` of None means deleted."""
 
     node: str
     key: str
@@ -99,20 +100,22 @@ class Changed(Struct, frozen=True, gc=False):
 
 
 class NodeForgotten(Struct, frozen=True, gc=False):
-    """Nothing is known of that node any more; all its keys are gone."""
+    """The node and all its keys were removed."""
 
     node: str
 
 
 class Apply(Struct, frozen=True, gc=False):
-    """Apply an invalidation that another agent issued. Comes once for each, in any order; applying one twice does no harm."""
+    """Apply another agent's invalidation. Each is delivered once, in any order, and is idempotent."""
 
     invalidation: Invalidation
 
 
 class MarkStale(Struct, frozen=True, gc=False):
-    """Invalidations are lost: whatever was requested from an upstream before `older_than` (the host's seconds, as `now`) may be wrong,
-    and must be validated before its next use. hosts: what is of these alone; none: everything."""
+    """Invalidations were lost, so entries requested from upstream before `older_than` must be revalidated.
+
+    The time is on the host's clock, like `now`. A non-empty `hosts` limits the scope.
+    """
 
     older_than: float
     origin: str
@@ -121,7 +124,7 @@ class MarkStale(Struct, frozen=True, gc=False):
 
 
 class Issued(Struct, frozen=True):
-    """An invalidation of ours has its number. context: all that we have seen including it; what the caller passes on as `after`."""
+    """A local invalidation got its sequence number. `context` includes it, and is what the caller passes on as `after`."""
 
     request: int
     sequence: int
@@ -129,7 +132,7 @@ class Issued(Struct, frozen=True):
 
 
 class PurgeAnswer(Struct, frozen=True):
-    """Who has it of `total` live members, ourselves included. early: who has it but not yet all that its caller had seen."""
+    """Acknowledgements out of `total` live members, including this one. `early` members applied it but lack its predecessors."""
 
     request: int
     acked: int
@@ -139,13 +142,13 @@ class PurgeAnswer(Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """``acked 19 of 20, missing web-7``"""
-        words = f"acked {self.acked} of {self.total}"
+        """A summary, such as ``acked 19 of 20, missing web-7``."""
+        summary = f"acked {self.acked} of {self.total}"
         if self.missing:
-            words += f", missing {', '.join(self.missing)}"
+            summary += f", missing {', '.join(self.missing)}"
         if self.early:
-            words += f", without what came before it {', '.join(self.early)}"
-        return words
+            summary += f", without what came before it {', '.join(self.early)}"
+        return summary
 
 
 Effect = SendPacket | Broadcast | SendStream | Changed | NodeForgotten | Apply | MarkStale | Issued | PurgeAnswer

@@ -10,23 +10,23 @@ import msgspec
 from msgspec import Meta, Struct
 
 PACKET_BYTES: Final = 1200
-"""What one payload may take of a datagram of 1,400 octets, beside the frame, the encryption and what membership piggybacks."""
+"""Payload budget in a 1,400-byte datagram, after framing, encryption and piggybacked membership updates."""
 BROADCAST_BYTES: Final = 640
-"""What a broadcast may take: membership piggybacks it beside its own, in at most half a packet, and frames it."""
+"""Payload budget of a broadcast, which must fit half a membership packet including framing."""
 
 
 NUMBER_MAX: Final = 2**53
-"""Generations, versions and sequences. What is larger is refused: no counter comes there, and one that did could not rise any more."""
+"""Limit on generations, versions and sequence numbers. No real counter reaches it, and one that did could not increase."""
 Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 Name = Annotated[str, Meta(max_length=255)]
 
 
 UNREADABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""What msgspec's decoders raise for octets that are not what was expected: a text that is no UTF-8 is an error of Python's own."""
+"""Exceptions that msgspec raises on malformed input. Invalid UTF-8 raises Python's own UnicodeDecodeError."""
 
 
 class UnreadableError(ValueError):
-    """A payload that is no message of ours: the peer's fault, or a newer protocol."""
+    """The payload is malformed or from a newer protocol."""
 
 
 class Position(Struct, frozen=True, array_like=True, gc=False):
@@ -39,7 +39,7 @@ class Position(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Item(Struct, frozen=True, array_like=True, gc=False):
-    """One key as of a version. value None: it is deleted (a tombstone)."""
+    """One version of a key. A `value` of None is a tombstone."""
 
     key: str
     version: Number
@@ -47,9 +47,9 @@ class Item(Struct, frozen=True, array_like=True, gc=False):
 
 
 class NodeDelta(Struct, frozen=True, array_like=True):
-    """Every key of a node whose newest version, at the sender, is after `after` and not after `upto`.
+    """A node's keys whose newest version at the sender is in (`after`, `upto`].
 
-    collected: the sender has dropped tombstones up to there. have: all that the sender has, for knowing when a refill is complete.
+    The sender has dropped tombstones up to `collected`. `have` is its own floor, which shows when a refill is complete.
     """
 
     node: Name
@@ -62,8 +62,11 @@ class NodeDelta(Struct, frozen=True, array_like=True):
 
 
 class Digest(Struct, frozen=True, array_like=True, tag=1):
-    """What the sender has; the receiver gives what it lacks. answer: 2 opens an exchange (say what you lack, and what changed at yours
-    of late that I did not name), 1 answers (say what you lack of that), 0 ends it."""
+    """The sender's positions, for which the receiver returns deltas.
+
+    `answer` counts the remaining replies. 2 asks for the positions that the receiver lacks, plus its unlisted recent changes. 1 asks only
+    for those it lacks. 0 ends the exchange.
+    """
 
     sender: Name
     answer: int
@@ -71,14 +74,14 @@ class Digest(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Delta(Struct, frozen=True, array_like=True, tag=2):
-    """What the receiver lacks. rumour: urgent; whom it told something tells others."""
+    """State that the receiver lacks. A `rumour` is urgent, and the receiver forwards whatever was new to it."""
 
     nodes: tuple[NodeDelta, ...]
     rumour: bool = False
 
 
 class Stream(Struct, frozen=True, array_like=True, gc=False):
-    """One life of an origin of invalidations, and how many it has issued as far as the sender knows."""
+    """One generation of an invalidation origin, and its highest sequence number known to the sender."""
 
     origin: Name
     generation: Number
@@ -86,11 +89,11 @@ class Stream(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Invalidation(Struct, frozen=True, array_like=True):
-    """Number `sequence` of an origin's life: what to drop from caches (hard) or to validate before its next use (soft).
+    """An invalidation, which purges matching entries or, if `soft`, forces their revalidation.
 
-    kind: `url` (host, value = target), `prefix` (host, value), `host` (host), `tag` (value), `service` (value), `all`; `object` and
-    `objects` (host = namespace, value); `fence`: nothing.
-    ack: the origin wants to hear from whoever has it. after: what its caller had seen; an ack without that says so.
+    Kinds and their fields: `url` (host, value = target), `prefix` (host, value), `host` (host), `tag` (value), `service` (value), `object`
+    and `objects` (host = namespace, value), `all` and `fence` (none). `ack` requests acknowledgements. `after` is the caller's causal
+    context, and a member that lacks it acknowledges as early.
     """
 
     origin: Name
@@ -105,14 +108,14 @@ class Invalidation(Struct, frozen=True, array_like=True):
 
 
 class Invalidations(Struct, frozen=True, array_like=True, tag=3):
-    """One or more of them. rumour: whoever sees one for the first time passes it on."""
+    """A batch of invalidations. If `rumour`, receivers forward those that they see for the first time."""
 
     items: tuple[Invalidation, ...]
     rumour: bool = False
 
 
 class Acknowledge(Struct, frozen=True, array_like=True, tag=4):
-    """Direct to the origin: `sender` has applied these. early: those among them whose `after` it lacks as yet."""
+    """Tells the origin that `sender` applied these invalidations. `early` lists those whose `after` context it still lacks."""
 
     sender: Name
     origin: Name
@@ -122,7 +125,7 @@ class Acknowledge(Struct, frozen=True, array_like=True, tag=4):
 
 
 class RepairRequest(Struct, frozen=True, array_like=True, tag=5):
-    """Send me these numbers of that stream."""
+    """A repair request for sequence numbers of a stream."""
 
     sender: Name
     origin: Name
@@ -131,8 +134,10 @@ class RepairRequest(Struct, frozen=True, array_like=True, tag=5):
 
 
 class RepairUnavailable(Struct, frozen=True, array_like=True, tag=6):
-    """I do not have these numbers of that stream (any more). final: I am its origin, so nobody need be asked again. hosts: those were about
-    these alone; none: they may have been about anything."""
+    """The sender does not have the requested invalidations.
+
+    `final` means that it is their origin, so further requests are pointless. A non-empty `hosts` limits what they could have affected.
+    """
 
     origin: Name
     generation: Number
@@ -142,7 +147,7 @@ class RepairUnavailable(Struct, frozen=True, array_like=True, tag=6):
 
 
 class Streams(Struct, frozen=True, array_like=True, tag=7):
-    """How far the sender knows the streams to go. answer: tell me where you know more."""
+    """The sender's stream positions. `answer` requests the positions on which the receiver is ahead."""
 
     sender: Name
     streams: tuple[Stream, ...]
@@ -150,7 +155,7 @@ class Streams(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Exchange(Struct, frozen=True, array_like=True, tag=8):
-    """The user part of a push/pull, and what goes by stream: several of the above."""
+    """Deltas and digests combined, for the user part of a push/pull or for a stream."""
 
     deltas: tuple[NodeDelta, ...] = ()
     digest: tuple[Position, ...] = ()
@@ -165,12 +170,11 @@ _decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
 
 def encode(message: Message) -> bytes:
-    """The octets of a message."""
     return _encoder.encode(message)
 
 
 def decode(payload: bytes) -> Message:
-    """The message in a payload. UnreadableError: it is none."""
+    """Decode a payload. Raises UnreadableError."""
     try:
         return _decoder.decode(payload)
     except UNREADABLE as error:
@@ -178,5 +182,5 @@ def decode(payload: bytes) -> Message:
 
 
 def item_bytes(item: Item) -> int:
-    """An upper bound of what an item takes on the wire."""
+    """Return an upper bound on an item's encoded size."""
     return 17 + len(item.key.encode()) + (len(item.value) if item.value is not None else 0)

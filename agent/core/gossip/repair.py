@@ -10,30 +10,30 @@ if TYPE_CHECKING:
     from agent.core.gossip.invalidation import Invalidator
 
 ASKED_MAX: Final = 128
-"""Numbers in one question."""
+"""Sequence numbers per repair request."""
 ASK_NEXT_S: Final = 0.05
-"""After "I do not have it", before the next one is asked."""
+"""Delay before trying another peer after a `Lost` response."""
 ANSWER_PACKETS_MAX: Final = 8
 
 
 class Repairs:
-    """The streams that have gaps, and whom to ask when."""
+    """Tracks streams with gaps and schedules their repair requests."""
 
     def __init__(self, core: "Invalidator") -> None:
         self.core = core
         self.gaps: dict[tuple[str, int], StreamState] = {}
         self.asked = 0
         self.repaired = 0
-        """Missing numbers that somebody sent when asked."""
+        """Invalidations recovered by repair."""
         self.lost = 0
         self._digest_at = -1.0
         self._quiet = 0
         self._cursor = ""
 
-    # -- asking
+    # -- requesting repairs
 
     def note(self, stream: StreamState, now: float) -> None:
-        """A stream has moved: does it lack anything?"""
+        """Schedule or cancel repair after a stream changed."""
         key = (stream.origin, stream.generation)
         if not stream.missing:
             self.gaps.pop(key, None)
@@ -53,7 +53,7 @@ class Repairs:
                 self._ask(stream, now)
         if now >= self._digest_at:
             self._send_digest(now)
-            # Spread, so that agents started together do not speak together.
+            # Add jitter so that agents started together do not stay synchronized.
             self._digest_at = now + self.core.config.digest * (0.75 + 0.5 * self.core.rng.random())
 
     def _ask(self, stream: StreamState, now: float) -> None:
@@ -63,12 +63,12 @@ class Repairs:
             stream.next_ask_at = min(stream.missing.values()) + config.gap_patience
             return
         if stream.asks >= config.asks_max and BORDER not in stream.origin:
-            self._lose(stream, due, "no peer supplied the missing invalidations", now)
+            self._declare_lost(stream, due, "no peer supplied the missing invalidations", now)
             return
         old = [number for number in due if now - stream.missing[number] >= config.give_up]
         if old:
-            self._lose(stream, old, f"not repaired within {config.give_up:g} s", now)
-        target = self._whom(stream)
+            self._declare_lost(stream, old, f"not repaired within {config.give_up:g} s", now)
+        target = self._choose_peer(stream)
         due = [number for number in due if number in stream.missing][:ASKED_MAX]
         if due and target:
             self.asked += 1
@@ -76,17 +76,17 @@ class Repairs:
         stream.asks += 1
         stream.next_ask_at = now + config.ask_again * (1.0 + 0.5 * stream.asks)
 
-    def _whom(self, stream: StreamState) -> str:
-        """Whoever spoke of it last, the origin, then anyone."""
+    def _choose_peer(self, stream: StreamState) -> str:
+        """Choose a repair peer: first the one that revealed the gap, then the origin, then a random member."""
         live = self.core.live
-        wishes = (stream.hint, stream.origin) if stream.asks % 2 == 0 else (stream.origin,)
+        preferred = (stream.hint, stream.origin) if stream.asks % 2 == 0 else (stream.origin,)
         if stream.asks < 2:
-            for name in wishes:
+            for name in preferred:
                 if name and name in live:
                     return name
         return next(iter(pick(self.core.rng, live, 1)), "")
 
-    # -- answering
+    # -- serving repairs
 
     def on_ask(self, ask: RepairRequest) -> None:
         core = self.core
@@ -112,38 +112,40 @@ class Repairs:
         if stream is None or not stream.missing:
             return
         if lost.final:
-            self._lose(stream, list(lost.sequences), "they left the origin's ring buffer before they could be requested", now, lost.hosts)
-        elif BORDER not in stream.origin:  # what is of another region may not have come here yet
+            self._declare_lost(
+                stream, list(lost.sequences), "they left the origin's ring buffer before they could be requested", now, lost.hosts
+            )
+        elif BORDER not in stream.origin:  # another region's invalidations may still be in transit
             stream.next_ask_at = min(stream.next_ask_at, now + ASK_NEXT_S)
 
-    def _lose(self, stream: StreamState, sequences: list[int], why: str, now: float, hosts: tuple[bytes, ...] = ()) -> None:
+    def _declare_lost(self, stream: StreamState, sequences: list[int], reason: str, now: float, hosts: tuple[bytes, ...] = ()) -> None:
         count = sum(1 for number in sequences if number in stream.missing)
         older_than = stream.give_up(sequences)
         self.note(stream, now)
         stream.asks = 0
         if count:
             self.lost += count
-            self.core.given_up(stream, older_than, f"{count} invalidations of {stream.origin} are lost: {why}", now, hosts)
+            self.core.given_up(stream, older_than, f"{count} invalidations of {stream.origin} are lost: {reason}", now, hosts)
 
     # -- digests
 
     def positions(self) -> tuple[Stream, ...]:
-        """Where all streams stand, for a push/pull."""
+        """Return all stream positions, for a push/pull."""
         return tuple(stream.position() for _, stream in sorted(self.core.streams.items()) if stream.highest)
 
     def _send_digest(self, now: float) -> None:
         core = self.core
-        moved = [stream for stream in core.streams.values() if stream.highest and now - stream.advanced_at <= core.config.active]
-        self._quiet = 0 if moved else self._quiet + 1
-        if not moved and self._quiet % 10:
+        active = [stream for stream in core.streams.values() if stream.highest and now - stream.advanced_at <= core.config.active]
+        self._quiet = 0 if active else self._quiet + 1
+        if not active and self._quiet % 10:
             return
-        self._forget(now)
+        self._expire_streams(now)
         streams = self._slice(now, PACKET_BYTES)
         if streams:
             core.send(pick(core.rng, core.live, 1), Streams(core.name, streams, answer=True))
 
     def _slice(self, now: float, budget: int) -> tuple[Stream, ...]:
-        """What moved last, newest first, then a rotating slice of the others, within a packet."""
+        """Fill a packet with the active streams, newest first, then a rotating slice of the rest."""
         streams = [stream for stream in self.core.streams.values() if stream.highest]
         hot = sorted(
             (stream for stream in streams if now - stream.advanced_at <= self.core.config.active),
@@ -179,10 +181,10 @@ class Repairs:
         for position in digest.streams:
             core.learn(position, now, digest.sender)
 
-    def _forget(self, now: float) -> None:
-        """Streams of those that are long gone, and of which not everybody could say that it had all (`departed`)."""
+    def _expire_streams(self, now: float) -> None:
+        """Expire long-ended streams that not all members reported as complete (see `departed`)."""
         core = self.core
         for stream in list(core.streams.values()):
-            over = stream.generation < core.newest.get(stream.origin, 0) or stream.origin not in core.live
-            if over and stream is not core.own and now - stream.advanced_at > core.config.retain:
+            ended = stream.generation < core.newest.get(stream.origin, 0) or stream.origin not in core.live
+            if ended and stream is not core.own and now - stream.advanced_at > core.config.retain:
                 core.forget(stream)

@@ -14,7 +14,7 @@ from agent.core.gossip.messages import Item, NodeDelta, Position, item_bytes
 
 
 class StoredValue(Struct, gc=False):
-    """A value as it is held. since: when it was learnt, in the host's seconds."""
+    """A stored value. `since` is when it was received, in seconds on the host's clock."""
 
     value: bytes | None
     version: int
@@ -22,11 +22,11 @@ class StoredValue(Struct, gc=False):
 
 
 Change = tuple[str, bytes | None]
-"""Key, and its new value; None: it is gone."""
+"""(key, new value or None if deleted)."""
 
 
 class NodeState:
-    """All that is known of one node."""
+    """The local copy of one node's keys."""
 
     __slots__ = ("absent_since", "changed_at", "collected", "floor", "generation", "items", "known", "name", "refill_to", "unconfirmed")
 
@@ -38,16 +38,16 @@ class NodeState:
         self.items: dict[str, StoredValue] = {}
         self.changed_at = now
         self.absent_since = -1.0
-        """When the member was last known to be there, once it is not; -1 while it is."""
+        """When the member stopped being live, or -1 while it is live."""
         self.unconfirmed: set[str] | None = None
-        """During a refill: keys held from before, that the refill has not named yet."""
+        """During a refill: existing keys that the refill has not confirmed yet."""
         self.refill_to = 0
         self.known = 0
-        """During a refill: the floor that we had before. What is not after it and not here was deleted, or is superseded by what comes."""
+        """During a refill: the previous floor. A missing item at or below it was deleted or will be superseded."""
 
     @property
     def refilling(self) -> bool:
-        """We were so far behind that tombstones we needed are collected; until all is named again, this copy is not passed on."""
+        """Whether this copy is resyncing because it missed collected tombstones. It is not propagated until the refill ends."""
         return bool(self.refill_to)
 
     def position(self) -> Position:
@@ -55,21 +55,21 @@ class NodeState:
 
     def live(self) -> Iterator[tuple[str, bytes]]:
         """Keys and values, sorted."""
-        for key, held in sorted(self.items.items()):
-            if held.value is not None:
-                yield key, held.value
+        for key, stored in sorted(self.items.items()):
+            if stored.value is not None:
+                yield key, stored.value
 
     def value(self, key: str) -> bytes | None:
-        """What a key is now."""
-        held = self.items.get(key)
-        return held.value if held is not None else None
+        """Return the key's current value, or None."""
+        stored = self.items.get(key)
+        return stored.value if stored is not None else None
 
     # -- the owner's side
 
     def put(self, key: str, value: bytes | None, now: float) -> bool:
-        """The owner sets or (None) deletes a key. False: that is what it was already."""
-        held = self.items.get(key)
-        if (held.value if held is not None else None) == value:
+        """As the owner, set a key or delete it with None. Return whether it changed."""
+        stored = self.items.get(key)
+        if (stored.value if stored is not None else None) == value:
             return False
         self.floor += 1
         self.items[key] = StoredValue(value, self.floor, now)
@@ -77,19 +77,19 @@ class NodeState:
         return True
 
     def reborn(self, generation: int, now: float) -> None:
-        """The owner takes a higher generation: the same values, numbered anew."""
-        kept = [(key, held) for key, held in self.items.items() if held.value is not None]
+        """As the owner, move to a higher generation and renumber the existing values."""
+        kept = [(key, stored) for key, stored in self.items.items() if stored.value is not None]
         self.generation = generation
         self.items = {}
         self.floor = self.collected = 0
-        for key, held in kept:
-            self.put(key, held.value, now)
+        for key, stored in kept:
+            self.put(key, stored.value, now)
         self.changed_at = now
 
     # -- sending
 
     def delta_for(self, known: Position | None, budget: int) -> NodeDelta | None:
-        """What someone at that position lacks, oldest first, within some octets. None: nothing to give, or not a single item fits."""
+        """Return what a peer at `known` lacks, oldest first, within `budget` bytes. Return None if there is nothing or nothing fits."""
         if self.refilling:
             return None
         after = known.floor if known is not None and known.generation == self.generation else 0
@@ -101,7 +101,7 @@ class NodeState:
             if known.collected < self.collected and known.floor < self.collected:
                 after = 0
         lacking = sorted(
-            (Item(key, held.version, held.value) for key, held in self.items.items() if after < held.version <= self.floor),
+            (Item(key, stored.version, stored.value) for key, stored in self.items.items() if after < stored.version <= self.floor),
             key=lambda item: item.version,
         )
         budget -= len(self.name.encode()) + 48
@@ -119,7 +119,7 @@ class NodeState:
     # -- receiving
 
     def apply(self, delta: NodeDelta, now: float) -> list[Change]:
-        """Take what is new in a delta; what changed by it."""
+        """Apply a delta and return the resulting changes."""
         changes: list[Change] = []
         if delta.generation < self.generation:
             return changes
@@ -127,14 +127,14 @@ class NodeState:
             changes.extend((key, None) for key, _ in self.live())
             self._begin(delta.generation)
         if self.floor < self.collected and delta.have < self.collected:
-            return changes  # its sender knew less than what has been collected since: it may name what is deleted
+            return changes  # the sender is behind our collected tombstones and could resurrect deleted keys
         contiguous = delta.after <= self.floor
         if self.collected < delta.collected and self.floor < delta.collected:
             contiguous = delta.after == 0
             if contiguous:
                 self._begin_refill(delta)
         for item in delta.items:
-            if self._take(item, contiguous, now):
+            if self._apply_item(item, contiguous, now):
                 changes.append((item.key, item.value))
         if contiguous and delta.upto > self.floor:
             self.floor = delta.upto
@@ -144,16 +144,16 @@ class NodeState:
             self.changed_at = now
         return _last_of_each(changes)
 
-    def _take(self, item: Item, contiguous: bool, now: float) -> bool:
-        held = self.items.get(item.key)
+    def _apply_item(self, item: Item, contiguous: bool, now: float) -> bool:
+        stored = self.items.get(item.key)
         if item.version <= self.floor or (not contiguous and item.version <= self.collected):
-            return False  # known, or told too late to be believed
+            return False  # already known, or possibly deleted since
         if self.unconfirmed is not None:
             self.unconfirmed.discard(item.key)
-        if item.version <= self.known or (held is not None and held.version >= item.version):
+        if item.version <= self.known or (stored is not None and stored.version >= item.version):
             return False
-        before = held.value if held is not None else None
-        # Every member's keys are the same few; as octets come, each would be another string.
+        before = stored.value if stored is not None else None
+        # All members use the same few keys, and decoding creates a new string for each.
         self.items[intern(item.key)] = StoredValue(item.value, item.version, now)
         return before != item.value
 
@@ -164,12 +164,12 @@ class NodeState:
         self.unconfirmed = None
 
     def _begin_refill(self, delta: NodeDelta) -> None:
-        """Start over from version 0, keeping what we hold in use meanwhile: an endpoint must not flap because we were away."""
+        """Resync from version 0. Existing values stay in use meanwhile, so that endpoints do not flap."""
         self.collected = delta.collected
         self.known = max(self.known, self.floor)
         self.floor = 0
         self.refill_to = max(delta.have, self.refill_to)
-        self.unconfirmed = {key for key, held in self.items.items() if held.version <= self.refill_to}
+        self.unconfirmed = {key for key, stored in self.items.items() if stored.version <= self.refill_to}
 
     def _end_refill(self, changes: list[Change]) -> None:
         if not self.refill_to or self.floor < self.refill_to:
@@ -181,15 +181,15 @@ class NodeState:
         self.refill_to = self.known = 0
 
     def collect(self, before: float) -> int:
-        """Drop the tombstones learnt before that time; how many."""
+        """Drop the tombstones received before the given time, and return their count."""
         if self.refilling:
             return 0
-        old = [key for key, held in self.items.items() if held.value is None and held.since < before and held.version <= self.floor]
+        old = [key for key, stored in self.items.items() if stored.value is None and stored.since < before and stored.version <= self.floor]
         for key in old:
             self.collected = max(self.collected, self.items.pop(key).version)
         return len(old)
 
 
 def _last_of_each(changes: list[Change]) -> list[Change]:
-    """One change a key, its last: a restart both removes and sets."""
+    """Keep only the last change per key, since a restart both deletes and sets it."""
     return list(dict(changes).items())

@@ -12,18 +12,18 @@ BORDER = "\x1f"
 """Separates region and name in an origin. Agent names are printable, so none contains it."""
 
 MISSING_MAX = 1_024
-"""Missing numbers of one stream; beyond them all are given up at once: validating is cheaper than chasing."""
+"""Missing sequence numbers per stream. Above this all are declared lost, since revalidation is cheaper than repair."""
 
 SHED_HOSTS_MAX = 256
 LOST_HOSTS_MAX = 4
-"""Hosts that an answer names: they fit its packet whatever their length."""
+"""Hosts per `Lost` message. This many fit a packet at any length."""
 
 StreamKey = tuple[str, int]
 """Origin and generation."""
 
 
 class StreamState:
-    """One stream. missing: number → when we learnt that it exists, in the host's seconds."""
+    """One stream. `missing` maps each missing sequence number to when the gap was found, in seconds on the host's clock."""
 
     __slots__ = ("advanced_at", "asks", "generation", "highest", "hint", "missing", "next_ask_at", "origin")
 
@@ -34,13 +34,13 @@ class StreamState:
         self.missing: dict[int, float] = {}
         self.advanced_at = now
         self.hint = ""
-        """Who told us last of numbers that we lack."""
+        """The peer that last revealed a gap."""
         self.asks = 0
         self.next_ask_at = 0.0
 
     @property
     def floor(self) -> int:
-        """Up to here nothing is missing."""
+        """The highest sequence number with no gaps up to it."""
         return min(self.missing) - 1 if self.missing else self.highest
 
     def position(self, sequence: int | None = None) -> Stream:
@@ -50,14 +50,14 @@ class StreamState:
         return sequence <= self.highest and sequence not in self.missing
 
     def take(self, sequence: int, now: float) -> None:
-        """That number has arrived (or is given up)."""
+        """Mark a sequence number as received or abandoned."""
         self.learn(sequence, now)
         if self.missing.pop(sequence, None) is not None:
-            self.asks = 0  # progress
+            self.asks = 0  # progress resets the retry count
         self.advanced_at = now
 
     def learn(self, sequence: int, now: float) -> float:
-        """That number exists. Returns 0, or, where too many are missing, until when entries are stale: all are given up then."""
+        """Record that a sequence number exists and return 0. If too many are missing, abandon them all and return the stale cutoff."""
         if sequence <= self.highest:
             return 0.0
         if sequence - self.highest + len(self.missing) > MISSING_MAX:
@@ -73,24 +73,24 @@ class StreamState:
         return 0.0
 
     def adopt(self, sequence: int, now: float) -> None:
-        """All up to there concerns nothing that we hold."""
+        """Skip everything up to `sequence`, which affects nothing cached here."""
         self.highest = max(self.highest, sequence)
         self.missing = {number: at for number, at in self.missing.items() if number > sequence}
         self.advanced_at = now
 
     def want(self, sequences: Iterable[int], now: float) -> None:
-        """Those numbers are missing after all."""
+        """Mark previously skipped sequence numbers as missing."""
         for number in sequences:
             if number <= self.highest and len(self.missing) < MISSING_MAX:
                 self.missing.setdefault(number, now)
 
     def give_up(self, sequences: list[int]) -> float:
-        """Those numbers are lost; until when entries are stale: when we learnt of the last of them, which was after it was issued."""
+        """Abandon sequence numbers. Return the stale cutoff: the latest discovery time, which is after they were issued."""
         return max((self.missing.pop(number) for number in sequences if number in self.missing), default=0.0)
 
 
 class Ring:
-    """The newest invalidations of whatever origin, within a number and a size."""
+    """The newest invalidations from all origins, bounded by count and size."""
 
     def __init__(self, entries_max: int, bytes_max: int) -> None:
         self.entries_max = entries_max
@@ -102,21 +102,21 @@ class Ring:
         return len(self._items)
 
     def add(self, item: Invalidation) -> list[Invalidation]:
-        """Those that had to go for it."""
+        """Add an invalidation and return those evicted."""
         key = (item.origin, item.generation, item.sequence)
-        gone: list[Invalidation] = []
+        evicted: list[Invalidation] = []
         if key in self._items:
-            return gone
+            return evicted
         self._items[key] = item
         self.bytes += invalidation_bytes(item)
         while len(self._items) > self.entries_max or self.bytes > self.bytes_max:
             oldest = self._items.pop(next(iter(self._items)))
             self.bytes -= invalidation_bytes(oldest)
-            gone.append(oldest)
-        return gone
+            evicted.append(oldest)
+        return evicted
 
     def of(self, origin: str, generation: int) -> list[Invalidation]:
-        """What there is of one stream, oldest first."""
+        """Return one stream's stored invalidations, oldest first."""
         return [item for item in self._items.values() if item.origin == origin and item.generation == generation]
 
     def get(self, origin: str, generation: int, sequence: int) -> Invalidation | None:
@@ -124,19 +124,19 @@ class Ring:
 
 
 class EvictedSummary:
-    """What an origin remembers of its own invalidations that its ring has no more: between which numbers each host was named.
+    """Summarizes an origin's own invalidations that were evicted from its ring, as a sequence range per host.
 
-    So that those who missed them need not doubt everything that they hold.
+    A peer that missed them can then revalidate only those hosts instead of its whole cache.
     """
 
     def __init__(self) -> None:
         self._hosts: dict[bytes, tuple[int, int]] = {}
-        """The first and the last that named it; without a name: what concerns more than a host, or hosts beyond the bound."""
+        """First and last sequence number per host. The empty key covers wider invalidations and hosts over the limit."""
         self._last = 0
-        """All up to there have been noted: they go in the order in which they came."""
+        """The last sequence number recorded. Evictions happen in order."""
 
     def note(self, item: Invalidation) -> None:
-        """It has gone from the ring."""
+        """Record an invalidation evicted from the ring."""
         host = item.host.lower() if item.kind in ("url", "prefix", "host") and item.sequence == self._last + 1 else b""
         if host not in self._hosts and len(self._hosts) >= SHED_HOSTS_MAX:
             host = b""
@@ -145,7 +145,7 @@ class EvictedSummary:
         self._last = max(self._last, item.sequence)
 
     def hosts(self, sequences: Iterable[int]) -> tuple[bytes, ...]:
-        """The hosts that those may have named, and perhaps some more; none: they may have named anything."""
+        """Return a superset of the hosts that these invalidations affected, or an empty tuple if it could be any."""
         wanted = sorted(sequences)
         if not wanted or wanted[-1] > self._last:
             return ()
@@ -154,21 +154,21 @@ class EvictedSummary:
 
 
 def invalidation_bytes(item: Invalidation) -> int:
-    """An upper bound of what one takes on the wire."""
+    """Return an upper bound on an invalidation's encoded size."""
     return (
         36 + len(item.origin.encode()) + len(item.host) + len(item.value) + sum(20 + len(stream.origin.encode()) for stream in item.after)
     )
 
 
 def batches(items: list[Invalidation], budget: int = PACKET_BYTES) -> list[tuple[Invalidation, ...]]:
-    """In messages' worth."""
+    """Split invalidations into batches that each fit one message."""
     found: list[list[Invalidation]] = []
-    room = 0
+    remaining = 0
     for item in items:
         size = invalidation_bytes(item)
-        if not found or size > room:
+        if not found or size > remaining:
             found.append([])
-            room = budget - 16
+            remaining = budget - 16
         found[-1].append(item)
-        room -= size
+        remaining -= size
     return [tuple(batch) for batch in found]

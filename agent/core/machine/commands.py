@@ -9,10 +9,10 @@ from typing import Annotated, Final
 from msgspec import Meta, Raw, Struct
 
 Count = Annotated[int, Meta(ge=0, le=9_007_199_254_740_991)]
-"""What JavaScript's numbers and everybody's integers hold."""
+"""A non-negative integer that a JavaScript number can represent exactly."""
 Signed = Annotated[int, Meta(ge=-9_223_372_036_854_775_808, le=9_223_372_036_854_775_807)]
 
-# -- what is compared
+# -- comparison targets and operators
 
 VALUE: Final = 0
 VERSION: Final = 1
@@ -26,7 +26,7 @@ GREATER: Final = 3
 
 
 class Check(Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """One thing about a key's record; all numbers of a key that is not there are 0, and a value of it equals nothing."""
+    """A condition on a key's record. For a missing key, all numeric fields are 0 and no value compares equal."""
 
     what: Annotated[int, Meta(ge=0, le=4)]
     op: Annotated[int, Meta(ge=0, le=3)] = EQUAL
@@ -43,7 +43,7 @@ class Compare(Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fie
 
 
 class Put(Struct, frozen=True, array_like=True, gc=False, tag="kv.put", forbid_unknown_fields=True):
-    """The key's new version (int). compare_failed: the item as it is, or None. `ttl_ms`: under a lease of its own."""
+    """Result: the key's new version, or on `compare_failed` the current item or None. `ttl_ms` creates a lease for this key alone."""
 
     key: bytes
     value: bytes
@@ -53,14 +53,14 @@ class Put(Struct, frozen=True, array_like=True, gc=False, tag="kv.put", forbid_u
 
 
 class Delete(Struct, frozen=True, array_like=True, gc=False, tag="kv.delete", forbid_unknown_fields=True):
-    """How many keys are gone (0 or 1). compare_failed: as with `Put`."""
+    """Result: the number of keys deleted (0 or 1). `compare_failed` is reported as for `Put`."""
 
     key: bytes
     checks: tuple[Check, ...] = ()
 
 
 class DeleteRange(Struct, frozen=True, array_like=True, gc=False, tag="kv.delete_range", forbid_unknown_fields=True):
-    """How many keys are gone, and whether there are more. `end` empty: no end."""
+    """Result: (number of keys deleted, whether more remain). An empty `end` is unbounded."""
 
     start: bytes
     end: bytes = b""
@@ -91,8 +91,10 @@ Op = OpPut | OpDelete | OpGet | OpRange
 
 
 class Txn(Struct, frozen=True, array_like=True, gc=False, tag="kv.txn", forbid_unknown_fields=True):
-    """Whether all compares held, and the results in the order of the operations: put: version; delete: count; get: item or None;
-    range: items and whether there are more. Nothing is done unless all can be done."""
+    """Result: (whether all comparisons succeeded, one result per operation).
+
+    A put gives the version, a delete the count, a get the item or None, and a range (items, more). The operations apply atomically.
+    """
 
     compares: tuple[Compare, ...]
     then: tuple[Op, ...]
@@ -103,45 +105,45 @@ class Txn(Struct, frozen=True, array_like=True, gc=False, tag="kv.txn", forbid_u
 
 
 class LeaseGrant(Struct, frozen=True, array_like=True, gc=False, tag="lease.grant", forbid_unknown_fields=True):
-    """The lease's id."""
+    """Result: the lease ID."""
 
     ttl_ms: Count
 
 
 class LeaseKeep(Struct, frozen=True, array_like=True, gc=False, tag="lease.keep", forbid_unknown_fields=True):
-    """The lease's time to live, in ms."""
+    """Result: the lease's TTL in ms."""
 
     lease: Count
 
 
 class LeaseRevoke(Struct, frozen=True, array_like=True, gc=False, tag="lease.revoke", forbid_unknown_fields=True):
-    """How many keys went with it."""
+    """Result: the number of keys deleted with the lease."""
 
     lease: Count
 
 
 class SessionOpen(Struct, frozen=True, array_like=True, gc=False, tag="session.open", forbid_unknown_fields=True):
-    """The session's id, which is its lease's id too."""
+    """Result: the session ID, which is also its lease ID."""
 
     ttl_ms: Count
     window: Count
 
 
 class SessionKeep(Struct, frozen=True, array_like=True, gc=False, tag="session.keep", forbid_unknown_fields=True):
-    """The session's time to live, in ms."""
+    """Result: the session's TTL in ms."""
 
     session: Count
     acked: Count = 0
 
 
 class SessionEnd(Struct, frozen=True, array_like=True, gc=False, tag="session.end", forbid_unknown_fields=True):
-    """How many keys went with it."""
+    """Result: the number of keys deleted with the session."""
 
     session: Count
 
 
 class Idempotent(Struct, frozen=True, array_like=True, gc=False, tag="once", forbid_unknown_fields=True):
-    """The outcome of the command within, executed once for the key: exactly-once for those who have no session."""
+    """Result: that of the wrapped command, which runs once per key. Gives exactly-once execution without a session."""
 
     key: str
     ttl_ms: Count
@@ -152,8 +154,11 @@ class Idempotent(Struct, frozen=True, array_like=True, gc=False, tag="once", for
 
 
 class LockAcquire(Struct, frozen=True, array_like=True, gc=False, tag="lock.acquire", forbid_unknown_fields=True):
-    """(lease, token, position): held where position is 0, else waiting at this place. `ttl_ms` instead of a lease: one is made.
-    locked (with `wait` False): the holder as (lease, owner, token, value)."""
+    """Result: (lease, token, queue position), where position 0 means acquired.
+
+    Passing `ttl_ms` instead of `lease` creates a lease. Without `wait`, a held lock fails with `locked` and the holder's (lease, owner,
+    token, value).
+    """
 
     name: bytes
     lease: Count
@@ -164,7 +169,7 @@ class LockAcquire(Struct, frozen=True, array_like=True, gc=False, tag="lock.acqu
 
 
 class LockRelease(Struct, frozen=True, array_like=True, gc=False, tag="lock.release", forbid_unknown_fields=True):
-    """Whether it was held (False: it was waited for, and no longer is). By the owner, or by the token alone (`lease` 0)."""
+    """Result: True if the lock was released, False if a wait was cancelled. With `lease` 0, the token alone identifies the holder."""
 
     name: bytes
     lease: Count = 0
@@ -173,7 +178,7 @@ class LockRelease(Struct, frozen=True, array_like=True, gc=False, tag="lock.rele
 
 
 class Campaign(Struct, frozen=True, array_like=True, gc=False, tag="election.campaign", forbid_unknown_fields=True):
-    """As `LockAcquire`; candidates always wait."""
+    """Like `LockAcquire`, except that candidates always wait."""
 
     name: bytes
     lease: Count
@@ -183,7 +188,7 @@ class Campaign(Struct, frozen=True, array_like=True, gc=False, tag="election.cam
 
 
 class Proclaim(Struct, frozen=True, array_like=True, gc=False, tag="election.proclaim", forbid_unknown_fields=True):
-    """The leader's token, which stays."""
+    """Result: the leader's token, which is unchanged."""
 
     name: bytes
     lease: Count
@@ -192,7 +197,7 @@ class Proclaim(Struct, frozen=True, array_like=True, gc=False, tag="election.pro
 
 
 class Resign(Struct, frozen=True, array_like=True, gc=False, tag="election.resign", forbid_unknown_fields=True):
-    """Whether it led."""
+    """Result: whether the caller was the leader."""
 
     name: bytes
     lease: Count
@@ -203,7 +208,7 @@ class Resign(Struct, frozen=True, array_like=True, gc=False, tag="election.resig
 
 
 class CounterAdd(Struct, frozen=True, array_like=True, gc=False, tag="counter.add", forbid_unknown_fields=True):
-    """The new value where `read`, else None. Two's complement in 64 bits: it wraps, so that the order of additions never matters."""
+    """Result: the new value if `read`, else None. The value wraps as a signed 64-bit integer, so additions commute."""
 
     name: bytes
     delta: Signed
@@ -211,13 +216,16 @@ class CounterAdd(Struct, frozen=True, array_like=True, gc=False, tag="counter.ad
 
 
 class CounterDelete(Struct, frozen=True, array_like=True, gc=False, tag="counter.delete", forbid_unknown_fields=True):
-    """The last value, or None where there was none."""
+    """Result: the last value, or None if the counter did not exist."""
 
     name: bytes
 
 
 class BarrierEnter(Struct, frozen=True, array_like=True, gc=False, tag="barrier.enter", forbid_unknown_fields=True):
-    """(lease, generation): the barrier is open where generation is not 0. conflict: other parties, or full: as (parties, inside)."""
+    """Result: (lease, generation), where a nonzero generation means the barrier is open.
+
+    Fails with `conflict` and (parties, inside) if `parties` differs or the barrier is already open.
+    """
 
     name: bytes
     lease: Count
@@ -227,7 +235,7 @@ class BarrierEnter(Struct, frozen=True, array_like=True, gc=False, tag="barrier.
 
 
 class BarrierLeave(Struct, frozen=True, array_like=True, gc=False, tag="barrier.leave", forbid_unknown_fields=True):
-    """(generation, how many are still inside)."""
+    """Result: (generation, number of remaining participants)."""
 
     name: bytes
     lease: Count
@@ -238,10 +246,10 @@ class BarrierLeave(Struct, frozen=True, array_like=True, gc=False, tag="barrier.
 
 
 class Tick(Struct, frozen=True, array_like=True, gc=False, tag="machine.tick", forbid_unknown_fields=True):
-    """Nothing but the time in its envelope."""
+    """A no-op that advances machine time to its envelope's timestamp."""
 
 
 class SetLimits(Struct, frozen=True, array_like=True, gc=False, tag="machine.limits", forbid_unknown_fields=True):
-    """Bounds by their names in `Limits`; those not named stay."""
+    """Sets the named fields of `Limits` and leaves the others unchanged."""
 
     bounds: dict[str, Count]

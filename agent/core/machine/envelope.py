@@ -13,8 +13,10 @@ from agent.core.machine.commands import Count, Tick
 
 
 class OpaqueEnvelope(Struct, frozen=True, array_like=True, gc=False):
-    """An envelope whose command is not looked at. session, request: 0 where exactly-once is not asked for. acked: the session has the
-    outcomes of its requests up to this one."""
+    """An envelope with its command left undecoded.
+
+    `session` and `request` are 0 unless exactly-once execution is requested. The client has received all outcomes up to request `acked`.
+    """
 
     time_ms: Count
     session: Count
@@ -27,22 +29,22 @@ _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(OpaqueEnvelope)
 
 UNREADABLE: Final = (msgspec.MsgspecError, ValueError, TypeError, RecursionError)
-"""What msgspec raises for octets that are not what is wanted: text that is not UTF-8 is a UnicodeDecodeError, for one."""
+"""Exceptions that msgspec raises on malformed input. Invalid UTF-8, for example, raises UnicodeDecodeError."""
 
 TICK: Final = _encoder.encode(Tick())
-"""The command that carries the time and nothing else."""
+"""The encoded command that only advances time."""
 
 
 def encode_command(command: Struct) -> bytes:
-    """A command's octets, as `Envelope`s and proposals carry them."""
+    """Encode a command for use in an envelope or proposal."""
     return _encoder.encode(command)
 
 
 def seal(time_ms: int, session: int, request: int, acked: int, command: bytes) -> bytes:
-    """An envelope around the octets of a command."""
+    """Wrap an encoded command in an envelope."""
     return _encoder.encode(OpaqueEnvelope(time_ms, session, request, acked, Raw(command)))
 
 
 def unseal(data: bytes) -> OpaqueEnvelope:
-    """An envelope as far as it can be read without knowing the command. Raises one of `UNREADABLE`."""
+    """Decode an envelope without decoding its command. Raises one of `UNREADABLE`."""
     return _decoder.decode(data)

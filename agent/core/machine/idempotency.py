@@ -16,7 +16,7 @@ VERSION: Final = 1
 KEY_CHARACTERS_MAX: Final = 128
 EXPIRE_MAX: Final = 4_096
 DIGEST_BYTES: Final = 16
-"""Enough to find that a key came with another command; nobody gains by making them collide but with themselves."""
+"""Enough to detect a key reused with a different command. A deliberate collision affects only the caller that causes it."""
 
 
 class StoredOutcome:
@@ -29,12 +29,12 @@ class StoredOutcome:
 
 
 class IdempotencyTable(Part):
-    """`execute`: carries out the octets of a command; the machine sets it."""
+    """Stored outcomes by idempotency key. The machine sets `execute` to a callback that runs an encoded command."""
 
     def __init__(self, shared: Shared) -> None:
         super().__init__(shared)
         self.table: dict[str, StoredOutcome] = {}
-        self.execute: Callable[[bytes], Outcome] = _not_yet
+        self.execute: Callable[[bytes], Outcome] = _unattached
         self._heap: list[tuple[int, str]] = []
 
     def on_once(self, command: Idempotent) -> Outcome:
@@ -43,11 +43,11 @@ class IdempotencyTable(Part):
         key = command.key
         data = bytes(command.command)
         digest = hashlib.sha256(data).digest()[:DIGEST_BYTES]
-        kept = self.table.get(key)
-        if kept is not None:
-            if kept.digest != digest:
+        stored = self.table.get(key)
+        if stored is not None:
+            if stored.digest != digest:
                 return Outcome("idempotency_mismatch", shared.revision)
-            first = kept.outcome
+            first = stored.outcome
             return Outcome(first.error, first.revision, first.value, True)
         if not 1 <= len(key) <= KEY_CHARACTERS_MAX:
             return Outcome("invalid", shared.revision, f"idempotency key of {len(key)} characters; expected 1 to {KEY_CHARACTERS_MAX}")
@@ -63,7 +63,7 @@ class IdempotencyTable(Part):
         return outcome
 
     def expire(self) -> int:
-        """Forget what is due, and no more than a command has time for; when to look again."""
+        """Remove at most `EXPIRE_MAX` expired keys and return the next expiry time."""
         heap = self._heap
         left = EXPIRE_MAX
         while heap and heap[0][0] <= self.shared.time_ms and left > 0:
@@ -74,7 +74,7 @@ class IdempotencyTable(Part):
     # -- Part
 
     def freeze(self) -> Iterator[Any]:
-        rows = [(key, kept.expires_ms, kept.digest, kept.outcome) for key, kept in self.table.items()]
+        rows = [(key, stored.expires_ms, stored.digest, stored.outcome) for key, stored in self.table.items()]
         rows.sort(key=_key)
         return iter(rows)
 
@@ -82,7 +82,7 @@ class IdempotencyTable(Part):
         for row in rows:
             key, expires_ms, digest, outcome = msgspec.convert(row, tuple[str, int, bytes, Outcome])
             self.table[key] = StoredOutcome(expires_ms, digest, outcome)
-        self._heap = [(kept.expires_ms, key) for key, kept in self.table.items()]
+        self._heap = [(stored.expires_ms, key) for key, stored in self.table.items()]
         heapify(self._heap)
         self.shared.until(self._heap[0][0] if self._heap else NEVER_MS)
 
@@ -92,7 +92,7 @@ def _key(row: Any) -> str:
     return key
 
 
-def _not_yet(data: bytes) -> Outcome:
+def _unattached(data: bytes) -> Outcome:
     raise AssertionError("no machine has taken this table")
 
 

@@ -29,22 +29,22 @@ BUILT_IN: Final = (BOUNDS, LEASES, KV, LOCKS_PART, ELECTIONS_PART, COUNTERS_PART
 
 
 def built_in() -> Registry:
-    """What every group's machine has; more parts may be added before the first machine is made of it."""
+    """Return a registry of the built-in parts. Add any other parts before creating a machine from it."""
     return Registry(BUILT_IN)
 
 
 class Machine:
-    """`registry`: alike on all members. `limits`: what a new group begins with; alike on all members too."""
+    """The replicated state. `registry` and the initial `limits` must be identical on all members."""
 
     def __init__(self, registry: Registry | None = None, limits: Limits | None = None) -> None:
         self.registry = registry if registry is not None else built_in()
-        self._first_limits = limits if limits is not None else Limits()
+        self._initial_limits = limits if limits is not None else Limits()
         self.life = 0
-        """One more whenever a snapshot took the state's place."""
-        self._set(Shared(self._first_limits), {})
+        """Incremented whenever the state is replaced, as by a snapshot."""
+        self._set(Shared(self._initial_limits), {})
 
     def _set(self, shared: Shared, parts: dict[str, Part]) -> None:
-        """Make these the machine's, or empty ones where there are none."""
+        """Install the given state, creating empty parts if `parts` is empty."""
         registry = self.registry
         self.shared = shared
         self.parts = parts or {name: kind.make(shared) for name, kind in registry.parts.items()}
@@ -71,11 +71,11 @@ class Machine:
         assert isinstance(part, kind)
         return part
 
-    # -- what it tells
+    # -- queries
 
     @property
     def index(self) -> int:
-        """Of the last entry applied."""
+        """Index of the last applied entry."""
         return self.shared.index
 
     @property
@@ -85,19 +85,19 @@ class Machine:
 
     @property
     def revision(self) -> int:
-        """The key-value store's."""
+        """Revision of the key-value store."""
         return self.shared.revision
 
     def next_due(self) -> int:
-        """At which machine time (ms) something ends by itself, or earlier; `NEVER_MS` where nothing does."""
+        """Return a lower bound on the next expiry, in machine time (ms), or `NEVER_MS`."""
         return self.shared.due_ms
 
     def roomy(self) -> bool:
-        """Whether commands may be executed out of the log's order as far as the bounds are concerned."""
+        """Whether there is enough headroom below the limits to execute commands out of log order."""
         return all(part.roomy() for part in self.parts.values())
 
     def watch(self, watched: bool) -> None:
-        """Whether `take_touched` will be called from time to time."""
+        """Enable or disable change tracking. While it is enabled, the caller must call `take_touched` regularly."""
         self.shared.watched = watched
         self.shared.touched.clear()
 
@@ -108,29 +108,30 @@ class Machine:
             self.shared.touched = set()
         return taken
 
-    # -- as a whole
+    # -- snapshots
 
     def snapshot(self) -> Snapshot:
-        """The state as of now, as an iterator of chunks that are taken between commands, on the same thread, while this goes on.
+        """Return a point-in-time snapshot whose chunks are consumed between commands, on the same thread.
 
-        Beginning it costs 0.3 ms for keys, however many there are (measured with 1,000,000, and 65,536 events); a key that changes before
-        it has been told is put aside, which doubles the cost of that change. Of leases, locks and sessions rows are made at once: 50 ms
-        for 100,000 leases."""
+        Starting one costs 0.3 ms for the key-value store regardless of key count (measured with 1,000,000 keys and 65,536 events). Changing
+        a key that has not been serialized yet saves its old record, which doubles the cost of that change. Leases, locks and sessions are
+        copied immediately: 50 ms for 100,000 leases.
+        """
         return Snapshot(self.registry, self.shared, self.parts)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Take over another machine's state. Raises SnapshotError, and then this one's is as before."""
+        """Replace the state with a snapshot. On SnapshotError the state is unchanged."""
         self.adopt(read_snapshot(self.registry, chunks))
 
     def adopt(self, restored: Restored) -> None:
-        """Take over what `read_snapshot` read (a large one on another thread). Everything may have changed: `life` says so."""
+        """Install the result of `read_snapshot`, which may have run on another thread, and increment `life`."""
         restored.shared.watched = self.shared.watched
         self._set(restored.shared, restored.parts)
         self.life += 1
 
     def clear(self, index: int = 0) -> None:
-        """Become the empty machine that a group begins with, as of this index."""
-        shared = Shared(self._first_limits)
+        """Reset to a new group's empty state at `index`."""
+        shared = Shared(self._initial_limits)
         shared.index = index
         self.adopt(Restored(shared, {}))
 
@@ -138,14 +139,14 @@ class Machine:
         """SHA-256 of the whole state; costs as much as a snapshot."""
         return digest_of(self.snapshot())
 
-    # -- what it does
+    # -- applying entries
 
     def apply_all(self, entries: Iterable[Entry]) -> list[Outcome | None]:
-        """Apply in this order; an outcome for each, None for those that are not the machine's. Raises UnknownCommand."""
+        """Apply entries in order and return their outcomes, with None for non-command entries. Raises UnknownCommand."""
         return [self.apply(entry) for entry in entries]
 
     def apply(self, entry: Entry) -> Outcome | None:
-        """Apply the next entry. Raises UnknownCommand: this member can no longer take part."""
+        """Apply the next entry. Raises UnknownCommand, after which this member must stop."""
         shared = self.shared
         shared.index = entry.index
         if entry.kind != COMMAND:
@@ -168,9 +169,9 @@ class Machine:
         lease = session.lease
         lease.expires_ms = shared.time_ms + lease.ttl_ms
         request: int = envelope.request
-        kept = session.outcomes.get(request)
-        if kept is not None:
-            return Outcome(kept.error, kept.revision, kept.value, True)
+        stored = session.outcomes.get(request)
+        if stored is not None:
+            return Outcome(stored.error, stored.revision, stored.value, True)
         if request <= session.floor:
             return Outcome("request_too_old", shared.revision)
         outcome = self._apply[type(command)](command)
@@ -181,7 +182,7 @@ class Machine:
         return outcome
 
     def _execute(self, data: bytes) -> Outcome:
-        """A command within a command."""
+        """Execute the command nested in a `Once`."""
         try:
             command = self.registry.decode(data)
         except UNREADABLE:
@@ -192,7 +193,7 @@ class Machine:
         return self._apply[type(command)](command)
 
     def _unreadable(self, data: bytes) -> Outcome:
-        """What is no envelope changes nothing, on any member; but what another version can read must not be passed over."""
+        """Handle an undecodable entry. A malformed one is a no-op on every member, but a newer version's command must not be skipped."""
         try:
             sealed = unseal(data)
         except UNREADABLE:

@@ -19,11 +19,11 @@ Footprint = frozenset[bytes] | None
 
 
 class UnknownCommand(Exception):
-    """The log has a kind of command that this build does not know: it is of a newer version."""
+    """The log contains a command type from a newer version."""
 
 
 class SnapshotError(Exception):
-    """A snapshot that cannot be taken over; the state is as before."""
+    """The snapshot cannot be restored. The state is unchanged."""
 
 
 class Part:
@@ -33,25 +33,29 @@ class Part:
         self.shared = shared
 
     def freeze(self) -> Iterator[Any]:
-        """Rows of the state as it is now, in an order and form that depend on the state alone. What later commands change must have been
-        put aside or copied; the rows are taken little by little, between commands."""
+        """Return the current state as rows whose order and format depend only on that state.
+
+        The rows are consumed incrementally between commands, so anything that later commands can change must be copied or saved.
+        """
         raise NotImplementedError
 
     def load(self, version: int, rows: Iterator[Any]) -> None:
-        """Take over rows that `freeze` of this or an earlier `version` made; the part is new and empty. Raises SnapshotError or
-        one of `envelope.UNREADABLE`."""
+        """Load rows from `freeze`, of this or an earlier `version`, into an empty part.
+
+        Raises SnapshotError or one of `envelope.UNREADABLE`.
+        """
         raise NotImplementedError
 
     def lease_ended(self, lease: int, expired: bool) -> None:
-        """Let go of what the lease held."""
+        """Release everything attached to the lease."""
 
     def roomy(self) -> bool:
-        """Whether the bounds are so far away that commands under way cannot reach them: only then may they be executed out of order."""
+        """Whether in-flight commands cannot reach any limit, which out-of-order execution requires."""
         return True
 
 
 def no_footprint(command: Any) -> Footprint:
-    """Conflicts with everything: takes the ordered path always."""
+    """The default footprint, which conflicts with everything and so forces the ordered path."""
     return None
 
 
@@ -60,10 +64,13 @@ def never(command: Any) -> bool:
 
 
 class CommandType:
-    """A kind of command. `structure`: its msgspec structure, tagged with its name (and `/version` beyond the first). `apply`: a method of
-    the part, (part, command) -> Outcome; deterministic, all or nothing, raising nothing. `keys`: what the command reads or writes, None
-    for everything. `commutes`: whether commands of this kind may change places with another of the kind on the same keys, both saying
-    so, without anyone seeing a difference."""
+    """A registered command type.
+
+    - `structure`: its msgspec struct, tagged with its name, plus `/version` after version 1.
+    - `apply`: a method `(part, command) -> Outcome`. It must be deterministic and atomic, and must not raise.
+    - `keys`: returns the keys that a command reads or writes, or None for all.
+    - `commutes`: two commands of this type on the same keys may be reordered if it returns True for both.
+    """
 
     def __init__(
         self,
@@ -85,7 +92,7 @@ class CommandType:
 
 
 class PartType:
-    """A part: `name` and `version` stand in snapshots; `make(shared)` makes an empty one."""
+    """A registered part. `name` and `version` are stored in snapshots, and `make(shared)` creates an empty instance."""
 
     def __init__(self, name: str, version: int, make: Callable[[Shared], Part], commands: Iterable[CommandType]) -> None:
         self.name = name
@@ -95,7 +102,7 @@ class PartType:
 
 
 class Registry:
-    """Parts in the order in which they were added, which is the order of everything that concerns all of them."""
+    """Registered parts and commands. Every operation over all parts follows registration order."""
 
     def __init__(self, parts: Iterable[PartType] = ()) -> None:
         self.parts: dict[str, PartType] = {}
@@ -107,11 +114,11 @@ class Registry:
             self.add(part)
 
     def add(self, part: PartType) -> None:
-        """Raises ValueError where a name is taken."""
+        """Register a part. Raises ValueError on a duplicate name or tag."""
         tags = [command.tag for command in part.commands]
-        taken = sorted(set(tags) & self.commands.keys()) or sorted(tag for tag in set(tags) if tags.count(tag) > 1)
-        if part.name in self.parts or taken:
-            raise ValueError(f"part {part.name}: {', '.join(taken) or 'its name'} is taken")
+        duplicates = sorted(set(tags) & self.commands.keys()) or sorted(tag for tag in set(tags) if tags.count(tag) > 1)
+        if part.name in self.parts or duplicates:
+            raise ValueError(f"part {part.name}: {', '.join(duplicates) or 'its name'} is taken")
         self.parts[part.name] = part
         for command in part.commands:
             self.commands[command.tag] = command
@@ -120,11 +127,11 @@ class Registry:
 
     @property
     def tags(self) -> tuple[str, ...]:
-        """What this build knows, sorted: members compare them before one of them proposes something new."""
+        """The supported command tags, sorted. Members compare them before proposing a new command type."""
         return tuple(sorted(self.commands))
 
     def envelopes(self) -> Any:
-        """A decoder of envelopes with the command in it: (time_ms, session, request, acked, command)."""
+        """Return a decoder for complete envelopes: (time_ms, session, request, acked, command)."""
         if self._envelopes is None:
             fields: list[tuple[str, Any]] = [(name, Count) for name in ("time_ms", "session", "request", "acked")]
             fields.append(("command", self._union()))
@@ -133,28 +140,28 @@ class Registry:
         return self._envelopes
 
     def decode(self, command: bytes) -> Any:
-        """A command's structure. Raises one of `envelope.UNREADABLE` where it is none."""
+        """Decode a command. Raises one of `envelope.UNREADABLE`."""
         if self._commands is None:
             self._commands = msgspec.msgpack.Decoder(self._union())
         return self._commands.decode(command)
 
     def unknown(self, command: bytes) -> str:
-        """The tag of what begins as a command and is of no registered kind; empty for everything else."""
+        """Return the tag if the bytes look like a command of an unregistered type, else an empty string."""
         try:
-            made = _anything.decode(command)
+            decoded = _untyped_decoder.decode(command)
         except UNREADABLE:
             return ""
-        if not isinstance(made, list) or not made or not isinstance(made[0], str) or made[0] in self.commands:
+        if not isinstance(decoded, list) or not decoded or not isinstance(decoded[0], str) or decoded[0] in self.commands:
             return ""
-        return made[0]
+        return decoded[0]
 
     def footprint(self, command: bytes) -> Footprint:
-        """What the command touches, from its octets alone; None conflicts with everything (also what is no command)."""
+        """Return the keys that an encoded command touches. None, also returned for malformed input, conflicts with everything."""
         try:
-            made = self.decode(command)
+            decoded = self.decode(command)
         except UNREADABLE:
             return None
-        return self.footprint_of(made)
+        return self.footprint_of(decoded)
 
     def footprint_of(self, command: Any) -> Footprint:
         if isinstance(command, Idempotent):
@@ -162,16 +169,16 @@ class Registry:
         return self.by_structure[type(command)].keys(command)
 
     def commutes(self, command: bytes) -> bool:
-        """Whether it may change places with others of its kind on the same keys that say so too."""
+        """Whether the command may be reordered with other commutative commands of its type on the same keys."""
         try:
-            made = self.decode(command)
+            decoded = self.decode(command)
         except UNREADABLE:
             return False
-        return self.by_structure[type(made)].commutes(made)
+        return self.by_structure[type(decoded)].commutes(decoded)
 
     def _union(self) -> Any:
         structures = tuple(self.by_structure)
         return Union[structures]  # noqa: UP007 - made at run time
 
 
-_anything: Final = msgspec.msgpack.Decoder()
+_untyped_decoder: Final = msgspec.msgpack.Decoder()

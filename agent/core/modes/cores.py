@@ -27,11 +27,11 @@ class Keys(Struct, frozen=True):
 
 
 KeysOf = Callable[[EpochState], Keys]
-"""This member's own key, and everybody's public ones as the epoch's members say them. Raises ValueError where they do not fit."""
+"""Returns this member's signer and a verifier for the epoch's public keys. Raises ValueError if the keys do not match."""
 
 
 def context_of(group: bytes, state: EpochState) -> bytes:
-    """What signatures of an epoch are bound to: the group, and all that the epoch began with."""
+    """Return the signature domain of an epoch: a hash of the group and the epoch's starting point."""
     return sha256(b"epoch" + group + msgspec.msgpack.encode((state.number, state.index, state.term, state.members))).digest()
 
 
@@ -56,7 +56,7 @@ def pbft_for(config: PbftConfig, group: bytes, state: EpochState) -> PbftConfig:
 
 
 def ends(state: EpochState, data: bytes) -> bool:
-    """Is this command the end of that epoch?"""
+    """Whether the command ends this epoch."""
     epoch = decode_epoch(data)
     return epoch is not None and not epoch.close and not wrong_with(epoch, state, state.members)
 
@@ -71,7 +71,7 @@ def maker(
     acceptable: Acceptable = anything,
     spoil: Callable[[Replica], None] | None = None,
 ) -> Make:
-    """`keys_of` None: this member cannot take part in Byzantine epochs; ValueError when one begins. `spoil`: for tests."""
+    """Return a core factory. Without `keys_of`, it raises ValueError for Byzantine epochs. `spoil` injects faults in tests."""
 
     def make(state: EpochState, recovered: Recovered, now: float, blank: bool, how: int) -> Replica:
         core: Replica

@@ -5,22 +5,22 @@ from agent.core.replica.log import EPOCH, MEMBERS, Entry
 
 
 class EndTracker:
-    """`number`: of the epoch that an end begins."""
+    """Pending end and membership entries. `number` is the number of the next epoch."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         self._found: list[tuple[int, bool]] = []
-        """Index, and whether it only closes the fast path."""
+        """(index, whether the entry only closes the fast path)."""
         self._members: list[int] = []
 
     def __bool__(self) -> bool:
         return bool(self._found or self._members)
 
     def write(self, entries: tuple[Entry, ...]) -> None:
-        """They replace what stands at their indices and after."""
+        """Track written entries, which replace existing ones from their first index on."""
         if self:
             first = entries[0].index
-            self._found = [one for one in self._found if one[0] < first]
+            self._found = [item for item in self._found if item[0] < first]
             self._members = [index for index in self._members if index < first]
         for entry in entries:
             if entry.kind == MEMBERS:
@@ -32,18 +32,18 @@ class EndTracker:
 
     def delivered(self, index: int) -> None:
         if self:
-            self._found = [one for one in self._found if one[0] > index]
-            self._members = [one for one in self._members if one > index]
+            self._found = [item for item in self._found if item[0] > index]
+            self._members = [item for item in self._members if item > index]
 
     def has_any(self, *, closing_too: bool) -> bool:
         return any(closing_too or not closing for _, closing in self._found)
 
     def first(self) -> int:
-        """The index of the first that ends more than the fast path; 0 for none."""
+        """Return the index of the first entry that ends the epoch rather than just the fast path, or 0."""
         return next((index for index, closing in self._found if not closing), 0) if self._found else 0
 
     def begin(self, number: int) -> None:
-        """Another epoch."""
+        """Reset for a new epoch."""
         self.number = number
         self._found.clear()
         self._members.clear()

@@ -18,18 +18,18 @@ NAMES: Final = ("ordered", "fast", "byzantine")
 """ordered: Raft. fast: Raft with the fast path. byzantine: PBFT."""
 BYZANTINE_VOTERS: Final = 4
 KEY_BYTES: Final = 32
-"""Of a public key; a Byzantine epoch needs one of each voter (`Peer.key`)."""
+"""Public key size. A Byzantine epoch needs every voter's key (`Peer.key`)."""
 WHY_CHARS: Final = 200
 TERMS: Final = 1_000_000
-"""Of each epoch: its terms begin at the next multiple of this, so that a leader's term is nobody else's, of whatever epoch."""
+"""Each epoch's terms start at the next multiple of this, so that terms are unique across epochs."""
 
 BATCH_BYTES: Final = (16 * 1024, 1024 * 1024)
 ELECTION_MS: Final = (150, 10_000)
-"""Bounds inside which any proposal, a model's above all, may move: a bad one costs speed."""
+"""Bounds on proposed tuning, so that a bad proposal, especially a model's, can only cost speed."""
 
 
 class Tuning(Struct, frozen=True, array_like=True):
-    """0: as the configuration says."""
+    """Per-epoch overrides. 0 uses the configured value."""
 
     batch_bytes: int = 0
     election_ms: int = 0
@@ -43,9 +43,13 @@ def clip(value: int, bounds: tuple[int, int]) -> int:
 
 
 class Epoch(Struct, frozen=True, array_like=True):
-    """`voters`: of the next epoch, among the members of this one; empty: the same. `hierarchical`: the group is one of a hierarchy's.
-    `close`: ends nothing yet; from it on nothing is decided by the fast path (see `Epochs`). `why`, `at_s`: for people; the time of day
-    of whoever proposed it, which decides nothing."""
+    """The log entry that ends an epoch and defines the next.
+
+    - `voters`: the next epoch's voters, chosen from the current members. Empty keeps the current ones.
+    - `hierarchical`: whether the group is part of a hierarchy.
+    - `close`: only close the fast path, without ending the epoch yet (see `Epochs`).
+    - `why`, `at_s`: the reason and the proposer's wall time, for display only.
+    """
 
     number: int
     mode: int
@@ -59,8 +63,10 @@ class Epoch(Struct, frozen=True, array_like=True):
 
 
 class EpochState(Struct, frozen=True, array_like=True):
-    """Where an epoch began: after the entry at `index` (of `term`), with these members. `proof`: what convinces members of a Byzantine
-    epoch before it that it is over. `why`, `at_s`: as the entry said."""
+    """An epoch, which began with `members` after entry (`index`, `term`).
+
+    `proof` shows members of an earlier Byzantine epoch that it ended. `why` and `at_s` are copied from the entry.
+    """
 
     number: int = 0
     mode: int = ORDERED
@@ -84,7 +90,7 @@ def encode_epoch(epoch: Epoch) -> bytes:
 
 
 def decode_epoch(data: bytes) -> Epoch | None:
-    """None for what is none."""
+    """Decode an epoch entry, or return None if it is malformed."""
     try:
         return _epoch.decode(data)
     except msgspec.MsgspecError:
@@ -92,7 +98,7 @@ def decode_epoch(data: bytes) -> Epoch | None:
 
 
 def wrong_with(epoch: Epoch | None, state: EpochState, members: Members) -> str:
-    """Why this entry does not end that epoch, whose members are these now; empty where it does."""
+    """Return why the entry cannot end the epoch with these members, or an empty string if it can."""
     if epoch is None:
         return "no epoch"
     if epoch.number != state.number + 1:
@@ -111,18 +117,18 @@ def wrong_with(epoch: Epoch | None, state: EpochState, members: Members) -> str:
     return ""
 
 
-def without_key(members: Members, who: tuple[int, ...]) -> tuple[str, ...]:
-    """Those of them whose key does not stand in the log; by name where it has one."""
+def without_key(members: Members, member_ids: tuple[int, ...]) -> tuple[str, ...]:
+    """Return the names, or else IDs, of the given members whose public key is not in the log."""
     known = {peer.id: peer for peer in members.peers}
     return tuple(
         known[member].name if member in known else str(member)
-        for member in who
+        for member in member_ids
         if member not in known or len(known[member].key) != KEY_BYTES
     )
 
 
 def first_term(state: EpochState) -> int:
-    """Nobody led an epoch before this one in this term or a later one."""
+    """Return a term above every term of earlier epochs."""
     return (state.term // TERMS + 1) * TERMS if state.number else state.term
 
 
@@ -147,12 +153,15 @@ def next_state(epoch: Epoch, members: Members, index: int, term: int) -> EpochSt
 # -- on disk
 
 MARK: Final = b"\xc1epochs1"
-"""Begins `HardState.extra` (0xc1 is no msgpack): what is without it is of a replica that knew no epochs, in epoch 0."""
+"""Prefix of `HardState.extra` (0xc1 is invalid msgpack). Data without it has no epoch metadata and belongs to epoch 0."""
 
 
 class StoredEpoch(Struct, frozen=True, array_like=True):
-    """`blank`: the state after `state.index` is still to be fetched. `inner`: the protocol's own. `closed`: nothing more is taken the fast
-    way in this epoch (the entry that says so may be behind a snapshot)."""
+    """Persisted epoch metadata.
+
+    `blank` means that the state at `state.index` must still be fetched. `inner` is the protocol's own data. `closed` records that the fast
+    path is closed, since the closing entry may have been compacted.
+    """
 
     state: EpochState
     blank: bool
@@ -168,7 +177,7 @@ def encode_kept(kept: StoredEpoch) -> bytes:
 
 
 def decode_kept(extra: bytes, members: Members) -> StoredEpoch:
-    """Raises ValueError for what nobody wrote. `members`: those of a group that has no epochs yet."""
+    """Decode `HardState.extra`, using `members` if it has no epoch metadata. Raises ValueError if it is malformed."""
     if not extra.startswith(MARK):
         return StoredEpoch(EpochState(members=members), False, extra)
     try:

@@ -17,28 +17,31 @@ NO_BOUND: Final = 1 << 62
 
 
 class EpochStorage:
-    """`closed`: nothing more is taken the fast way in this epoch. `blank`: the state that it began with is still to be fetched. `dirty`:
-    one of them is not written yet."""
+    """Wraps a core's writes with the current epoch.
+
+    `closed` means that the fast path is closed, `blank` that the initial state must still be fetched, and `dirty` that a change is not yet
+    written.
+    """
 
     def __init__(self, recovered: Recovered, first: EpochState | None) -> None:
-        kept = decode_kept(recovered.hard.extra, recovered.snapshot.members)
-        if first is not None and not kept.state.number and not recovered.hard.extra:
-            kept = StoredEpoch(first, False, b"")
-        self.state = kept.state
-        self.blank = kept.blank
-        self.closed = kept.closed
-        self.ends = EndTracker(kept.state.number + 1)
-        self.hard = replace(recovered.hard, extra=kept.inner)
+        stored = decode_kept(recovered.hard.extra, recovered.snapshot.members)
+        if first is not None and not stored.state.number and not recovered.hard.extra:
+            stored = StoredEpoch(first, False, b"")
+        self.state = stored.state
+        self.blank = stored.blank
+        self.closed = stored.closed
+        self.ends = EndTracker(stored.state.number + 1)
+        self.hard = replace(recovered.hard, extra=stored.inner)
         self.dirty = not (self.is_plain or recovered.hard.extra.startswith(MARK))
         self.committed = recovered.hard.commit
-        """The log was told that everything up to here is."""
+        """The commit index last written to the log."""
         self._number = 0
         self._same = 0
-        """Up to this number ours and the core's are the same."""
+        """Batch numbers up to this one are the same for the log and the core."""
         self._sent: deque[tuple[int, int]] = deque()
-        """Our number and the core's own of each of this core's batches that may not be durable."""
+        """(log batch number, core batch number) of the current core's in-flight writes."""
         self._wrapped: tuple[bytes, bytes] = (b"", b"")
-        """What was wrapped last, and what it became."""
+        """The last input and output of `_wrap`."""
 
     @property
     def is_plain(self) -> bool:
@@ -49,7 +52,7 @@ class EpochStorage:
         return self._same == self._number and not self.dirty
 
     def passed(self, effect: Persist) -> None:
-        """The core's batch went to the log as it is."""
+        """Record a core batch that went to the log unchanged."""
         self._number = self._same = effect.number
         if effect.hard is not None:
             self.hard = effect.hard
@@ -60,12 +63,12 @@ class EpochStorage:
         self._wrapped = (b"", b"")
 
     def filled(self) -> None:
-        """The state is here."""
+        """Record that the initial state has been fetched."""
         self.blank, self.dirty = False, True
         self._wrapped = (b"", b"")
 
     def begin(self, state: EpochState, blank: bool, index: int) -> None:
-        """Another epoch; the log says that everything up to this index is committed. Nothing of the old core's is waited for."""
+        """Start a new epoch with commit index `index`, and stop tracking the old core's writes."""
         self.state, self.blank, self.closed, self.dirty = state, blank, False, True
         self.hard = HardState(first_term(state), 0, index, b"")
         self.committed = index
@@ -75,14 +78,14 @@ class EpochStorage:
         self._wrapped = (b"", b"")
 
     def _commit_max(self) -> int:
-        """What is beyond may yet be cut off, whatever the core makes of it."""
+        """Return the highest commit index that may be persisted. Later entries can still be truncated even if the core committed them."""
         if self.blank:
             return self.committed
         end = self.ends.first() if self.state.mode != BYZANTINE else 0
         return end - 1 if end else NO_BOUND
 
     def batch(self, effect: Persist) -> Persist:
-        """The core's batch as the log is to have it."""
+        """Translate a core batch for the log."""
         if effect.entries:
             self.ends.write(effect.entries)
         self._number += 1
@@ -107,11 +110,11 @@ class EpochStorage:
         return Persist(number, hard, effect.entries, effect.sync)
 
     def note(self, entries: tuple[Entry, ...] = ()) -> Persist:
-        """What is known now, for its own sake."""
+        """Return a batch that persists the current metadata without a request from the core."""
         return self.batch(Persist(0, self.hard, entries))
 
     def stored(self, number: int) -> int:
-        """The core's number of the last batch that is durable with ours of this number; 0: none that it waits for."""
+        """Translate a durable log batch number to the core's, or return 0 if the core awaits none."""
         sent, inner = self._sent, min(number, self._same)
         while sent and sent[0][0] <= number:
             inner = sent.popleft()[1]

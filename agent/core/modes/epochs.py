@@ -59,7 +59,10 @@ _members: Final = msgspec.msgpack.Decoder(Members)
 
 
 class Epochs:
-    """`recovered` may be of a log that knew no epochs: it is then in epoch 0, ordered. Raises ValueError for what does not fit."""
+    """A replica that can switch protocols.
+
+    A log without epoch metadata is in epoch 0, ordered. Raises ValueError if the recovered state is inconsistent.
+    """
 
     def __init__(self, me: int, make: Make, recovered: Recovered, now: float, first: EpochState | None = None) -> None:
         self.me = me
@@ -69,27 +72,27 @@ class Epochs:
         self.members = recovered.snapshot.members if recovered.snapshot.index > state.index else state.members
         self.switches = 0
         self._last = Entry(recovered.snapshot.term, recovered.snapshot.index, NOOP, b"")
-        """The last one delivered, or what stands for the snapshot."""
+        """The last delivered entry, or a placeholder for the snapshot."""
         self._tickets: set[int] = set()
         self._ending: tuple[Entry, Epoch] | None = None
-        """A Byzantine epoch's end that is not proved yet."""
+        """The delivered end of a Byzantine epoch, awaiting its proof."""
         self._closing: tuple[int, Epoch] | None = None
-        """The ticket of an end that waits for the fast path to be closed."""
+        """A requested switch, with its ticket, waiting for the fast path to close."""
         self._tagged: EpochMessage | None = None
-        """The last one: the same message often goes to several."""
-        self._later: list[io.Input] = []
+        """The last tagged message, cached because it often goes to several members."""
+        self._deferred: list[io.Input] = []
         self._end_notices = EndNotices()
         self._out: list[Effect] = []
-        self._waking = True
-        self._plain = False
-        """Everything may pass, as `plain` says."""
-        self._opening = opened(epoch_storage, recovered)
-        self._snapshot_due = self._opening.snapshot_due
-        if self._opening.rest:
-            epoch_storage.ends.write(self._opening.rest)
-        self.core = make(state, self._opening.recovered, now, epoch_storage.blank, RESTARTED)
+        self._starting = True
+        self._passthrough = False
+        """Whether inputs may take the shortcut in `passthrough.py`."""
+        self._initial = opened(epoch_storage, recovered)
+        self._snapshot_due = self._initial.snapshot_due
+        if self._initial.rest:
+            epoch_storage.ends.write(self._initial.rest)
+        self.core = make(state, self._initial.recovered, now, epoch_storage.blank, RESTARTED)
 
-    # -- the contract, and what is known
+    # -- Replica interface and queries
 
     @property
     def leader(self) -> int:
@@ -113,19 +116,19 @@ class Epochs:
 
     @property
     def roomy(self) -> bool:
-        """Whether a proposal would be taken up at once; where not, those that come meanwhile had better be one."""
+        """Whether a proposal would be accepted immediately. If not, the host should batch new commands."""
         return self.mode != BYZANTINE or bool(self.core.roomy)  # type: ignore[attr-defined]
 
     def next_wake(self) -> float:
-        return -inf if self._waking or self._epoch_storage.dirty else self.core.next_wake()
+        return -inf if self._starting or self._epoch_storage.dirty else self.core.next_wake()
 
     def step(self, now: float, event: io.Input) -> tuple[Effect, ...]:
-        if self._plain and passes(event, self._tickets):
+        if self._passthrough and passes(event, self._tickets):
             return self._pass(now, self.core.step(now, event))
-        if self._waking:
-            self._wake_up(now)
+        if self._starting:
+            self._start(now)
         if self._epoch_storage.dirty:
-            self._note()
+            self._persist_metadata()
         if isinstance(event, Receive):
             self._receive(now, event)
         elif isinstance(event, io.Stored):
@@ -155,18 +158,18 @@ class Epochs:
         return self._end_step()
 
     def _end_step(self) -> tuple[Effect, ...]:
-        self._plain = (
+        self._passthrough = (
             self._epoch_storage.is_plain and self._epoch_storage.is_same and not self._epoch_storage.ends and self._closing is None
         )
         out = tuple(self._out)
         self._out.clear()
         return out
 
-    def _wake_up(self, now: float) -> None:
-        """The first step of a life: what a start of the process finds is said once, before anything else is heard."""
-        self._waking = False
-        first = self._opening.first
-        self._opening = InitialState(Recovered())
+    def _start(self, now: float) -> None:
+        """On the first step, emit the recovered entries and epoch before handling any input."""
+        self._starting = False
+        first = self._initial.first
+        self._initial = InitialState(Recovered())
         if first:
             self._out.append(Deliver(first))
             self._last = first[-1]
@@ -186,8 +189,8 @@ class Epochs:
 
     def _feed(self, now: float, event: io.Input) -> None:
         self._carry(now, self.core.step(now, event))
-        while self._later:
-            self._carry(now, self.core.step(now, self._later.pop(0)))
+        while self._deferred:
+            self._carry(now, self.core.step(now, self._deferred.pop(0)))
         if self._ending is not None and getattr(self.core, "proven_index", 0) >= self._ending[0].index:
             entry, epoch = self._ending
             self._switch(now, entry, epoch)
@@ -199,19 +202,19 @@ class Epochs:
                 if not isinstance(message.message, FastRecord) or self._may_order():
                     self._feed(now, Receive(event.sender, message.message))
             elif message.epoch < state.number:
-                self._tell(now, event.sender, EpochEnded(state))
+                self._send_notice(now, event.sender, EpochEnded(state))
             elif message.epoch > state.number:
-                self._tell(now, event.sender, EpochRequest(state.number))
+                self._send_notice(now, event.sender, EpochRequest(state.number))
         elif isinstance(message, EpochEnded):
             if message.state.number > state.number:
                 (self._ended_by_proof if state.mode == BYZANTINE else self._ended)(now, event.sender, message.state)
         elif state.number > (message.number if isinstance(message, EpochRequest) else 0):
-            # Without a tag: of the first epoch, ordered.
-            self._tell(now, event.sender, EpochEnded(state))
+            # Untagged messages belong to the first, ordered epoch.
+            self._send_notice(now, event.sender, EpochEnded(state))
         elif state.mode == ORDERED and not isinstance(message, EpochRequest):
             self._feed(now, event)
 
-    def _tell(self, now: float, to: int, message: EpochEnded | EpochRequest) -> None:
+    def _send_notice(self, now: float, to: int, message: EpochEnded | EpochRequest) -> None:
         if self._end_notices.may_tell(now, to):
             self._out.append(Send(to, message))
 
@@ -221,12 +224,12 @@ class Epochs:
         elif self.is_closed(ends_only=True):
             self._out += [Refused(ticket, "transferring", self.leader) for ticket, _ in event.items]
         else:
-            if self._epoch_storage.state.mode == BYZANTINE:  # Raft answers at once
+            if self._epoch_storage.state.mode == BYZANTINE:  # Raft resolves tickets immediately
                 self._tickets.update([ticket for ticket, _ in event.items])
             self._feed(now, event)
 
     def _propose_end(self, now: float, event: Propose) -> None:
-        """One epoch's end. In `FAST` mode the closing entry first, and the end when that is committed here."""
+        """Propose ending the epoch. In `FAST` mode, first propose the closing entry and wait for it to commit."""
         ticket, data = event.items[0]
         self._out += [Refused(other, "busy", self.leader) for other, _ in event.items[1:]]
         epoch = decode_epoch(data)
@@ -251,12 +254,12 @@ class Epochs:
             self._feed(now, event)
 
     def _may_order(self) -> bool:
-        """What comes the fast way to a leader that is closed has its place in the log, and is decided there."""
+        """Whether commands may still be appended. With the fast path closed, they take the ordered path."""
         self.core.open_fast(not self.is_closed())  # type: ignore[attr-defined]
         return not self.is_closed(ends_only=True)
 
     def is_closed(self, *, ends_only: bool = False) -> bool:
-        """Is there an entry in the log, committed or not, after which the fast path (or anything) may take nothing?"""
+        """Whether a log entry, committed or not, closes the fast path. With `ends_only`, whether one ends the epoch."""
         if self._ending is not None or self.mode == BYZANTINE:
             return self._ending is not None
         return self._epoch_storage.ends.has_any(closing_too=not ends_only) or (self._epoch_storage.closed and not ends_only)
@@ -264,7 +267,7 @@ class Epochs:
     # -- effects
 
     def _carry(self, now: float, effects: tuple[Effect, ...]) -> None:
-        """The core's effects as the host's; what follows an epoch's end is dropped."""
+        """Translate the core's effects for the host, dropping those after the end of the epoch."""
         out, state = self._out, self._epoch_storage.state
         tags = bool(state.number or state.mode)
         for effect in effects:
@@ -304,11 +307,11 @@ class Epochs:
     def _persist(self, effect: Persist) -> None:
         self._out.append(self._epoch_storage.batch(effect))
 
-    def _note(self) -> None:
+    def _persist_metadata(self) -> None:
         self._out.append(self._epoch_storage.note())
 
     def _deliver(self, now: float, entries: tuple[Entry, ...]) -> None:
-        for at, entry in enumerate(entries):
+        for position, entry in enumerate(entries):
             if entry.kind < MEMBERS:
                 continue
             if entry.kind == MEMBERS:
@@ -319,35 +322,35 @@ class Epochs:
                     continue
                 if epoch.close:
                     self._epoch_storage.close()
-                    self._note()
+                    self._persist_metadata()
                     self._close_done()
                     continue
-                self._hand_on(entries[: at + 1])
+                self._emit_deliver(entries[: position + 1])
                 if self.mode == BYZANTINE:
                     self._ending = (entry, epoch)
                 else:
                     self._switch(now, entry, epoch)
                 return
         if self._ending is None:
-            self._hand_on(entries)
+            self._emit_deliver(entries)
 
-    def _hand_on(self, entries: tuple[Entry, ...]) -> None:
+    def _emit_deliver(self, entries: tuple[Entry, ...]) -> None:
         self._last = entries[-1]
         self._epoch_storage.ends.delivered(self._last.index)
         self._out.append(Deliver(entries))
 
     def _close_done(self) -> None:
-        """The closing entry is committed: the end may be proposed, if it is ours to propose."""
+        """After the closing entry commits, propose the end if this replica requested it."""
         if self._closing is not None:
             ticket, wanted = self._closing
             self._closing = None
             self._tickets.add(ticket)
-            self._later.append(Propose(((ticket, encode_epoch(wanted)),), EPOCH))
+            self._deferred.append(Propose(((ticket, encode_epoch(wanted)),), EPOCH))
 
     # -- from one epoch to the next
 
     def _switch(self, now: float, entry: Entry, epoch: Epoch) -> None:
-        """Everything up to the end is delivered: begin the next epoch."""
+        """Start the next epoch once everything up to the end entry is delivered."""
         proof = self.core.end_proof() if self.mode == BYZANTINE else self.state.proof  # type: ignore[attr-defined]
         led = self.core.leader == self.me
         self._begin(now, replace(next_state(epoch, self.members, entry.index, entry.term), proof=proof), blank=False, led=led)
@@ -359,9 +362,9 @@ class Epochs:
         self._out += [Refused(ticket, "lost") for ticket in lost]
         self._tickets.clear()
         self._ending = self._closing = None
-        self._later.clear()
+        self._deferred.clear()
         self._end_notices.clear()
-        # What the old log has after the end is not of the new epoch: an entry that is written again takes the place of all of it.
+        # Old entries after the end are not part of the new epoch. Rewriting an entry truncates them.
         committed = self._last.index
         cut = unwritten(self.core, committed, again=not blank)
         if blank:
@@ -379,28 +382,28 @@ class Epochs:
         self._carry(now, self.core.step(now, io.Wake()))
 
     def _ended(self, now: float, sender: int, state: EpochState) -> None:
-        """Somebody is further. Believe it as far as this epoch, a crash-tolerant one, believes anybody."""
+        """Follow a member that is in a later epoch. A crash-tolerant epoch trusts any member."""
         entries = up_to_end(self.core, self._last.index, state)
         if state.number == self.state.number + 1 and entries:
-            # The same entry of the same term: all before it is the same too (Raft's log matching), and committed.
+            # We hold the same end entry, so by Raft's log matching all earlier entries match and are committed.
             self._deliver(now, entries)
         else:
             self._begin(now, state, blank=True, led=False)
 
-    def _ended_by_proof(self, now: float, sender: int, said: EpochState) -> None:
-        """A proof that this very epoch is over, or f + 1 of its voters who say the same of a later one."""
-        entry = self.core.check_end(said.proof) if said.proof else None  # type: ignore[attr-defined]
+    def _ended_by_proof(self, now: float, sender: int, reported: EpochState) -> None:
+        """Leave a Byzantine epoch on a proof that it ended, or on matching reports of a later one from f + 1 voters."""
+        entry = self.core.check_end(reported.proof) if reported.proof else None  # type: ignore[attr-defined]
         if entry is not None and self._ending is not None:
-            self._feed(now, io.Wake())  # it lacked the proof alone
+            self._feed(now, io.Wake())  # only the proof was missing
             return
-        found = self._end_notices.in_proof(self.state, self.members, entry, said.proof)
+        found = self._end_notices.in_proof(self.state, self.members, entry, reported.proof)
         if found is None:
-            found = self._end_notices.in_words(self.state, sender, said)
+            found = self._end_notices.in_words(self.state, sender, reported)
         if found is not None:
             self._begin(now, found, blank=True, led=False)
 
     def _snapshot_stored(self, meta: SnapshotMeta) -> None:
-        """The state is here, unless it is one of the epoch before, which was under way when that ended."""
+        """Handle an installed snapshot. One from the previous epoch, in flight when it ended, does not supply the initial state."""
         self._last = Entry(meta.term, meta.index, NOOP, b"")
         self._epoch_storage.ends.delivered(meta.index)
         if meta.index >= self.state.index:
@@ -408,7 +411,7 @@ class Epochs:
             if self._epoch_storage.blank:
                 self._epoch_storage.filled()
             if self.mode == FAST and meta.index > self.state.index:
-                # A closing entry may be among what it took the place of: who cannot know takes nothing the fast way.
+                # The snapshot may hide a closing entry, so close the fast path to be safe.
                 self._epoch_storage.close()
         if self._epoch_storage.dirty:
-            self._note()
+            self._persist_metadata()

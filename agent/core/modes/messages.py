@@ -18,7 +18,7 @@ PROOF_BYTES_MAX: Final = 256 * 1024
 
 
 class EpochMessage(Struct, frozen=True, gc=False):
-    """A message of this epoch's protocol; `mode` tells which that is."""
+    """A protocol message with its epoch. `mode` identifies the protocol."""
 
     epoch: int
     mode: int
@@ -26,13 +26,13 @@ class EpochMessage(Struct, frozen=True, gc=False):
 
 
 class EpochEnded(Struct, frozen=True, array_like=True, tag=1):
-    """The sender's epoch: every one before it is over."""
+    """Announces the sender's epoch, which implies that all earlier ones have ended."""
 
     state: EpochState
 
 
 class EpochRequest(Struct, frozen=True, array_like=True, tag=2):
-    """The sender is in this epoch, and has heard of a later one."""
+    """Requests an `Ended`: the sender is in epoch `number` and has seen a later one."""
 
     number: int
 
@@ -50,7 +50,7 @@ CODECS: Final[dict[bool, tuple[Callable[[Any], bytes], Callable[[bytes], object]
 
 
 WireError = raft.WireError
-"""What a peer sent is not a message."""
+"""Raised for a malformed message."""
 
 
 def encode(message: Message) -> bytes:
@@ -67,7 +67,7 @@ def decode(data: bytes) -> Message:
     """Raises `WireError`."""
     first = data[:1]
     if first > OTHER:
-        return raft.decode(data)  # msgpack's arrays begin with more
+        return raft.decode(data)  # msgpack arrays start with a higher byte
     try:
         if first == TAGGED and len(data) > HEAD_BYTES:
             mode = data[1]
@@ -83,7 +83,7 @@ def decode(data: bytes) -> Message:
 
 
 def check(message: EpochEnded | EpochRequest) -> EpochEnded | EpochRequest:
-    """A message of the right types: is it within bounds? Raises ValueError."""
+    """Validate a decoded message's bounds. Raises ValueError."""
     if isinstance(message, EpochEnded):
         state = message.state
         if state.mode not in range(len(NAMES)) or state.tuning != state.tuning.bounded() or len(state.why) > WHY_CHARS:

@@ -12,38 +12,40 @@ from agent.core.replica.io import Deliver, Effect, Persist, Propose, Receive
 from agent.core.replica.log import MEMBERS, Entry
 
 _PASSING: Final[frozenset[type]] = frozenset((io.Wake, io.Stored, io.Storage, io.Applied, io.SnapshotTaken, io.Chunk, io.Unreachable))
-_OF_EPOCHS: Final[frozenset[type]] = frozenset((EpochMessage, EpochEnded, EpochRequest))
-_ASKED: Final[frozenset[type]] = frozenset((io.Read, io.Change, io.Transfer))
-_ANSWERS: Final[frozenset[type]] = frozenset((io.Proposed, io.Refused, io.ReadReady))
+_EPOCH_MESSAGES: Final[frozenset[type]] = frozenset((EpochMessage, EpochEnded, EpochRequest))
+_REQUESTS: Final[frozenset[type]] = frozenset((io.Read, io.Change, io.Transfer))
+_RESPONSES: Final[frozenset[type]] = frozenset((io.Proposed, io.Refused, io.ReadReady))
 
 
 def passes(event: io.Input, tickets: set[int]) -> bool:
-    """Is this for the core, whatever the epoch? What it asks is noted."""
+    """Whether the input can go straight to the core. Records its ticket in `tickets` if needed."""
     kind = type(event)
     if kind in _PASSING:
         return True
     if type(event) is Receive:
-        return type(event.message) not in _OF_EPOCHS
+        return type(event.message) not in _EPOCH_MESSAGES
     if type(event) is Propose:
         return not event.kind
-    if kind in _ASKED:
+    if kind in _REQUESTS:
         tickets.add(event.ticket)  # type: ignore[union-attr]
         return True
     return False
 
 
 def passed(effects: tuple[Effect, ...], tickets: set[int], epoch_storage: EpochStorage) -> tuple[int, Entry | None]:
-    """How many of them go to the host as they are, up to the first that an epoch has to see; and the last entry that they deliver.
-    What they answer and write is noted. While an entry about members or epochs is in the log and not delivered, nothing passes."""
+    """Return how many leading effects can go straight to the host, and the last entry that they deliver.
+
+    Records their resolved tickets and writes. Passthrough is disabled while a membership or epoch entry awaits delivery.
+    """
     last = None
-    for at, effect in enumerate(effects):
+    for position, effect in enumerate(effects):
         if type(effect) is Persist:
             for entry in effect.entries:
                 if entry.kind >= MEMBERS:
-                    return at, last
+                    return position, last
             epoch_storage.passed(effect)
         elif type(effect) is Deliver:
             last = effect.entries[-1]
-        elif tickets and type(effect) in _ANSWERS:
+        elif tickets and type(effect) in _RESPONSES:
             tickets.discard(effect.ticket)  # type: ignore[union-attr]
     return len(effects), last

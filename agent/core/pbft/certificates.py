@@ -20,34 +20,34 @@ class Plan(Struct, frozen=True):
 
 
 def wrong_with_proof(context: PbftContext, proof: tuple[Checkpoint, ...]) -> str:
-    """A stable checkpoint: a quorum signed the same (4.3)."""
-    if len({one.sender for one in proof}) < context.quorum:
+    """Check that a quorum signed the same checkpoint (4.3)."""
+    if len({message.sender for message in proof}) < context.quorum:
         return "fewer checkpoints than a quorum"
-    if len({one.body() for one in proof}) != 1:
+    if len({message.body() for message in proof}) != 1:
         return "checkpoints that differ"
     return wrong_with_signers(context, proof)
 
 
 def wrong_with_vouches(context: PbftContext, vouches: tuple[SnapshotAttestation, ...]) -> str:
-    """A snapshot's digest: f + 1 signed it, one of which is correct (OSDI 1999, 4.6; TOCS 2002, 4.6)."""
-    if len({one.sender for one in vouches}) < context.f + 1:
+    """Check that f + 1 voters, and so at least one correct one, signed the same snapshot digest (OSDI 1999, 4.6; TOCS 2002, 4.6)."""
+    if len({message.sender for message in vouches}) < context.f + 1:
         return "fewer vouches than f + 1"
-    if len({one.body() for one in vouches}) != 1:
+    if len({message.body() for message in vouches}) != 1:
         return "vouches that differ"
     return wrong_with_signers(context, vouches)
 
 
 def wrong_with_signers(context: PbftContext, signed: tuple[Checkpoint, ...] | tuple[SnapshotAttestation, ...]) -> str:
-    for one in signed:
-        if one.sender not in context.voters:
+    for message in signed:
+        if message.sender not in context.voters:
             return "a signer who is no voter"
-        if not context.proves(one.sender, one):
+        if not context.proves(message.sender, message):
             return "a signature that is wrong"
     return ""
 
 
 def wrong_with_prepared(context: PbftContext, cert: Prepared) -> str:
-    """The primary's proposal and prepares of different backups: with the primary a quorum (4.2)."""
+    """Check that the primary's proposal and prepares from distinct backups form a quorum (4.2)."""
     primary = context.primary(cert.view)
     backups = {sender for sender, _ in cert.prepares}
     if len(backups) < context.quorum - 1 or len(backups) != len(cert.prepares):
@@ -56,21 +56,21 @@ def wrong_with_prepared(context: PbftContext, cert: Prepared) -> str:
         return "a prepare of none of the backups"
     if not context.proves(primary, Proposal(cert.view, cert.seq, cert.digest, cert.shown)):
         return "a proposal that is not its primary's"
-    said = (3, cert.view, cert.seq, cert.digest)
+    content = (3, cert.view, cert.seq, cert.digest)
     for sender, sig in cert.prepares:
-        if not context.proves_said(sender, said, sig):
+        if not context.proves_said(sender, content, sig):
             return "a prepare that is not its sender's"
     return ""
 
 
 def wrong_with_decision(context: PbftContext, decision: Decision) -> str:
-    """committed(m, v, n): a quorum said so, f + 1 correct members among it."""
+    """Check committed(m, v, n): commits from a quorum, which includes f + 1 correct members."""
     senders = {sender for sender, _ in decision.commits}
     if len(senders) < context.quorum or len(senders) != len(decision.commits) or not senders <= set(context.voters):
         return "fewer commits than a quorum"
-    said = (4, decision.view, decision.seq, decision.digest)
+    content = (4, decision.view, decision.seq, decision.digest)
     for sender, sig in decision.commits:
-        if not context.proves_said(sender, said, sig):
+        if not context.proves_said(sender, content, sig):
             return "a commit that is not its sender's"
     return ""
 
@@ -79,9 +79,9 @@ def wrong_with_view_change(context: PbftContext, change: ViewChange) -> str:
     if change.sender not in context.voters or not context.proves(change.sender, change):
         return "a signature that is wrong"
     if change.stable:
-        wrong = wrong_with_proof(context, change.proof)
-        if wrong or change.proof[0].seq != change.stable:
-            return wrong or "the proof of another checkpoint"
+        problem = wrong_with_proof(context, change.proof)
+        if problem or change.proof[0].seq != change.stable:
+            return problem or "the proof of another checkpoint"
     elif change.proof:
         return "a proof of the beginning"
     last = change.stable
@@ -91,14 +91,14 @@ def wrong_with_view_change(context: PbftContext, change: ViewChange) -> str:
         if cert.view >= change.view:
             return "a certificate of a view to come"
         last = cert.seq
-        if wrong := wrong_with_prepared(context, cert):
-            return wrong
+        if problem := wrong_with_prepared(context, cert):
+            return problem
     return ""
 
 
 def plan(changes: tuple[ViewChange, ...]) -> Plan:
     """O from V (4.4): for each number the digest that was prepared in the highest view, else the null request."""
-    base = max(changes, key=lambda one: one.stable)
+    base = max(changes, key=lambda view_change: view_change.stable)
     best: dict[int, Prepared] = {}
     for change in changes:
         for cert in change.prepared:
@@ -110,7 +110,7 @@ def plan(changes: tuple[ViewChange, ...]) -> Plan:
 
 
 def wrong_with_new_view(context: PbftContext, new: NewView, checked: Mapping[int, ViewChange]) -> str:
-    """Everyone does the primary's computation again (4.4). `checked`: view-changes by sender that were found right before."""
+    """Check a new view by repeating the primary's computation (4.4). `checked` holds already validated view changes by sender."""
     primary = context.primary(new.view)
     if not context.proves(primary, new):
         return "a signature that is wrong"
@@ -120,12 +120,12 @@ def wrong_with_new_view(context: PbftContext, new: NewView, checked: Mapping[int
     for change in new.changes:
         if change.view != new.view:
             return "a view-change to another view"
-        if checked.get(change.sender) != change and (wrong := wrong_with_view_change(context, change)):
-            return wrong
-    made = plan(new.changes)
-    if len(made.digests) > 2 * context.config.window or len(made.digests) != len(new.proposals):
+        if checked.get(change.sender) != change and (problem := wrong_with_view_change(context, change)):
+            return problem
+    view_plan = plan(new.changes)
+    if len(view_plan.digests) > 2 * context.config.window or len(view_plan.digests) != len(new.proposals):
         return "proposals for other numbers"
-    for seq, (digest, proposal) in enumerate(zip(made.digests, new.proposals, strict=True), made.stable + 1):
+    for seq, (digest, proposal) in enumerate(zip(view_plan.digests, new.proposals, strict=True), view_plan.stable + 1):
         if (proposal.view, proposal.seq, proposal.digest) != (new.view, seq, digest):
             return "a proposal that does not follow from the view-changes"
         if not context.proves(primary, proposal):

@@ -28,11 +28,12 @@ from agent.core.replica.log import Entry, HardState, Members, Recovered
 
 
 class Pbft:
-    """A member of a group of n >= 3f + 1 voters. `sign` makes this member's signature, `verify(member, octets, signature)` checks one.
+    """A replica in a group of n >= 3f + 1 voters. Raises ValueError if the recovered log is inconsistent.
 
-    `acceptable(origin, kind, octets)`: entries that it turns down are not agreed to when a primary proposes them. `blank`: the state that
-    is recovered is not the epoch's beginning; it is fetched. `ends`: is this command of kind EPOCH the epoch's last? Raises ValueError
-    for a log that does not fit.
+    - `sign`, `verify(member, data, signature)`: create and check signatures.
+    - `acceptable(origin, kind, data)`: the replica rejects proposals with entries that fail it.
+    - `blank`: the epoch's initial state is missing and must be fetched.
+    - `ends`: whether a command of kind EPOCH ends the epoch.
     """
 
     def __init__(
@@ -73,11 +74,11 @@ class Pbft:
         self._writable = True
         self._compacted = recovered.snapshot.index
         self._snapshot = recovered.snapshot
-        self._waking = True
+        self._starting = True
         self._handlers = self._table()
 
     def _table(self) -> dict[type, Callable[..., None]]:
-        normal, views, state_receiver, giver = self.normal, self.views, self.state_receiver, self.giver
+        normal, views, state_receiver, state_sender = self.normal, self.views, self.state_receiver, self.giver
         return {
             m.Request: self.requests.on_request,
             m.PrePrepare: normal.on_pre_prepare,
@@ -91,9 +92,9 @@ class Pbft:
             m.StableProof: state_receiver.on_proof,
             m.FetchBatch: normal.on_fetch_batch,
             m.BatchIs: normal.on_batch,
-            m.FetchEntries: giver.on_fetch_entries,
+            m.FetchEntries: state_sender.on_fetch_entries,
             m.EntriesAre: state_receiver.on_entries,
-            m.SnapshotAttestation: giver.on_vouch,
+            m.SnapshotAttestation: state_sender.on_vouch,
             m.Offer: state_receiver.on_offer,
             m.FetchChunk: self._on_fetch_chunk,
             m.Part: state_receiver.on_part,
@@ -101,7 +102,7 @@ class Pbft:
             m.ReadAnswer: self.reads.on_answer,
         }
 
-    # -- the contract
+    # -- Replica interface
 
     @property
     def leader(self) -> int:
@@ -113,7 +114,7 @@ class Pbft:
 
     @property
     def roomy(self) -> bool:
-        """Whether another request of this member's would be taken up at once. While not, what it has gathers into larger ones."""
+        """Whether another local request would be accepted immediately. If not, the host batches commands into larger requests."""
         return self.replica_state.pending.count(self.context.me) < self.replica_state.config.pending_max // 2
 
     @property
@@ -122,17 +123,17 @@ class Pbft:
 
     @property
     def proven_index(self) -> int:
-        """Up to here a quorum has signed what the state is."""
+        """The last index covered by a quorum-signed checkpoint."""
         return self.replica_state.stable.index if self.replica_state.proof and not self.state_receiver.target else 0
 
     def end_proof(self) -> bytes:
-        """What convinces another member that the epoch is over: for when `proven_index` has reached its last entry."""
+        """Return the proof that the epoch ended. Call it once `proven_index` reaches the last entry."""
         assert self.replica_state.end is not None
         before, entry = self.replica_state.end
         return encode_end(EndProof(self.replica_state.proof, before, entry))
 
     def check_end(self, proof: bytes) -> Entry | None:
-        """The epoch's last entry, if this proves it; what it proves of the state here is taken over."""
+        """If the proof is valid, adopt its checkpoint and return the epoch's last entry."""
         end = checked_end(self.context, proof)
         if end is None or not self.replica_state.ends(end.entry.data):
             return None
@@ -142,9 +143,9 @@ class Pbft:
     def step(self, now: float, event: io.Input) -> tuple[Effect, ...]:
         context = self.context
         context.now = now
-        if self._waking:
-            self._waking = False
-            self._wake_up()
+        if self._starting:
+            self._starting = False
+            self._start()
         if isinstance(event, io.Receive):
             self._receive(event.sender, event.message)
         elif isinstance(event, io.Stored):
@@ -166,7 +167,7 @@ class Pbft:
         return out
 
     def next_wake(self) -> float:
-        if self._waking:
+        if self._starting:
             return -inf
         times = (
             self.requests.next_wake(),
@@ -179,9 +180,11 @@ class Pbft:
 
     # -- inputs
 
-    def _wake_up(self) -> None:
-        """The first step of a life: what was committed before is applied again, and a primary that was away gives way: it may have
-        proposed what it does not remember."""
+    def _start(self) -> None:
+        """On the first step, redeliver the committed entries.
+
+        A restarted primary starts a view change, because it may have made proposals that it did not persist.
+        """
         replica_state, context = self.replica_state, self.context
         entries = replica_state.history.between(replica_state.history.first, replica_state.executed.index, 1 << 62)
         while entries:
@@ -192,12 +195,12 @@ class Pbft:
         if not self._begun:
             context.dirty = True
         elif context.voting and context.primary(replica_state.view) == context.me:
-            # Also of a view that had not begun when this was last on disk: it may have begun since.
+            # This includes a view persisted as inactive, which may have started since.
             self.views.start(replica_state.view + 1, "the primary has restarted")
         elif context.voting and not replica_state.active:
             self.views.ask()
         if context.voting:
-            self._say_checkpoints_again()
+            self._resend_checkpoints()
         if replica_state.blank or self.state_receiver.target:
             self.state_receiver.begin()
         elif replica_state.proof and replica_state.proof[0].seq > replica_state.executed.seq:
@@ -247,7 +250,7 @@ class Pbft:
             self.requests.propose(event.items, event.kind)
 
     def _read(self, event: io.Read) -> None:
-        """`lease` changes nothing: a Byzantine group has no leases."""
+        """Start a read. `lease` is ignored, since Byzantine groups have no leases."""
         self.reads.ask(event.ticket)
 
     # -- time
@@ -280,8 +283,8 @@ class Pbft:
 
     # -- checkpoints (4.3)
 
-    def _say_checkpoints_again(self) -> None:
-        """Those that are not stable yet: nobody else remembers that this member has the state."""
+    def _resend_checkpoints(self) -> None:
+        """Resend the checkpoints that are not yet stable, since no other member persists them."""
         replica_state, context = self.replica_state, self.context
         for slot in replica_state.slots.in_order():
             if slot.after is not None and replica_state.best_proof() < slot.seq <= replica_state.executed.seq:
@@ -306,9 +309,9 @@ class Pbft:
         if not groups or len(groups[0]) < context.quorum or seq <= replica_state.best_proof():
             return
         for group in groups[1:]:
-            for one in group:
-                if one.sender != context.me:
-                    context.blame(one.sender, "checkpoint", one)
+            for checkpoint in group:
+                if checkpoint.sender != context.me:
+                    context.blame(checkpoint.sender, "checkpoint", checkpoint)
         proof = groups[0][: context.quorum]
         state = replica_state.state_at(seq)
         if state is not None:
@@ -332,8 +335,10 @@ class Pbft:
         self.normal.advance()
 
     def _compact(self) -> None:
-        """Entries that are in a durable snapshot and below a stable checkpoint are needed by nobody who could not fetch the snapshot.
-        The ones since the snapshot before are kept for those who lag a little."""
+        """Drop entries covered by both a durable, fetchable snapshot and a stable checkpoint.
+
+        Entries since the previous snapshot are kept for slightly lagging replicas.
+        """
         replica_state = self.replica_state
         if not self.giver.proven(self._snapshot.index):
             return
@@ -343,10 +348,10 @@ class Pbft:
             replica_state.history.compact(index)
             self.context.out.append(io.Compact(index))
 
-    # -- reached by others' help
+    # -- state transfer
 
     def _adopt(self, state: State, proof: tuple[m.Checkpoint, ...], entries: tuple[Entry, ...]) -> None:
-        """A proven state was fetched: with the entries that lead to it, or without, by a snapshot."""
+        """Install a verified state, fetched either as `entries` or as a snapshot."""
         replica_state = self.replica_state
         before, replica_state.executed = replica_state.executed.chain, state
         if replica_state.note_end(before, entries):
@@ -361,7 +366,7 @@ class Pbft:
             replica_state.write(entries)
             replica_state.history.extend(entries)
             self.context.out.append(Deliver(entries))
-        # The log's tail was just replaced: what is accepted beyond is written anew before anything of it is executed.
+        # The log's tail was replaced, so later accepted batches must be rewritten before they execute.
         self.normal.render_again(state.seq + 1)
         if proof:
             self._on_stable(state, proof)
@@ -375,10 +380,10 @@ class Pbft:
         self.views.progressed()
         self.requests.executed(placed)
 
-    # -- the disk
+    # -- persistence
 
     def _on_stored(self, number: int) -> None:
-        """Say what was held back, to oneself as well."""
+        """Send the messages that were waiting for this write, and deliver broadcasts locally too."""
         context = self.context
         self.requests.stored()
         while context.held and context.held[0][0] <= number:
@@ -391,7 +396,7 @@ class Pbft:
             handler(context.me, message)
 
     def _persist(self) -> None:
-        """One batch for all of the step, before anything that it sends."""
+        """Emit one `Persist` for the whole step, ahead of its messages."""
         context, replica_state = self.context, self.replica_state
         if not context.dirty:
             return

@@ -25,7 +25,7 @@ def encode_end(proof: EndProof) -> bytes:
 
 
 def checked_end(context: PbftContext, data: bytes) -> EndProof | None:
-    """None for what proves nothing."""
+    """Decode and verify an end proof, or return None if it is invalid."""
     try:
         proof = _decoder.decode(data)
         check_proof(proof.checkpoints)
@@ -33,7 +33,7 @@ def checked_end(context: PbftContext, data: bytes) -> EndProof | None:
         return None
     if not proof.checkpoints or wrong_with_proof(context, proof.checkpoints):
         return None
-    said, entry = proof.checkpoints[0], proof.entry
-    if entry.kind != EPOCH or entry.index != said.index or link(proof.before, entry) != said.chain:
+    checkpoint, entry = proof.checkpoints[0], proof.entry
+    if entry.kind != EPOCH or entry.index != checkpoint.index or link(proof.before, entry) != checkpoint.chain:
         return None
     return proof

@@ -11,11 +11,11 @@ from msgspec import Struct
 from agent.core.replica.log import Entry
 
 Row = tuple[int, int, bytes]
-"""An origin, its highest number executed, and a bit for each of the 256 numbers up to it (big-endian, the lowest is the highest's)."""
+"""(origin, highest executed number, bitmap of the 256 numbers up to it). The bitmap is big-endian, with the highest number in bit 0."""
 
 
 class Request(Struct, frozen=True, array_like=True, tag=1):
-    """Commands of the agent `origin`. It numbers its requests; none is executed twice."""
+    """Commands from the agent `origin`, numbered so that they execute at most once."""
 
     origin: int
     number: int
@@ -28,7 +28,7 @@ class Request(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Batch(Struct, frozen=True, array_like=True):
-    """What one sequence number orders. `view`: in which it was first proposed. No requests: the null request (4.4)."""
+    """The requests at one sequence number, and the view that first proposed them. An empty batch is the null request (4.4)."""
 
     view: int
     requests: tuple[Request, ...]
@@ -52,7 +52,7 @@ class PrePrepare(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Prepare(Struct, frozen=True, array_like=True, tag=3):
-    """`shown`: the primary's signature of the proposal: two of them that differ convict it."""
+    """`shown` is the primary's signature on the proposal. Two for different digests prove equivocation."""
 
     view: int
     seq: int
@@ -131,7 +131,7 @@ class NewView(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Status(Struct, frozen=True, array_like=True, tag=8):
-    """How far the sender is; who has more sends it again."""
+    """The sender's progress. Members that are ahead retransmit what it lacks."""
 
     view: int
     active: bool
@@ -154,14 +154,14 @@ class BatchIs(Struct, frozen=True, array_like=True, tag=11):
 
 
 class FetchEntries(Struct, frozen=True, array_like=True, tag=12):
-    """From this index up to the checkpoint after batch `seq`."""
+    """Requests the entries from `index` up to the checkpoint after batch `seq`."""
 
     index: int
     seq: int
 
 
 class EntriesAre(Struct, frozen=True, array_like=True, tag=13):
-    """`table`: that of the checkpoint, with its last entries."""
+    """The response to `FetchEntries`. The last one includes the checkpoint's deduplication `table`."""
 
     seq: int
     entries: tuple[Entry, ...]
@@ -169,7 +169,7 @@ class EntriesAre(Struct, frozen=True, array_like=True, tag=13):
 
 
 class SnapshotAttestation(Struct, frozen=True, array_like=True, tag=14):
-    """The snapshot at this checkpoint has these octets."""
+    """A signed statement of the digest and size of the snapshot at a checkpoint."""
 
     seq: int
     index: int
@@ -189,7 +189,7 @@ class SnapshotAttestation(Struct, frozen=True, array_like=True, tag=14):
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=15):
-    """A snapshot instead of entries that are forgotten; f + 1 members vouch for it."""
+    """Offers a snapshot, vouched for by f + 1 members, in place of compacted entries."""
 
     vouches: tuple[SnapshotAttestation, ...]
     table: tuple[Row, ...]
@@ -223,7 +223,7 @@ class ReadAnswer(Struct, frozen=True, array_like=True, tag=19):
 
 
 class Decision(Struct, frozen=True, array_like=True, tag=20):
-    """A quorum's commits to one batch: what one member saw decided, it can show to another from whom a liar kept its vote."""
+    """A commit certificate. It proves a decision to a member from which a Byzantine node withheld its vote."""
 
     view: int
     seq: int

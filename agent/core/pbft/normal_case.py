@@ -28,7 +28,7 @@ from agent.core.pbft.wire import KINDS, batch_digest
 from agent.core.replica.io import Deliver, Proposed, TakeSnapshot
 
 Acceptable = Callable[[int, int, bytes], bool]
-"""May this origin propose this entry (kind, octets) now? What a primary's choice must not decide alone is checked here (4.6)."""
+"""Whether (origin, kind, data) may be proposed now. It validates choices that the primary must not make alone (4.6)."""
 
 
 def anything(origin: int, kind: int, command: bytes) -> bool:
@@ -36,7 +36,11 @@ def anything(origin: int, kind: int, command: bytes) -> bool:
 
 
 class NormalCase:
-    """`give_up(why)`: leave this view. `executed(placed)`: a batch was. `try_stable(seq)`: is there a stable checkpoint now?"""
+    """The three-phase protocol.
+
+    It calls `give_up(reason)` to leave the view, `executed(placed)` after each batch, and `try_stable(seq)` to check for a stable
+    checkpoint.
+    """
 
     def __init__(
         self, replica_state: ReplicaState, give_up: Callable[[str], None], executed: Callable[[Placed], None], acceptable: Acceptable
@@ -51,7 +55,7 @@ class NormalCase:
     # -- proposing
 
     def propose(self) -> None:
-        """Batches from what waits, while the watermarks and the bound of what is under way allow."""
+        """Propose pending requests in batches, within the watermarks and the in-flight limit."""
         replica_state = self._replica_state
         while replica_state.is_primary and replica_state.slots.has(replica_state.next_seq):
             if (
@@ -76,7 +80,7 @@ class NormalCase:
         if not replica_state.active or proposal.view != replica_state.view:
             return
         if not replica_state.slots.has(proposal.seq):
-            self._note_beyond(sender, proposal.seq)
+            self._note_out_of_window(sender, proposal.seq)
             return
         slot = replica_state.slots.at(proposal.seq)
         known = slot.proposal or slot.offered or replica_state.offers.get(proposal.seq)
@@ -89,8 +93,13 @@ class NormalCase:
             return
         if not self._context.proves(self._context.primary(replica_state.view), proposal):
             self._context.blame(sender, "signature", message)
-        elif batch.view != replica_state.view or not batch.requests or batch_digest(batch) != proposal.digest or not self._is_sound(batch):
-            # What a signature of the primary's does not cover, its messenger may have spoilt.
+        elif (
+            batch.view != replica_state.view
+            or not batch.requests
+            or batch_digest(batch) != proposal.digest
+            or not self._is_valid_batch(batch)
+        ):
+            # Blame the sender, which could have altered whatever the primary did not sign.
             self._context.blame(sender, "proposal", message)
         else:
             slot.offered, slot.offered_batch = proposal, batch
@@ -99,7 +108,7 @@ class NormalCase:
             else:
                 self.advance()
 
-    def _is_sound(self, batch: Batch) -> bool:
+    def _is_valid_batch(self, batch: Batch) -> bool:
         config = self._replica_state.config
         if len(batch.requests) > config.max_batch_requests:
             return False
@@ -111,7 +120,7 @@ class NormalCase:
         return True
 
     def is_authentic(self, request: Request) -> bool:
-        """Its origin is a member and signed it: a primary cannot invent commands."""
+        """Whether the request is acceptable and signed by its origin, a member. This stops a primary from forging commands."""
         replica_state = self._replica_state
         if (
             request.kind not in KINDS
@@ -126,13 +135,13 @@ class NormalCase:
             self._acceptable(request.origin, request.kind, item) for item in request.items
         )
 
-    def _note_beyond(self, sender: int, seq: int) -> None:
+    def _note_out_of_window(self, sender: int, seq: int) -> None:
         replica_state = self._replica_state
         if seq > replica_state.slots.low + 4 * replica_state.config.window:
             self._context.blame(sender, "window")
 
     def fill(self, slot: Slot, digest: bytes, batch: Batch) -> None:
-        """A batch that a proposal, a certificate or a decision of this slot's was lacking."""
+        """Supply the batch that the slot's proposal, certificate or decision was missing."""
         if slot.content(digest) is not None or batch_digest(batch) != digest:
             return
         if slot.cert is not None and slot.cert.digest == digest:
@@ -148,7 +157,7 @@ class NormalCase:
         self.advance()
 
     def advance(self) -> None:
-        """Execute what is decided and accept what is offered, in the order of the numbers."""
+        """Execute decided batches and accept offered ones, in sequence order."""
         self.execute()
         self._accept_offers()
         self.execute()
@@ -208,7 +217,7 @@ class NormalCase:
         if not replica_state.active or message.view != replica_state.view:
             return
         if not replica_state.slots.has(message.seq):
-            self._note_beyond(sender, message.seq)
+            self._note_out_of_window(sender, message.seq)
             return
         slot = replica_state.slots.at(message.seq)
         primary = context.primary(replica_state.view)
@@ -233,7 +242,7 @@ class NormalCase:
         context, proposal = self._context, slot.proposal
         if proposal is None or (slot.cert is not None and slot.cert.view >= proposal.view):
             return
-        matching = [(one.sender, one.sig) for _, one in sorted(slot.prepares.items()) if one.digest == proposal.digest]
+        matching = [(prepare.sender, prepare.sig) for _, prepare in sorted(slot.prepares.items()) if prepare.digest == proposal.digest]
         if len(matching) < context.quorum - 1:
             return
         slot.cert = Prepared(proposal.view, slot.seq, proposal.digest, proposal.sig, tuple(matching[: context.quorum - 1]))
@@ -243,10 +252,10 @@ class NormalCase:
             context.hold(context.signed(Commit(proposal.view, slot.seq, proposal.digest, context.me)))
 
     def on_commit(self, sender: int, message: Commit) -> None:
-        """Of any view: a quorum's commits to one batch in one view prove it, wherever this replica stands."""
+        """Accept commits of any view. A quorum for one batch in one view decides it, whatever this replica's view is."""
         replica_state, context = self._replica_state, self._context
         if not replica_state.slots.has(message.seq):
-            self._note_beyond(sender, message.seq)
+            self._note_out_of_window(sender, message.seq)
             return
         slot = replica_state.slots.at(message.seq)
         known = slot.commits.get(message.sender)
@@ -261,7 +270,7 @@ class NormalCase:
         slot.commits[message.sender] = message
         if vote := slot.agreed(context.quorum):
             view, digest = vote
-            votes = ((one.sender, one.sig) for _, one in sorted(slot.commits.items()) if (one.view, one.digest) == vote)
+            votes = ((commit.sender, commit.sig) for _, commit in sorted(slot.commits.items()) if (commit.view, commit.digest) == vote)
             self._decide(slot, Decision(view, slot.seq, digest, tuple(votes)))
 
     def on_decision(self, sender: int, message: Decision) -> None:
@@ -282,15 +291,15 @@ class NormalCase:
     # -- execution
 
     def execute(self) -> None:
-        """What is decided, in order, without a gap."""
+        """Execute decided batches in order, stopping at the first gap."""
         replica_state = self._replica_state
         while not replica_state.blank and (slot := replica_state.slots.find(replica_state.executed.seq + 1)) is not None and slot.decided:
             batch = slot.content(slot.decided)
             if batch is None:
                 replica_state.want(slot.seq, slot.decided)
                 return
-            stood = slot.digest == slot.decided and slot.after is not None
-            if not stood:
+            already_placed = slot.digest == slot.decided and slot.after is not None
+            if not already_placed:
                 slot.batch, slot.digest = batch, slot.decided
                 slot.entries, slot.after, slot.placed = render(replica_state.executed, slot.seq, batch, replica_state.ends)
                 replica_state.write(slot.entries)
@@ -299,12 +308,12 @@ class NormalCase:
             assert slot.after is not None
             before, replica_state.executed = replica_state.executed.chain, slot.after
             replica_state.wants.pop(slot.seq, None)
-            if not stood:
+            if not already_placed:
                 self.render_again(slot.seq + 1)
             self._deliver(slot, before)
 
     def render_again(self, first: int) -> None:
-        """Another batch than the accepted one stands before these."""
+        """Recompute the log entries of accepted batches from `first` on, after an earlier batch changed."""
         replica_state = self._replica_state
         for seq in range(first, replica_state.accepted + 1):
             slot = replica_state.slots.find(seq)
@@ -327,7 +336,7 @@ class NormalCase:
                 ]
         if slot.batch is not None:
             for request in slot.batch.requests:
-                # Left out because it was executed before: its tickets were answered then.
+                # Also clear duplicates, whose tickets were resolved when they first executed.
                 replica_state.pending.done(request.origin, request.number)
         if slot.entries:
             replica_state.history.extend(slot.entries)
@@ -337,7 +346,7 @@ class NormalCase:
             self._checkpoint(slot.seq)
 
     def _checkpoint(self, seq: int) -> None:
-        """4.3; also where the epoch ends. Every `snapshot_entries` a snapshot, too, at the same place everywhere."""
+        """Create a checkpoint (4.3), as also happens at the epoch's end. When due, take a snapshot at the same index as other replicas."""
         replica_state, context = self._replica_state, self._context
         state = replica_state.executed
         every = replica_state.config.snapshot_entries
@@ -363,7 +372,7 @@ class NormalCase:
         intervals = max(replica_state.config.snapshot_bytes, replica_state.snapshot_size, written) // written
         return seq % (replica_state.config.checkpoint_interval << (intervals.bit_length() - 1)) == 0
 
-    # -- batches asked for
+    # -- fetching batches
 
     def on_fetch_batch(self, sender: int, message: FetchBatch) -> None:
         if message.digest != NULL and (batch := self._replica_state.content(message.seq, message.digest)) is not None:

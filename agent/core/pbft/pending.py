@@ -11,7 +11,7 @@ from agent.core.pbft.wire import request_digest
 
 
 class PendingRequest(Struct, gc=False):
-    """`since`: when it was first seen, or when the view began in which it still waits. `shown`: when its origin last showed it to all."""
+    """A pending request. `since` is when it arrived or the current view began. `shown` is when its origin last broadcast it."""
 
     request: Request
     size: int
@@ -22,7 +22,7 @@ class PendingRequest(Struct, gc=False):
     tickets: tuple[int, ...] = ()
 
     def show_at(self, relay_s: float) -> float:
-        """After `relay_s`, then each time twice as late."""
+        """Return the next broadcast time: after `relay_s`, then with exponential backoff."""
         return self.since + relay_s if self.shown < self.since else self.shown + (self.shown - self.since) + relay_s
 
 
@@ -31,20 +31,20 @@ def size_of(request: Request) -> int:
 
 
 class Pending:
-    """At most `pending_max` of each origin, and those only of members."""
+    """Pending requests from members, at most `pending_max` per origin."""
 
     def __init__(self, config: PbftConfig) -> None:
         self._config = config
         self._waiting: dict[tuple[int, int], PendingRequest] = {}
         self._counts: dict[int, int] = {}
         self._queue: deque[tuple[int, int]] = deque()
-        """What a primary has not proposed yet, in the order in which it came."""
+        """Requests not yet proposed, in arrival order."""
 
     def get(self, origin: int, number: int) -> PendingRequest | None:
         return self._waiting.get((origin, number))
 
     def knows(self, request: Request) -> bool:
-        """Was this very request found to be its origin's before?"""
+        """Whether this exact request was already authenticated."""
         found = self._waiting.get((request.origin, request.number))
         return found is not None and (found.request == request or request_digest(found.request) == request_digest(request))
 
@@ -55,7 +55,7 @@ class Pending:
         return self._counts.get(origin, 0) < self._config.pending_max
 
     def add(self, request: Request, now: float, tickets: tuple[int, ...] = ()) -> PendingRequest | None:
-        """None where it is known, or where its origin has too many."""
+        """Add a request. Return None if it is a duplicate or its origin is at the limit."""
         key = (request.origin, request.number)
         if key in self._waiting or not self.room(request.origin):
             return None
@@ -71,7 +71,7 @@ class Pending:
         return waiting
 
     def take(self, view: int) -> Batch | None:
-        """The next batch of a primary."""
+        """Build the primary's next batch."""
         chosen: list[Request] = []
         size = 0
         while self._queue and len(chosen) < self._config.max_batch_requests:
@@ -86,7 +86,7 @@ class Pending:
         return Batch(view, tuple(chosen)) if chosen else None
 
     def new_view(self, now: float) -> None:
-        """Everything that waits is to be proposed again, and gets the new primary's time."""
+        """Requeue all pending requests and restart their timers for the new primary."""
         self._queue = deque(self._waiting)
         for waiting in self._waiting.values():
             waiting.since = now
@@ -106,8 +106,8 @@ class Pending:
         return list(self._waiting.values())
 
     def oldest(self) -> float:
-        """Since when the one that waits longest has waited; infinity for none."""
-        # Insertion is in the order of times, and a new view gives all of them the same.
+        """Return when the oldest request started waiting, or infinity."""
+        # Insertion order is time order, and a new view resets all times to the same value.
         for waiting in self._waiting.values():
             return waiting.since
         return inf

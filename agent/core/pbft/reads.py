@@ -18,7 +18,7 @@ from agent.core.replica.io import ReadReady, Refused
 
 
 class PendingRead(Struct, gc=False):
-    """`index`: what was decided and is not executed yet; -1 before."""
+    """A read round. `index` is the chosen read index, which awaits execution, or -1 while undecided."""
 
     tickets: list[int]
     until: float
@@ -28,25 +28,25 @@ class PendingRead(Struct, gc=False):
 
 
 def decide(answers: list[int], quorum: int, faults: int) -> int | None:
-    """The least index that the rule above allows."""
+    """Return the lowest index that satisfies the rule in the module docstring."""
     ordered = sorted(answers)
     for index in ordered:
-        below = sum(1 for one in ordered if one <= index)
-        above = sum(1 for one in ordered if one >= index)
+        below = sum(1 for reported in ordered if reported <= index)
+        above = sum(1 for reported in ordered if reported >= index)
         if below >= quorum and above > faults:
             return index
     return None
 
 
 class Reads:
-    """Tickets of one step share a question. `order(nonce)` puts a mark into the log, whose execution calls `ordered`."""
+    """Reads from one step share a query. An overdue query is logged as a no-op marker, whose execution calls `ordered`."""
 
     def __init__(self, replica_state: ReplicaState, first_nonce: int) -> None:
         self._replica_state = replica_state
         self._context = replica_state.context
         self._nonce = first_nonce
-        self._asked: dict[int, PendingRead] = {}
-        self._gathering: list[int] = []
+        self._queries: dict[int, PendingRead] = {}
+        self._queued: list[int] = []
         self._tickets = 0
 
     def ask(self, ticket: int) -> None:
@@ -54,18 +54,18 @@ class Reads:
             self._context.out.append(Refused(ticket, "busy"))
             return
         self._tickets += 1
-        self._gathering.append(ticket)
+        self._queued.append(ticket)
 
     def flush(self) -> None:
-        """At the end of a step: one question for all that was asked in it."""
-        if self._gathering:
+        """Send one query for all reads requested in this step."""
+        if self._queued:
             self._nonce += 1
-            self._asked[self._nonce] = PendingRead(self._gathering, self._context.now + self._replica_state.config.read_s, {})
-            self._gathering = []
+            self._queries[self._nonce] = PendingRead(self._queued, self._context.now + self._replica_state.config.read_s, {})
+            self._queued = []
             self._context.send_all(ReadRequest(self._nonce))
             own = self._replica_state.prepared_index() if self._context.voting else None
             if own is not None:
-                self._note(self._nonce, self._context.me, own)
+                self._record_response(self._nonce, self._context.me, own)
 
     def on_ask(self, sender: int, message: ReadRequest) -> None:
         index = self._replica_state.prepared_index()
@@ -73,57 +73,57 @@ class Reads:
             self._context.send(sender, self._context.signed(ReadAnswer(message.nonce, index, self._context.me)))
 
     def on_answer(self, sender: int, message: ReadAnswer) -> None:
-        asked = self._asked.get(message.nonce)
-        if asked is None or message.sender not in self._context.voters or message.sender in asked.answers:
+        query = self._queries.get(message.nonce)
+        if query is None or message.sender not in self._context.voters or message.sender in query.answers:
             return
         if self._context.proves(message.sender, message):
-            self._note(message.nonce, message.sender, message.index)
+            self._record_response(message.nonce, message.sender, message.index)
         else:
             self._context.blame(sender, "signature", message)
 
-    def _note(self, nonce: int, sender: int, index: int) -> None:
-        asked = self._asked[nonce]
-        asked.answers[sender] = index
-        if asked.index < 0:
-            found = decide(list(asked.answers.values()), self._context.quorum, self._context.f)
+    def _record_response(self, nonce: int, sender: int, index: int) -> None:
+        query = self._queries[nonce]
+        query.answers[sender] = index
+        if query.index < 0:
+            found = decide(list(query.answers.values()), self._context.quorum, self._context.f)
             if found is not None:
-                asked.index = found
+                query.index = found
                 self.settle()
 
     def settle(self) -> None:
-        """Answer those whose index is executed."""
+        """Complete the reads whose index has been executed."""
         executed = self._replica_state.executed.index
-        for nonce in [nonce for nonce, asked in self._asked.items() if 0 <= asked.index <= executed]:
-            self._answer(nonce, self._asked[nonce].index)
+        for nonce in [nonce for nonce, query in self._queries.items() if 0 <= query.index <= executed]:
+            self._answer(nonce, self._queries[nonce].index)
 
     def _answer(self, nonce: int, index: int) -> None:
-        asked = self._asked.pop(nonce)
-        self._tickets -= len(asked.tickets)
-        self._context.out += [ReadReady(ticket, index) for ticket in asked.tickets]
+        query = self._queries.pop(nonce)
+        self._tickets -= len(query.tickets)
+        self._context.out += [ReadReady(ticket, index) for ticket in query.tickets]
 
     def overdue(self) -> list[int]:
-        """Questions to order instead, each given once."""
+        """Return the nonces of timed-out queries that must be ordered instead. Each is returned once."""
         late = []
-        for nonce, asked in self._asked.items():
-            if not asked.ordered and asked.until <= self._context.now:
-                asked.ordered = True
-                asked.until = inf
+        for nonce, query in self._queries.items():
+            if not query.ordered and query.until <= self._context.now:
+                query.ordered = True
+                query.until = inf
                 late.append(nonce)
         return late
 
     def refuse(self, nonce: int, reason: str) -> None:
-        asked = self._asked.pop(nonce, None)
-        if asked is not None:
-            self._tickets -= len(asked.tickets)
-            self._context.out += [Refused(ticket, reason) for ticket in asked.tickets]
+        query = self._queries.pop(nonce, None)
+        if query is not None:
+            self._tickets -= len(query.tickets)
+            self._context.out += [Refused(ticket, reason) for ticket in query.tickets]
 
     def ordered(self, nonce: int, index: int) -> None:
-        """The mark of this question stands at this index."""
-        if nonce in self._asked:
+        """Complete a query whose marker executed at `index`."""
+        if nonce in self._queries:
             self._answer(nonce, index)
 
     def next_wake(self) -> float:
-        return min((asked.until for asked in self._asked.values()), default=inf)
+        return min((query.until for query in self._queries.values()), default=inf)
 
     def __len__(self) -> int:
         return self._tickets

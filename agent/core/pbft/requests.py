@@ -17,11 +17,11 @@ from agent.core.replica.io import Proposed, Refused
 from agent.core.replica.log import NOOP, Entry
 
 RESERVED = 1 << 20
-"""Numbers that are marked as used on disk before the first of them is: none is ever used twice."""
+"""Request numbers are reserved on disk in blocks of this size, so that none is reused after a restart."""
 RESENT = 8
-"""Batches whose messages are sent again in answer to one status."""
+"""Batches retransmitted per status message."""
 COMMAND_BYTES = 32
-"""What a command costs beside its octets, generously."""
+"""A generous estimate of the overhead per command."""
 
 
 class Requests:
@@ -32,12 +32,12 @@ class Requests:
         self._views = views
         self._number = 0
         self.ready = False
-        """The reservation of numbers is on disk."""
+        """Whether the request number reservation is durable."""
         self._reads: dict[int, tuple[int, Callable[[int, int], None]]] = {}
-        """Marks of reads that are ordered: by request number, the question and whom to tell."""
-        self._answered: dict[int, float] = {}
+        """Markers of ordered reads: request number -> (nonce, callback)."""
+        self._resent_at: dict[int, float] = {}
 
-    # -- one's own
+    # -- local requests
 
     def begin(self) -> None:
         self._number = self._replica_state.reserved
@@ -50,7 +50,7 @@ class Requests:
             self.entered()
 
     def propose(self, items: tuple[tuple[int, bytes], ...], kind: int) -> None:
-        """As few requests as the bounds allow."""
+        """Pack the commands into as few requests as the limits allow."""
         config = self._replica_state.config
         tickets: list[int] = []
         commands: list[bytes] = []
@@ -85,7 +85,7 @@ class Requests:
         return self._number
 
     def mark(self, nonce: int, ordered: Callable[[int, int], None], refuse: Callable[[int, str], None]) -> None:
-        """A read that its answers did not decide: its place in the order does."""
+        """Order a no-op marker for a read that the responses left undecided."""
         number = self._request((), (b"",), NOOP)
         if number:
             self._reads[number] = (nonce, ordered)
@@ -93,13 +93,13 @@ class Requests:
             refuse(nonce, "busy")
 
     def entered(self) -> None:
-        """A view begins: its primary gets what waits here."""
+        """Send pending local requests to the new view's primary."""
         replica_state, context = self._replica_state, self._context
         if replica_state.active and self.ready:
             for waiting in replica_state.pending.mine(context.me):
                 context.send(context.primary(replica_state.view), waiting.request)
 
-    # -- others'
+    # -- remote requests
 
     def on_request(self, sender: int, request: Request) -> None:
         replica_state, context = self._replica_state, self._context
@@ -115,10 +115,10 @@ class Requests:
             return
         replica_state.pending.add(request, context.now)
         if replica_state.active and not replica_state.is_primary and sender == request.origin:
-            # Shown to all because the primary did not take it up: perhaps it never got it (4.1).
+            # The origin broadcast it after a timeout. Forward it in case the primary never received it (4.1).
             context.send(context.primary(replica_state.view), request)
 
-    # -- answers
+    # -- results
 
     def executed(self, placed: Placed) -> None:
         for origin, number, index in placed:
@@ -127,9 +127,9 @@ class Requests:
                 ordered(nonce, index)
 
     def caught_up(self, state: State, entries: tuple[Entry, ...]) -> None:
-        """What was executed elsewhere: one's own commands are found by their octets, or, behind a snapshot, not at all."""
+        """Resolve requests covered by state transfer. Local commands are matched by content, or reported lost if in a snapshot."""
         replica_state, context = self._replica_state, self._context
-        where = {entry.data: entry for entry in entries}
+        by_data = {entry.data: entry for entry in entries}
         for waiting in replica_state.pending.all():
             request = waiting.request
             if not is_done(state.table, request.origin, request.number):
@@ -139,14 +139,14 @@ class Requests:
                 nonce, ordered = self._reads.pop(request.number)
                 ordered(nonce, state.index)
             for ticket, item in zip(waiting.tickets, request.items, strict=False):
-                entry = where.get(item)
+                entry = by_data.get(item)
                 context.out.append(Refused(ticket, "lost") if entry is None else Proposed(ticket, entry.index, entry.term))
 
     # -- time
 
     def tick(self) -> None:
         replica_state, context = self._replica_state, self._context
-        # To everybody also where this member waits for a view that nobody else wants: theirs goes on, and serves it.
+        # Broadcast even while alone in a view change, because the other replicas' view can still execute the request.
         for waiting in replica_state.pending.mine(context.me) if self.ready else ():
             if waiting.show_at(replica_state.config.relay_s) <= context.now:
                 waiting.shown = context.now
@@ -157,23 +157,25 @@ class Requests:
 
     def next_wake(self) -> float:
         replica_state = self._replica_state
-        show = (
-            min((one.show_at(replica_state.config.relay_s) for one in replica_state.pending.mine(self._context.me)), default=inf)
+        broadcast_at = (
+            min((waiting.show_at(replica_state.config.relay_s) for waiting in replica_state.pending.mine(self._context.me)), default=inf)
             if self.ready
             else inf
         )
         return (
-            min(show, replica_state.pending.oldest() + self._views.timeout_s()) if self._context.voting and replica_state.active else show
+            min(broadcast_at, replica_state.pending.oldest() + self._views.timeout_s())
+            if self._context.voting and replica_state.active
+            else broadcast_at
         )
 
-    # -- what was lost on the way
+    # -- retransmission
 
-    def catch_up(self, sender: int, status: Status, views: Views, giver: StateSender) -> None:
-        """What the sender lacks, at most twice in `status_s`."""
+    def catch_up(self, sender: int, status: Status, views: Views, state_sender: StateSender) -> None:
+        """Resend what the sender lacks, at most twice per `status_s`."""
         replica_state, context = self._replica_state, self._context
-        if context.now - self._answered.get(sender, -inf) < replica_state.config.status_s / 2:
+        if context.now - self._resent_at.get(sender, -inf) < replica_state.config.status_s / 2:
             return
-        self._answered[sender] = context.now
+        self._resent_at[sender] = context.now
         if status.view < replica_state.view or (status.view == replica_state.view and not status.active):
             if replica_state.active and views.new_view is not None:
                 context.send(sender, views.new_view)
@@ -181,21 +183,21 @@ class Requests:
                 context.send(sender, views.own)
         if status.stable < replica_state.best_proof():
             context.send(sender, StableProof(replica_state.proof))
-        giver.resend(sender)
-        same = replica_state.active and status.active and status.view == replica_state.view
+        state_sender.resend(sender)
+        same_view = replica_state.active and status.active and status.view == replica_state.view
         for seq in range(status.executed + 1, status.executed + 1 + RESENT):
             slot = replica_state.slots.find(seq)
             if slot is None:
                 continue
             if (
-                same
+                same_view
                 and replica_state.is_primary
                 and slot.proposal is not None
                 and slot.batch is not None
                 and slot.batch.view == replica_state.view
             ):
                 context.send(sender, PrePrepare(slot.proposal, slot.batch))
-            if same and (prepare := slot.prepares.get(context.me)) is not None:
+            if same_view and (prepare := slot.prepares.get(context.me)) is not None:
                 context.send(sender, prepare)
             if slot.decision is not None:
                 context.send(sender, slot.decision)

@@ -22,8 +22,11 @@ Adopted = Callable[[State, tuple[Checkpoint, ...], tuple[Entry, ...]], None]
 
 
 class StateReceiver:
-    """`target`: a stable checkpoint beyond what is executed here. `adopted(state, proof, entries)`: this state was fetched; the proof is
-    empty for a snapshot's that f + 1 vouch for. `proved(state, proof)`: what was executed here before is stable."""
+    """Fetches state up to `target`, a stable checkpoint ahead of this replica.
+
+    It calls `adopted(state, proof, entries)` with fetched state; the proof is empty for a snapshot that only has f + 1 vouches. It calls
+    `proved(state, proof)` when a locally executed state becomes stable.
+    """
 
     def __init__(self, replica_state: ReplicaState, members: Members, adopted: Adopted, proved: Proved) -> None:
         self._replica_state = replica_state
@@ -33,13 +36,13 @@ class StateReceiver:
         self._proved = proved
         self.target: tuple[Checkpoint, ...] = ()
         self._peer = 0
-        self._asked: list[int] = []
+        self._tried: list[int] = []
         self._due = inf
         self._entries: list[Entry] = []
         self._size = 0
         self._chain = b""
         self._base = 0
-        """Executed when the entries were begun; meanwhile something may be executed in the ordinary way."""
+        """The executed index when the fetch began. Normal execution may advance past it meanwhile."""
         self._snapshot: tuple[State, SnapshotMeta] | None = None
         self._offset = 0
 
@@ -48,7 +51,7 @@ class StateReceiver:
         return bool(self.target) or self._snapshot is not None
 
     def behind(self, proof: tuple[Checkpoint, ...]) -> None:
-        """A proof that was checked. The way of normal operation gets its time first, where it may suffice."""
+        """Catch up to a verified checkpoint. If it is close, first give normal operation time to reach it."""
         replica_state = self._replica_state
         seq = proof[0].seq
         if seq <= replica_state.best_proof():
@@ -59,7 +62,7 @@ class StateReceiver:
                 self._proved(state, proof)
             return
         if replica_state.executed.ended and proof[0].chain == replica_state.executed.chain:
-            # Batches after an epoch's last entry become nothing: the state is here already.
+            # Batches after the epoch's last entry produce no entries, so the state is already current.
             self._adopted(replace(replica_state.executed, seq=seq), proof, ())
             return
         if not self.target:
@@ -76,16 +79,16 @@ class StateReceiver:
             else:
                 self.behind(proof)
 
-    # -- asking
+    # -- fetching
 
     def begin(self) -> None:
-        """At once: there is something to fetch."""
+        """Start fetching immediately."""
         self._due = self._context.now
 
     def tick(self) -> None:
         replica_state = self._replica_state
         if self.target and self.target[0].seq <= replica_state.executed.seq:
-            # Reached in the ordinary way.
+            # Normal operation reached the target.
             proof = self.target
             self._clear()
             state = replica_state.state_at(proof[0].seq)
@@ -100,16 +103,16 @@ class StateReceiver:
         self._ask()
 
     def _next_peer(self) -> None:
-        """Who signed the checkpoint has it, but for liars; each is asked in turn."""
-        holders = [one.sender for one in self.target if one.sender != self._context.me] or [
-            one for one in self._context.voters if one != self._context.me
+        """Try the checkpoint's signers in turn. Every correct one has the state."""
+        holders = [candidate.sender for candidate in self.target if candidate.sender != self._context.me] or [
+            candidate for candidate in self._context.voters if candidate != self._context.me
         ]
-        left = [one for one in holders if one not in self._asked]
-        if not left:
-            self._asked, left = [], holders
-        if left:
-            self._peer = left[0]
-            self._asked.append(self._peer)
+        untried = [candidate for candidate in holders if candidate not in self._tried]
+        if not untried:
+            self._tried, untried = [], holders
+        if untried:
+            self._peer = untried[0]
+            self._tried.append(self._peer)
         self._restart()
         self._snapshot = None
 
@@ -123,13 +126,13 @@ class StateReceiver:
             first = 0 if self._replica_state.blank else self._replica_state.executed.index + len(self._entries) + 1
             self._context.send(self._peer, FetchEntries(first, self.target[0].seq if self.target else 0))
 
-    def _wrong(self, sender: int) -> None:
+    def _reject_peer(self, sender: int) -> None:
         self._context.blame(sender, "state")
         self._due = self._context.now
         self.tick()
 
     def _clear(self) -> None:
-        self.target, self._entries, self._size, self._due, self._asked = (), [], 0, inf, []
+        self.target, self._entries, self._size, self._due, self._tried = (), [], 0, inf, []
         self._snapshot = None
 
     # -- entries
@@ -154,7 +157,7 @@ class StateReceiver:
         for entry in message.entries:
             self._size += len(entry.data) + 64
             if entry.index != expected or entry.index > self.target[0].index or self._size > replica_state.config.catch_up_bytes:
-                self._wrong(sender)
+                self._reject_peer(sender)
                 return
             self._chain = link(self._chain, entry)
             self._entries.append(entry)
@@ -169,7 +172,7 @@ class StateReceiver:
         proven = self.target[0]
         rows = message.table or ()
         if self._chain != proven.chain or table_digest(rows) != proven.table:
-            self._wrong(sender)
+            self._reject_peer(sender)
             return
         entries, proof = tuple(self._entries), self.target
         state = State(proven.seq, proven.index, proven.term, proven.chain, table_of(rows))
@@ -186,12 +189,12 @@ class StateReceiver:
         if vouch.index <= replica_state.executed.index and not self._replica_state.blank:
             return
         if wrong_with_vouches(self._context, message.vouches) or table_digest(message.table) != vouch.table:
-            self._wrong(sender)
+            self._reject_peer(sender)
             return
         state = State(vouch.seq, vouch.index, vouch.term, vouch.chain, table_of(message.table))
         meta = SnapshotMeta(vouch.index, vouch.term, self._members, replica_state.config.epoch, vouch.size, vouch.digest)
         self._snapshot, self._offset = (state, meta), 0
-        # On disk before the snapshot is, so that a crash in between finds what belongs to it.
+        # Persist this before the snapshot, so that recovery always finds the snapshot's state.
         replica_state.incoming = state
         self._context.dirty = True
         self._fetch()
@@ -208,7 +211,7 @@ class StateReceiver:
         if message.index != meta.index or message.offset != self._offset or self._offset >= max(1, meta.size):
             return
         if self._offset + len(message.data) > meta.size or (not message.data and meta.size):
-            self._wrong(sender)
+            self._reject_peer(sender)
             return
         self._offset += len(message.data)
         last = self._offset == meta.size
@@ -224,7 +227,7 @@ class StateReceiver:
             return
         state = self._snapshot[0]
         if not event.ok:
-            self._wrong(self._peer)
+            self._reject_peer(self._peer)
             return
         self._snapshot = None
         replica_state = self._replica_state
@@ -245,28 +248,28 @@ class StateReceiver:
 
 
 class StateSender:
-    """The other side: entries as long as they are kept, then the newest snapshot that f + 1 vouch for."""
+    """Serves retained entries, or else the newest snapshot that f + 1 members vouch for."""
 
     def __init__(self, replica_state: ReplicaState) -> None:
         self._replica_state = replica_state
         self._context = replica_state.context
         self._vouches: dict[int, dict[int, SnapshotAttestation]] = {}
-        """Of each voter its last two, by index."""
+        """Each voter's last two vouches, by index."""
         self.own: dict[int, SnapshotMeta] = {}
-        """One's own snapshots, by index."""
-        self._given: dict[int, tuple[float, int]] = {}
+        """Local snapshots by index."""
+        self._served: dict[int, tuple[float, int]] = {}
 
-    def _too_much(self, sender: int) -> bool:
-        """At most 32 answers per member in each `status_s`: who asks more is flooding."""
-        since, count = self._given.get(sender, (-inf, 0))
+    def _is_rate_limited(self, sender: int) -> bool:
+        """Limit each member to 32 responses per `status_s`, to resist flooding."""
+        since, count = self._served.get(sender, (-inf, 0))
         if self._context.now - since >= self._replica_state.config.status_s:
             since, count = self._context.now, 0
-        self._given[sender] = (since, count + 1)
+        self._served[sender] = (since, count + 1)
         return count >= 32
 
     def on_fetch_entries(self, sender: int, message: FetchEntries) -> None:
         replica_state = self._replica_state
-        if self._too_much(sender):
+        if self._is_rate_limited(sender):
             return
         state = replica_state.state_at(message.seq) if message.seq else None
         if message.seq and state is None:
@@ -277,42 +280,44 @@ class StateSender:
             self._offer(sender)
             return
         entries = replica_state.history.between(message.index, state.index, replica_state.config.fetch_bytes)
-        whole = (entries[-1].index if entries else message.index - 1) >= state.index
-        self._context.send(sender, EntriesAre(message.seq, entries, state.rows() if whole else None))
+        complete = (entries[-1].index if entries else message.index - 1) >= state.index
+        self._context.send(sender, EntriesAre(message.seq, entries, state.rows() if complete else None))
 
     # -- snapshots
 
     def on_vouch(self, sender: int, message: SnapshotAttestation) -> None:
-        mine = self._vouches.setdefault(message.sender, {}) if message.sender in self._context.voters else None
-        if mine is None or message.index in mine:
+        by_index = self._vouches.setdefault(message.sender, {}) if message.sender in self._context.voters else None
+        if by_index is None or message.index in by_index:
             return
         if not self._context.proves(message.sender, message):
             self._context.blame(sender, "signature", message)
             return
-        mine[message.index] = message
-        if len(mine) > 2:
-            del mine[min(mine)]
+        by_index[message.index] = message
+        if len(by_index) > 2:
+            del by_index[min(by_index)]
 
     def took(self, meta: SnapshotMeta) -> None:
-        """A snapshot of one's own is durable: tell what it is."""
+        """Record a durable local snapshot and broadcast a vouch for it."""
         replica_state = self._replica_state
         self.own[meta.index] = meta
         replica_state.snapshot_size = meta.size
         for index in sorted(self.own)[:-2]:
             del self.own[index]
-        state = next((one for one in (*replica_state.marks, replica_state.stable) if one.index == meta.index), None)
+        state = next((candidate for candidate in (*replica_state.marks, replica_state.stable) if candidate.index == meta.index), None)
         if state is not None and self._context.voting:
             vouch = self._context.signed(SnapshotAttestation(*state.body(), meta.digest, meta.size, self._context.me))
             self.on_vouch(self._context.me, vouch)
             self._context.send_all(vouch)
 
     def proven(self, index: int) -> tuple[SnapshotAttestation, ...]:
-        """f + 1 vouches that agree with one's own of the snapshot at this index."""
+        """Return the vouches that match ours for the snapshot at `index`, if there are at least f + 1."""
         own = self._vouches.get(self._context.me, {}).get(index)
         if own is None:
             return ()
         same = [
-            one for sender in sorted(self._vouches) if (one := self._vouches[sender].get(index)) is not None and one.body() == own.body()
+            candidate
+            for sender in sorted(self._vouches)
+            if (candidate := self._vouches[sender].get(index)) is not None and candidate.body() == own.body()
         ]
         return tuple(same) if len(same) > self._context.f else ()
 
@@ -324,10 +329,10 @@ class StateSender:
         replica_state = self._replica_state
         for index in sorted(self.own, reverse=True):
             vouches = self.proven(index)
-            state = next((one for one in (*replica_state.marks, replica_state.stable) if one.index == index), None)
+            state = next((candidate for candidate in (*replica_state.marks, replica_state.stable) if candidate.index == index), None)
             if vouches and state is not None:
                 self._context.send(to, Offer(vouches, state.rows()))
                 return
 
     def meta_for(self, sender: int, index: int) -> SnapshotMeta | None:
-        return None if self._too_much(sender) else self.own.get(index)
+        return None if self._is_rate_limited(sender) else self.own.get(index)

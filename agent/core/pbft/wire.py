@@ -23,16 +23,16 @@ _decoder = msgspec.msgpack.Decoder(m.Message)
 
 
 class WireError(ValueError):
-    """What a peer sent is not a message."""
+    """The peer sent a malformed or out-of-bounds message."""
 
 
 def encode(message: m.Message) -> bytes:
     return _encoder.encode(message)
 
 
-def statement(context: bytes, said: tuple[object, ...]) -> bytes:
-    """What is signed: the context keeps groups, epochs and other users of the key apart."""
-    return b"pilotfish pbft 1\x00" + _encoder.encode((context, said))
+def statement(context: bytes, content: tuple[object, ...]) -> bytes:
+    """Return the bytes to sign. The context separates groups, epochs and other uses of the key."""
+    return b"pilotfish pbft 1\x00" + _encoder.encode((context, content))
 
 
 def request_digest(request: m.Request) -> bytes:
@@ -40,7 +40,7 @@ def request_digest(request: m.Request) -> bytes:
 
 
 def batch_digest(batch: m.Batch) -> bytes:
-    """Signatures are no part of it: a batch keeps its digest where they are no longer needed."""
+    """Hash a batch without its signatures, so that the digest survives their removal."""
     if not batch.requests:
         return m.NULL
     return sha256(b"".join((b"batch", batch.view.to_bytes(8, "big"), *map(request_digest, batch.requests)))).digest()
@@ -85,96 +85,96 @@ def _sig(*values: bytes) -> None:
             raise WireError(f"a signature of {len(value)} bytes")
 
 
-def _few(count: int, most: int) -> None:
-    if count > most:
-        raise WireError(f"{count} in a list of at most {most}")
+def _check_count(count: int, limit: int) -> None:
+    if count > limit:
+        raise WireError(f"{count} in a list of at most {limit}")
 
 
-def _request(one: m.Request) -> None:
-    _number(one.origin, one.number)
-    _sig(one.sig)
-    if one.kind not in KINDS:
-        raise WireError(f"a request of kind {one.kind}")
-    if not 0 < len(one.items) <= 65_536:
-        raise WireError(f"a request of {len(one.items)} commands")
-    if max(map(len, one.items)) > ITEM_BYTES_MAX:
+def _request(message: m.Request) -> None:
+    _number(message.origin, message.number)
+    _sig(message.sig)
+    if message.kind not in KINDS:
+        raise WireError(f"a request of kind {message.kind}")
+    if not 0 < len(message.items) <= 65_536:
+        raise WireError(f"a request of {len(message.items)} commands")
+    if max(map(len, message.items)) > ITEM_BYTES_MAX:
         raise WireError(f"a command above {ITEM_BYTES_MAX} bytes")
 
 
-def _batch(one: m.Batch) -> None:
-    _number(one.view)
-    _few(len(one.requests), 65_536)
-    for request in one.requests:
+def _batch(message: m.Batch) -> None:
+    _number(message.view)
+    _check_count(len(message.requests), 65_536)
+    for request in message.requests:
         _request(request)
 
 
-def _vote(one: m.Proposal | m.Prepare | m.Commit) -> None:
-    _number(one.view, one.seq)
-    _digest(one.digest)
-    _sig(one.sig)
-    if isinstance(one, m.Prepare):
-        _sig(one.shown)
-    if not isinstance(one, m.Proposal):
-        _number(one.sender)
+def _vote(message: m.Proposal | m.Prepare | m.Commit) -> None:
+    _number(message.view, message.seq)
+    _digest(message.digest)
+    _sig(message.sig)
+    if isinstance(message, m.Prepare):
+        _sig(message.shown)
+    if not isinstance(message, m.Proposal):
+        _number(message.sender)
 
 
-def _pre_prepare(one: m.PrePrepare) -> None:
-    _vote(one.proposal)
-    _batch(one.batch)
+def _pre_prepare(message: m.PrePrepare) -> None:
+    _vote(message.proposal)
+    _batch(message.batch)
 
 
-def _checkpoint(one: m.Checkpoint | m.SnapshotAttestation) -> None:
-    _number(one.seq, one.index, one.term, one.sender)
-    _digest(one.chain, one.table)
-    _sig(one.sig)
-    if isinstance(one, m.SnapshotAttestation):
-        _number(one.size)
-        _digest(one.digest)
+def _checkpoint(message: m.Checkpoint | m.SnapshotAttestation) -> None:
+    _number(message.seq, message.index, message.term, message.sender)
+    _digest(message.chain, message.table)
+    _sig(message.sig)
+    if isinstance(message, m.SnapshotAttestation):
+        _number(message.size)
+        _digest(message.digest)
 
 
 def check_proof(proof: tuple[m.Checkpoint, ...]) -> None:
-    _few(len(proof), VOTERS_MAX)
-    for one in proof:
-        _checkpoint(one)
+    _check_count(len(proof), VOTERS_MAX)
+    for message in proof:
+        _checkpoint(message)
 
 
-def _view_change(one: m.ViewChange) -> None:
-    _number(one.view, one.stable, one.sender)
-    _sig(one.sig)
-    check_proof(one.proof)
-    _few(len(one.prepared), WINDOW_MAX)
-    for cert in one.prepared:
+def _view_change(message: m.ViewChange) -> None:
+    _number(message.view, message.stable, message.sender)
+    _sig(message.sig)
+    check_proof(message.proof)
+    _check_count(len(message.prepared), WINDOW_MAX)
+    for cert in message.prepared:
         _number(cert.view, cert.seq)
         _digest(cert.digest)
         _sig(cert.shown)
         _votes(cert.prepares)
 
 
-def _new_view(one: m.NewView) -> None:
-    _number(one.view)
-    _sig(one.sig)
-    _few(len(one.changes), VOTERS_MAX)
-    _few(len(one.proposals), WINDOW_MAX)
-    for change in one.changes:
+def _new_view(message: m.NewView) -> None:
+    _number(message.view)
+    _sig(message.sig)
+    _check_count(len(message.changes), VOTERS_MAX)
+    _check_count(len(message.proposals), WINDOW_MAX)
+    for change in message.changes:
         _view_change(change)
-    for proposal in one.proposals:
+    for proposal in message.proposals:
         _vote(proposal)
 
 
 def _rows(rows: tuple[m.Row, ...]) -> None:
-    _few(len(rows), 1024)
+    _check_count(len(rows), 1024)
     for origin, last, bits in rows:
         _number(origin, last)
         if len(bits) != DIGEST_BYTES:
             raise WireError(f"a row of {len(bits)} bytes")
 
 
-def _entries(one: m.EntriesAre) -> None:
-    _number(one.seq)
-    _few(len(one.entries), 65_536)
-    for entry in one.entries:
+def _entries(message: m.EntriesAre) -> None:
+    _number(message.seq)
+    _check_count(len(message.entries), 65_536)
+    for entry in message.entries:
         _entry(entry)
-    _rows(one.table or ())
+    _rows(message.table or ())
 
 
 def _entry(entry: Entry) -> None:
@@ -183,39 +183,39 @@ def _entry(entry: Entry) -> None:
         raise WireError(f"an entry of kind {entry.kind}")
 
 
-def _offer(one: m.Offer) -> None:
-    _few(len(one.vouches), VOTERS_MAX)
-    for vouch in one.vouches:
+def _offer(message: m.Offer) -> None:
+    _check_count(len(message.vouches), VOTERS_MAX)
+    for vouch in message.vouches:
         _checkpoint(vouch)
-    _rows(one.table)
+    _rows(message.table)
 
 
-def _read_answer(one: m.ReadAnswer) -> None:
-    _number(one.nonce, one.index, one.sender)
-    _sig(one.sig)
+def _read_answer(message: m.ReadAnswer) -> None:
+    _number(message.nonce, message.index, message.sender)
+    _sig(message.sig)
 
 
-def _decision(one: m.Decision) -> None:
-    _number(one.view, one.seq)
-    _digest(one.digest)
-    _votes(one.commits)
+def _decision(message: m.Decision) -> None:
+    _number(message.view, message.seq)
+    _digest(message.digest)
+    _votes(message.commits)
 
 
 def _votes(votes: tuple[tuple[int, bytes], ...]) -> None:
-    _few(len(votes), VOTERS_MAX)
+    _check_count(len(votes), VOTERS_MAX)
     for sender, sig in votes:
         _number(sender)
         _sig(sig)
 
 
-def _fetch_batch(one: m.FetchBatch) -> None:
-    _number(one.seq)
-    _digest(one.digest)
+def _fetch_batch(message: m.FetchBatch) -> None:
+    _number(message.seq)
+    _digest(message.digest)
 
 
-def _batch_is(one: m.BatchIs) -> None:
-    _number(one.seq)
-    _batch(one.batch)
+def _batch_is(message: m.BatchIs) -> None:
+    _number(message.seq)
+    _batch(message.batch)
 
 
 _CHECKS: Final[dict[type, Callable[[Any], None]]] = {
@@ -226,17 +226,17 @@ _CHECKS: Final[dict[type, Callable[[Any], None]]] = {
     m.Checkpoint: _checkpoint,
     m.ViewChange: _view_change,
     m.NewView: _new_view,
-    m.Status: lambda one: _number(one.view, one.executed, one.stable),
-    m.StableProof: lambda one: check_proof(one.proof),
+    m.Status: lambda message: _number(message.view, message.executed, message.stable),
+    m.StableProof: lambda message: check_proof(message.proof),
     m.FetchBatch: _fetch_batch,
     m.BatchIs: _batch_is,
-    m.FetchEntries: lambda one: _number(one.index, one.seq),
+    m.FetchEntries: lambda message: _number(message.index, message.seq),
     m.EntriesAre: _entries,
     m.SnapshotAttestation: _checkpoint,
     m.Offer: _offer,
-    m.FetchChunk: lambda one: _number(one.index, one.offset),
-    m.Part: lambda one: _number(one.index, one.offset),
-    m.ReadRequest: lambda one: _number(one.nonce),
+    m.FetchChunk: lambda message: _number(message.index, message.offset),
+    m.Part: lambda message: _number(message.index, message.offset),
+    m.ReadRequest: lambda message: _number(message.nonce),
     m.ReadAnswer: _read_answer,
     m.Decision: _decision,
 }

@@ -17,9 +17,9 @@ from agent.core.replica.io import Propose, Proposed
 from agent.core.replica.log import NOOP, Entry, Members
 
 LATE_FACTOR: Final = 3
-"""A wake-up later than this many heartbeats: the process was stopped, and answers may wait in its sockets."""
+"""A wake-up this many heartbeats late means that the process was paused, and replies may be waiting in its sockets."""
 PATIENCE: Final = 0.1
-"""Of a heartbeat's interval: reads about which only some were asked, and who have not answered by then, are asked about of all."""
+"""Fraction of the heartbeat interval after which a read round sent to the fastest quorum is resent to all members."""
 
 
 class Leader:
@@ -34,19 +34,19 @@ class Leader:
         """The index of this term's first entry."""
         self._round = 0
         self._acked_round: dict[int, int] = {}
-        self._near: tuple[int, ...] = ()
-        """The members that answer quickest, as many as make a majority with us: enough to ask about reads. Empty: not known."""
+        self._fastest_quorum: tuple[int, ...] = ()
+        """The fastest peers that form a quorum with the leader, used for read rounds. Empty if unknown."""
         self._heartbeat_at = inf
         self._overdue_at = inf
-        """When reads wait too long for the few."""
+        """When to stop waiting for the fastest quorum and send to all members."""
         self._notice_at = inf
         self._quorum_check_at = inf
         self._members: Members | None = None
 
-    # -- terms of office
+    # -- start and end of leadership
 
     def begin(self, held: dict[int, tuple[WitnessedCommand, ...]]) -> None:
-        """We are elected: a first entry of this term, for everybody, and what our voters hold for us of the fast path."""
+        """Become leader, and replicate the term's no-op entry and the fast path commands that the electors hold."""
         context = self._context
         context.role = LEADER
         context.leader = context.me
@@ -54,7 +54,7 @@ class Leader:
         self._handover.begin()
         self._round = 0
         self._acked_round = {}
-        self._near = ()
+        self._fastest_quorum = ()
         self._members = context.members
         self._heartbeat_at = context.now + context.config.heartbeat_s
         self._notice_at = inf
@@ -82,7 +82,7 @@ class Leader:
     # -- proposals
 
     def on_propose(self, event: Propose) -> None:
-        """All of it is one batch: one write, one message to each."""
+        """Append the proposals as one batch, with one disk write and one message per follower."""
         context = self._context
         log = context.log
         config = context.config
@@ -99,17 +99,17 @@ class Leader:
             for ticket, _ in event.items:
                 context.refuse(ticket, reason)
             return
-        term, kind, most, index = context.term, event.kind, config.max_command_bytes, log.last
-        room = config.max_uncommitted_bytes - log.bytes_after(context.commit)
+        term, kind, max_size, index = context.term, event.kind, config.max_command_bytes, log.last
+        budget = config.max_uncommitted_bytes - log.bytes_after(context.commit)
         out = context.out
         entries = []
         for ticket, command in event.items:
             size = len(command)
-            if size > most:
+            if size > max_size:
                 context.refuse(ticket, "too_large")
                 continue
-            room -= size
-            if room < 0:
+            budget -= size
+            if budget < 0:
                 context.refuse(ticket, "busy")
                 continue
             index += 1
@@ -118,12 +118,12 @@ class Leader:
         if entries:
             first = log.last + 1
             log.extend(entries)
-            # Of keys that are not one for each entry, nothing is known.
+            # Treat the keys as unknown unless they correspond one-to-one to the entries.
             self._ordering.note_proposed(event.keys if len(entries) == len(event.keys) else (), first)
             self._replication.send_all()
 
     def on_record(self, sender: int, message: FastRecord) -> None:
-        """Commands of the fast path: they are ordered like others, and perhaps answered before they are committed."""
+        """Append fast path commands like any others, and accept those that may be acknowledged before commit."""
         context = self._context
         open_to_new = not self._handover.target and context.writable
         reply, grown = self._ordering.on_record(message, open_to_new)
@@ -149,7 +149,7 @@ class Leader:
     def _on_members(self) -> None:
         context = self._context
         self._members = context.members
-        self._near = ()
+        self._fastest_quorum = ()
         self._replication.follow_members()
         self._acked_round = {member: number for member, number in self._acked_round.items() if member in self.progress}
         self._handover.follow_members()
@@ -162,7 +162,7 @@ class Leader:
         return quorum.jointly(members.voters, members.outgoing, self._replication.match, 0, self._context.log.last)
 
     def advance(self) -> None:
-        """Commit what a majority has, if it is of this term: older entries are committed by what stands behind them (3.6.2)."""
+        """Commit up to the quorum's index if that entry is from this term. Older entries commit only indirectly (3.6.2)."""
         context = self._context
         index = self._quorum_index()
         if index <= context.commit or context.log.term(index) != context.term:
@@ -176,11 +176,11 @@ class Leader:
         self._reads.on_commit()
         self.membership.on_commit()
         if first:
-            for asker in self._reads.take_early():
-                self.on_read(asker)
+            for requester in self._reads.take_early():
+                self.on_read(requester)
         members = context.members
         if context.me not in members.voters and context.me not in members.outgoing and context.log.members_index <= context.commit:
-            # The group is without us from here on (4.2.2).
+            # The leader's own removal has committed (4.2.2).
             self._replication.send_commit()
             self._handover.say_good_bye()
             context.resign = "no longer a member of the group"
@@ -230,8 +230,8 @@ class Leader:
             self._replication.send_commit()
         if context.now < self._heartbeat_at:
             if context.now >= self._overdue_at:
-                self._near = ()
-                self._beat()
+                self._fastest_quorum = ()
+                self._broadcast_heartbeat()
             return
         if context.now - self._heartbeat_at > LATE_FACTOR * config.heartbeat_s:
             self._quorum_check_at = max(self._quorum_check_at, context.now + config.election_s / 2)
@@ -241,8 +241,8 @@ class Leader:
                 context.came_late()
             context.resign = "lost contact with the majority"
             return
-        self._beat()
-        self._near = self._quickest()
+        self._broadcast_heartbeat()
+        self._fastest_quorum = self._find_fastest_quorum()
         self._replication.repeat_offers()
         self._handover.on_tick()
         self.membership.on_tick()
@@ -250,32 +250,32 @@ class Leader:
 
     def _quorum_heard_at(self) -> float:
         heard = {member: progress.heard_at for member, progress in self.progress.items()}
-        return self._jointly(heard, self._context.now)
+        return self._quorum_time(heard, self._context.now)
 
-    def _jointly(self, times: dict[int, float], own: float) -> float:
+    def _quorum_time(self, times: dict[int, float], own: float) -> float:
         members = self._context.members
         times[self._context.me] = own
         return quorum.jointly(members.voters, members.outgoing, times, -inf, own)
 
-    def _beat(self) -> None:
-        """A round of heartbeats: it also answers for the reads that wait for one."""
+    def _broadcast_heartbeat(self) -> None:
+        """Send heartbeats to all members. The round also confirms pending reads."""
         self._overdue_at = inf
-        self._say_round(self.progress)
+        self._send_round(self.progress)
 
     def _ask(self) -> None:
-        """A round for reads alone: it takes no more than a majority."""
-        if not self._near:
-            self._beat()
+        """Start a heartbeat round only for reads, which needs just a quorum."""
+        if not self._fastest_quorum:
+            self._broadcast_heartbeat()
             return
         if self._overdue_at == inf:
-            self._overdue_at = self._patient_until()
-        self._say_round(self._near)
+            self._overdue_at = self._read_round_deadline()
+        self._send_round(self._fastest_quorum)
 
-    def _patient_until(self) -> float:
-        slowest = max([self.progress[member].rtt_s for member in self._near])
+    def _read_round_deadline(self) -> float:
+        slowest = max([self.progress[member].rtt_s for member in self._fastest_quorum])
         return self._context.now + max(PATIENCE * self._context.config.heartbeat_s, 2 * slowest)
 
-    def _say_round(self, to: Iterable[int]) -> None:
+    def _send_round(self, to: Iterable[int]) -> None:
         context = self._context
         self._round += 1
         self._reads.begin_round(self._round)
@@ -283,10 +283,10 @@ class Leader:
         for member in to:
             context.send(member, Heartbeat(context.term, min(commit, match[member]), self._round, context.now))
 
-    def _quickest(self) -> tuple[int, ...]:
+    def _find_fastest_quorum(self) -> tuple[int, ...]:
         context, members = self._context, self._context.members
         recent = context.now - 2 * context.config.heartbeat_s
-        heard = [(one.rtt_s, member) for member, one in self.progress.items() if one.rtt_s and one.heard_at >= recent]
+        heard = [(peer.rtt_s, member) for member, peer in self.progress.items() if peer.rtt_s and peer.heard_at >= recent]
         chosen = {context.me: 1}
         for _, member in sorted(heard):
             if quorum.jointly(members.voters, members.outgoing, chosen, 0, 1):
@@ -316,25 +316,28 @@ class Leader:
 
     @property
     def lease_until(self) -> float:
-        """Until when no other can have been elected: a majority has promised, by heartbeats sent then or later, not to vote."""
+        """The lease expiry. Until then, the quorum that acknowledged our heartbeats will not vote for another leader."""
         context = self._context
         if self._handover.lease_given_up:
             return -inf
         sent = {member: progress.acked_sent for member, progress in self.progress.items() if progress.acked_sent >= 0}
-        return self._jointly(sent, context.now) + context.config.election_s * (1 - context.config.clock_drift)
+        return self._quorum_time(sent, context.now) + context.config.election_s * (1 - context.config.clock_drift)
 
-    def on_read(self, asker: Asker) -> None:
+    def on_read(self, requester: Asker) -> None:
         context = self._context
         own_term = context.commit >= self._term_start
-        led = own_term and self._makes_majority(asker[0])
-        lease = own_term and not led and asker[2] and context.now < self.lease_until
-        if self._reads.ask(asker, own_term, led, lease) and self._reads.wants_round:
+        confirmed = own_term and self._makes_majority(requester[0])
+        lease = own_term and not confirmed and requester[2] and context.now < self.lease_until
+        if self._reads.ask(requester, own_term, confirmed, lease) and self._reads.wants_round:
             self._ask()
             self._confirm_reads()
 
     def _makes_majority(self, member: int) -> bool:
-        """Whether that member and we are one. Who asks in our term, after its reads came, has voted for no later leader before: that is
-        what its answer to a heartbeat would say."""
+        """Whether the member and the leader form a quorum.
+
+        A read request in our term proves that the member had not voted for a later leader when its reads arrived, just as a heartbeat reply
+        would.
+        """
         members = self._context.members
         return member != 0 and quorum.jointly(members.voters, members.outgoing, {self._context.me: 1, member: 1}, 0, 1) == 1
 
@@ -343,14 +346,14 @@ class Leader:
             members = self._context.members
             acked = {**self._acked_round, self._context.me: self._round}
             if self._reads.confirm(quorum.jointly(members.voters, members.outgoing, acked, 0, self._round)):
-                self._overdue_at = self._patient_until() if self._near and self._reads.under_way else inf
+                self._overdue_at = self._read_round_deadline() if self._fastest_quorum and self._reads.under_way else inf
             if self._reads.wants_round:
                 self._ask()
 
-    # -- others
+    # -- non-members
 
     def on_stranger(self, sender: int) -> None:
-        """Someone stands for election who is not of the group, as all its voters know: tell it so."""
+        """Notify a campaigning node that the committed membership excludes it."""
         context = self._context
         members = context.members
         known = sender in members.voters or sender in members.outgoing or sender in members.learners

@@ -6,7 +6,7 @@ from agent.core.replica.log import Entry, SnapshotMeta
 
 
 class VoteRequest(Struct, frozen=True, gc=False, array_like=True, tag=1):
-    """`pre`: would you vote for me? (9.6). `transfer`: the leader told me to stand (3.10), its lease is no reason to refuse."""
+    """A vote request, or a pre-vote if `pre` (9.6). `transfer` marks a leadership transfer (3.10), which overrides the lease."""
 
     term: int
     last_index: int
@@ -23,7 +23,7 @@ class WitnessedCommand(Struct, frozen=True, gc=False, array_like=True):
 
 
 class VoteReply(Struct, frozen=True, gc=False, array_like=True, tag=2):
-    """A granted pre-vote carries the term asked for, everything else the voter's own. `held`: with a vote, what the voter holds."""
+    """A granted pre-vote carries the requested term, any other reply the voter's. A granted vote includes the witness set, `held`."""
 
     term: int
     granted: bool
@@ -32,7 +32,7 @@ class VoteReply(Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 
 class Append(Struct, frozen=True, gc=False, array_like=True, tag=3):
-    """Entries that follow (`prev_index`, `prev_term`). None: a probe, or news of the commit index."""
+    """Entries that follow (`prev_index`, `prev_term`). An empty append is a probe or a commit index update."""
 
     term: int
     prev_index: int
@@ -42,8 +42,10 @@ class Append(Struct, frozen=True, gc=False, array_like=True, tag=3):
 
 
 class AppendReply(Struct, frozen=True, gc=False, array_like=True, tag=4):
-    """`ok`: everything up to `index` is the leader's, and durable here. Otherwise `index` is the `prev_index` that did not fit, and
-    nothing above `hint_index`, whose term is `hint_term`, can fit."""
+    """If `ok`, the log matches the leader's and is durable up to `index`.
+
+    Otherwise `index` is the rejected `prev_index`, and nothing after (`hint_index`, `hint_term`) can match.
+    """
 
     term: int
     index: int
@@ -53,8 +55,11 @@ class AppendReply(Struct, frozen=True, gc=False, array_like=True, tag=4):
 
 
 class Heartbeat(Struct, frozen=True, gc=False, array_like=True, tag=5):
-    """`round` counts up in a term; `sent`: the leader's own clock, which comes back in the reply and means nothing to others.
-    `commit`: never above what the receiver is known to have."""
+    """A leader heartbeat.
+
+    `round` increases within a term. `sent` is the leader's clock, which the follower only echoes. `commit` never exceeds the follower's
+    match index.
+    """
 
     term: int
     commit: int
@@ -63,7 +68,7 @@ class Heartbeat(Struct, frozen=True, gc=False, array_like=True, tag=5):
 
 
 class HeartbeatReply(Struct, frozen=True, gc=False, array_like=True, tag=6):
-    """`disk_s`: how long the write under way has lasted. `writable`: the disk takes writes."""
+    """A heartbeat reply with the follower's disk status. `disk_s` is the age of its in-flight write."""
 
     term: int
     round: int
@@ -73,7 +78,7 @@ class HeartbeatReply(Struct, frozen=True, gc=False, array_like=True, tag=6):
 
 
 class SnapshotChunk(Struct, frozen=True, gc=False, array_like=True, tag=7):
-    """A piece of the snapshot; without octets and not the `last`: an offer, answered with where to go on."""
+    """A snapshot chunk. An empty chunk that is not `last` is an offer, to which the follower replies with its resume offset."""
 
     term: int
     meta: SnapshotMeta
@@ -83,7 +88,7 @@ class SnapshotChunk(Struct, frozen=True, gc=False, array_like=True, tag=7):
 
 
 class SnapshotReply(Struct, frozen=True, gc=False, array_like=True, tag=8):
-    """Octets before `offset` of the snapshot at `index` are here."""
+    """The follower has the first `offset` bytes of the snapshot at `index`."""
 
     term: int
     index: int
@@ -91,7 +96,7 @@ class SnapshotReply(Struct, frozen=True, gc=False, array_like=True, tag=8):
 
 
 class ReadRequest(Struct, frozen=True, gc=False, array_like=True, tag=9):
-    """From which index on would a read be right? `number`: the asker's own."""
+    """A ReadIndex request. The requester chooses `number`."""
 
     term: int
     number: int
@@ -99,7 +104,7 @@ class ReadRequest(Struct, frozen=True, gc=False, array_like=True, tag=9):
 
 
 class ReadReply(Struct, frozen=True, gc=False, array_like=True, tag=10):
-    """`ok` False: not this way, and not now."""
+    """A ReadIndex response. `ok` is False if the request was refused."""
 
     term: int
     number: int
@@ -108,20 +113,20 @@ class ReadReply(Struct, frozen=True, gc=False, array_like=True, tag=10):
 
 
 class TimeoutNow(Struct, frozen=True, gc=False, array_like=True, tag=11):
-    """Stand for election at once (3.10)."""
+    """Tells the receiver to start an election immediately (3.10)."""
 
     term: int
 
 
 class Gone(Struct, frozen=True, gc=False, array_like=True, tag=12):
-    """You are not of this group any more, since the members at `index`, which are committed."""
+    """Tells the receiver that the committed membership at `index` excludes it."""
 
     term: int
     index: int
 
 
 class Record(Struct, frozen=True, gc=False, array_like=True):
-    """A command for the fast path. `number`: the submitter's own."""
+    """A fast path command. The submitter chooses `number`."""
 
     number: int
     keys: tuple[int, ...]
@@ -129,14 +134,14 @@ class Record(Struct, frozen=True, gc=False, array_like=True):
 
 
 class FastRecord(Struct, frozen=True, gc=False, array_like=True, tag=13):
-    """Hold these, if they conflict with nothing that is held; the leader orders them as well."""
+    """Asks a witness to hold these commands unless they conflict. The leader also appends them."""
 
     term: int
     records: tuple[Record, ...]
 
 
 class FastAnswer(Struct, frozen=True, gc=False, array_like=True):
-    """`accepted`: held, durably. `index`: where the leader put it; 0 from others, and from a leader that did not."""
+    """`accepted` means durably held. `index` is the log index if the sender is the leader and appended the command, else 0."""
 
     number: int
     accepted: bool
@@ -144,7 +149,7 @@ class FastAnswer(Struct, frozen=True, gc=False, array_like=True):
 
 
 class FastReply(Struct, frozen=True, gc=False, array_like=True, tag=14):
-    """`config`: the index of the leader's members; 0 from others."""
+    """`config` is the index of the leader's membership entry, or 0 from other replicas."""
 
     term: int
     config: int

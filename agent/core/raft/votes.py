@@ -13,20 +13,20 @@ from agent.core.raft.messages import VoteReply, VoteRequest, WitnessedCommand
 
 
 class Elections:
-    """`won`: called when this replica has become the leader; `lead_ends`: when it gives up being one."""
+    """Runs elections. Calls `won` when this replica becomes leader and `lead_ends` when it steps down."""
 
     def __init__(self, context: RaftContext) -> None:
         self._context = context
         self._votes: dict[int, bool] = {}
         self._held: dict[int, tuple[WitnessedCommand, ...]] = {}
-        """What those hold who voted for us."""
+        """Witness sets of the voters that granted their vote."""
         self._transfer = False
         self._own_vote = 0
-        """The number of the `Persist` that makes the own vote durable; it counts only then."""
+        """The `Persist` that must be durable before this replica's own vote counts."""
         self._lost_leader = 0
-        self.won: Callable[[dict[int, tuple[WitnessedCommand, ...]]], None] = _nobody
-        self.lead_ends: Callable[[], None] = _nothing
-        self.leader_changed: Callable[[], None] = _nothing
+        self.won: Callable[[dict[int, tuple[WitnessedCommand, ...]]], None] = _ignore_win
+        self.lead_ends: Callable[[], None] = _noop
+        self.leader_changed: Callable[[], None] = _noop
         self.arm()
 
     # -- timers
@@ -37,26 +37,28 @@ class Elections:
         return (context.is_voter or context.is_leaving) and not context.removed and context.writable and context.priority(context.me) > 0
 
     def arm(self) -> None:
-        """Draw a new time to wait for a leader: between once and twice `election_s`, earlier where the priority is the highest (of
-        those that are left), later where it is not."""
+        """Pick a random election timeout of 1 to 2 times `election_s`.
+
+        The highest-priority remaining voter uses the lower half of the range, and lower-priority voters the upper half.
+        """
         context = self._context
         spread = context.rng.random()
-        mine = context.priority(context.me)
+        own_priority = context.priority(context.me)
         others = [
-            peer.priority for peer in context.members.peers if peer.id not in (context.me, self._lost_leader) and self._votes_too(peer.id)
+            peer.priority for peer in context.members.peers if peer.id not in (context.me, self._lost_leader) and self._is_voter(peer.id)
         ]
-        if others and max(others) > mine:
+        if others and max(others) > own_priority:
             spread = 0.5 + spread / 2
-        elif others and max(others) < mine:
+        elif others and max(others) < own_priority:
             spread /= 2
         context.timeout_s = context.election_s * (1 + spread)
         context.deadline = context.now + context.timeout_s
 
-    def _votes_too(self, member: int) -> bool:
+    def _is_voter(self, member: int) -> bool:
         return member in self._context.members.voters
 
     def heard(self) -> None:
-        """The leader of this term spoke."""
+        """Reset the election timer on contact from the current leader."""
         context = self._context
         context.heard_at = context.now
         context.deadline = context.now + context.timeout_s
@@ -73,7 +75,7 @@ class Elections:
         if self.may_stand:
             self.stand(False)
             return
-        # Who cannot be elected waits for others to be, and names no leader that is gone.
+        # A replica that cannot campaign waits for an election, but stops reporting the lost leader.
         self._lost_leader = context.leader
         context.leader = 0
         context.why = "no contact with a leader"
@@ -81,31 +83,31 @@ class Elections:
 
     @property
     def promised(self) -> bool:
-        """A leader was heard so lately that no other may be helped."""
+        """Whether leader contact is too recent to vote for another candidate."""
         context = self._context
         return context.role == LEADER or context.now < context.heard_at + context.config.election_s
 
     # -- roles
 
-    def become_follower(self, term: int, leader: int, why: str = "") -> None:
+    def become_follower(self, term: int, leader: int, reason: str = "") -> None:
         context = self._context
-        was = context.role
+        previous_role = context.role
         if context.leader and context.leader != leader:
             self._lost_leader = context.leader
         changed = term > context.term or leader != context.leader
         if term > context.term:
             context.set_term(term)
         context.role = FOLLOWER
-        if was == LEADER:
+        if previous_role == LEADER:
             self.lead_ends()
         context.leader = leader
-        context.why = why or context.why
+        context.why = reason or context.why
         if changed:
             self.leader_changed()
         self.arm()
 
     def stand(self, transfer: bool) -> None:
-        """Ask whether we would be elected; after a transfer, or alone, stand at once."""
+        """Start a pre-vote. A transfer target or a sole voter becomes a candidate immediately."""
         context = self._context
         self._transfer = transfer
         if context.leader:
@@ -132,7 +134,7 @@ class Elections:
         self._votes = {}
         self._held = {}
         self._own_vote = context.number + 1
-        # Durable first: a log that is claimed here must not be shorter after a crash, when old answers may still arrive.
+        # Persist first: the advertised log must survive a crash, after which old votes may still arrive.
         request = VoteRequest(context.term, context.log.last, context.log.last_term, transfer=self._transfer)
         for voter in self._voters():
             context.say_when_stored(voter, request)
@@ -172,14 +174,14 @@ class Elections:
             context.counters.ignored += 1
             return
         if message.pre:
-            free = message.term > context.term or context.vote == sender or (not context.vote and not context.leader)
-            granted = free and context.log.is_as_new(message.last_index, message.last_term)
+            can_vote = message.term > context.term or context.vote == sender or (not context.vote and not context.leader)
+            granted = can_vote and context.log.is_as_new(message.last_index, message.last_term)
             context.send(sender, VoteReply(message.term if granted else context.term, granted, True))
             return
         if message.term > context.term:
             self.become_follower(message.term, 0, "another member started an election")
-        free = context.vote == sender or (not context.vote and not context.leader)
-        if free and context.log.is_as_new(message.last_index, message.last_term):
+        can_vote = context.vote == sender or (not context.vote and not context.leader)
+        if can_vote and context.log.is_as_new(message.last_index, message.last_term):
             if context.vote != sender:
                 context.set_term(context.term, sender)
             self.arm()
@@ -189,10 +191,10 @@ class Elections:
 
     def on_vote_reply(self, sender: int, message: VoteReply) -> None:
         context = self._context
-        asked = context.term + 1 if message.granted and message.pre else context.term
-        if message.term > asked:
+        expected_term = context.term + 1 if message.granted and message.pre else context.term
+        if message.term > expected_term:
             self.become_follower(message.term, 0, "a higher term")
-        elif message.term == asked and context.role == (PRECANDIDATE if message.pre else CANDIDATE):
+        elif message.term == expected_term and context.role == (PRECANDIDATE if message.pre else CANDIDATE):
             self._votes.setdefault(sender, message.granted)
             if message.granted and not message.pre:
                 self._held.setdefault(sender, message.held)
@@ -200,19 +202,19 @@ class Elections:
         else:
             context.counters.ignored += 1
             if message.granted and not message.pre and context.role in (PRECANDIDATE, CANDIDATE):
-                context.came_late()  # for an election that was given up
+                context.came_late()  # a vote for an abandoned election
 
     def on_timeout_now(self, sender: int) -> None:
-        """The leader hands over to us (3.10)."""
+        """Campaign immediately for a leadership transfer (3.10)."""
         context = self._context
         if self.may_stand and context.role == FOLLOWER and sender == context.leader:
             context.counters.transfers += 1
             self.stand(True)
 
 
-def _nobody(held: dict[int, tuple[WitnessedCommand, ...]]) -> None:
-    """Before the parts are put together."""
+def _ignore_win(held: dict[int, tuple[WitnessedCommand, ...]]) -> None:
+    """Placeholder until the core sets the callback."""
 
 
-def _nothing() -> None:
-    """Before the parts are put together."""
+def _noop() -> None:
+    """Placeholder until the core sets the callback."""

@@ -28,13 +28,13 @@ from agent.core.raft.messages import (
 from agent.core.replica.log import KINDS, MEMBERS, Entry, Members, SnapshotMeta
 
 NUMBER_MAX: Final = 1 << 53
-"""Terms, indices, rounds, ids."""
+"""Upper bound on terms, indices, rounds and IDs."""
 MESSAGE_BYTES_MAX: Final = 10 << 20
 ENTRIES_MAX: Final = 1 << 20
 NAME_CHARS_MAX: Final = 255
 KEY_BYTES_MAX: Final = 64
 UNREADABLE: Final = (msgspec.MsgspecError, ValueError, TypeError, RecursionError)
-"""What msgspec raises on octets that are not what is expected."""
+"""Exceptions that msgspec raises on malformed input."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Message)
@@ -42,7 +42,7 @@ _members_decoder = msgspec.msgpack.Decoder(Members)
 
 
 class WireError(ValueError):
-    """These octets are no message, or one beyond its bounds: the peer's fault."""
+    """The peer sent a malformed or out-of-bounds message."""
 
 
 def encode(message: Message) -> bytes:
@@ -61,7 +61,7 @@ def decode(data: bytes) -> Message:
 
 
 def check(message: Message) -> Message:
-    """A message of the right types: is it within bounds, and does it agree with itself?"""
+    """Validate a decoded message's bounds and internal consistency."""
     number(message.term, "term")
     if isinstance(message, Append):
         _check_append(message)
@@ -72,11 +72,11 @@ def check(message: Message) -> Message:
     elif isinstance(message, Heartbeat):
         number(message.commit, "commit")
         number(message.round, "round")
-        _moment(message.sent, "sent")
+        _check_time(message.sent, "sent")
     elif isinstance(message, HeartbeatReply):
         number(message.round, "round")
-        _moment(message.sent, "sent")
-        _moment(message.disk_s, "disk_s")
+        _check_time(message.sent, "sent")
+        _check_time(message.disk_s, "disk_s")
     elif isinstance(message, VoteReply):
         _check_held(message.held)
     elif isinstance(message, FastRecord):
@@ -110,10 +110,10 @@ def check(message: Message) -> Message:
 
 
 def _check_held(records: Sequence[WitnessedCommand | Record]) -> None:
-    for one in records:
-        if len(one.keys) > KEYS_MAX:
-            raise WireError(f"{len(one.keys)} keys, at most {KEYS_MAX} expected")
-        if any(not 0 <= key < KEY_MAX for key in one.keys):
+    for record in records:
+        if len(record.keys) > KEYS_MAX:
+            raise WireError(f"{len(record.keys)} keys, at most {KEYS_MAX} expected")
+        if any(not 0 <= key < KEY_MAX for key in record.keys):
             raise WireError("a key that is not a number of 40 bits")
 
 
@@ -122,8 +122,8 @@ def number(value: int, name: str) -> None:
         raise WireError(f"{name} is not a number from 0 to {NUMBER_MAX}: {value}")
 
 
-def _moment(value: float, name: str) -> None:
-    # Not a number compares as nothing: it would go through every maximum.
+def _check_time(value: float, name: str) -> None:
+    # This also rejects NaN, which fails every comparison and would bypass later bounds.
     if not -1e12 < value < 1e12:
         raise WireError(f"{name} is not a time: {value}")
 
@@ -135,13 +135,13 @@ def _check_append(message: Append) -> None:
     entries = message.entries
     if len(entries) > ENTRIES_MAX:
         raise WireError(f"{len(entries)} entries, at most {ENTRIES_MAX} expected")
-    index, term, most = message.prev_index, message.prev_term, message.term
+    index, term, max_term = message.prev_index, message.prev_term, message.term
     for entry in entries:
         index += 1
         if entry.index != index:
             raise WireError(f"an entry with index {entry.index} where {index} is due")
-        if not term <= entry.term <= most:
-            raise WireError(f"entry {index}: term {entry.term}, expected {term} to {most}")
+        if not term <= entry.term <= max_term:
+            raise WireError(f"entry {index}: term {entry.term}, expected {term} to {max_term}")
         term = entry.term
         if entry.kind:
             _check_kind(entry)

@@ -21,43 +21,42 @@ from agent.core.replica.log import Entry, HardState, Members, SnapshotMeta
 
 
 class Wake(Struct, frozen=True, gc=False):
-    """The time that `next_wake` named has come."""
+    """The time returned by `next_wake` has been reached."""
 
 
 class Receive(Struct, frozen=True):
-    """A message from a member of the group. Who sent it is proved (or the configuration trusts the network)."""
+    """A message from a group member. The sender is authenticated, unless the configuration trusts the network."""
 
     sender: int
     message: object
-    """One of the core's own message structures (`core/raft/messages.py`, `core/pbft/messages.py`), decoded and checked."""
+    """A decoded and validated message from `core/raft/messages.py` or `core/pbft/messages.py`."""
 
 
 class Propose(Struct, frozen=True, gc=False):
-    """Commands for the log, in this order, each with a ticket. Every ticket is answered by `Proposed` or `Refused`, at once or later."""
+    """Append (ticket, command) items in order. Every ticket eventually gets `Proposed` or `Refused`."""
 
     items: tuple[tuple[int, bytes], ...]
     kind: int = 0
     keys: tuple[tuple[int, ...] | None, ...] = ()
-    """What each of them touches (`core/raft/fast/keys.py`), for the fast path's sake; None, or nothing for all: it may touch anything."""
+    """The keys of each command, for fast path conflict detection (`core/raft/fast/keys.py`). None or omitted means any key."""
 
 
 class FastPropose(Struct, frozen=True, gc=False):
-    """Commands that may be decided before they are committed: ticket, command, what it touches (`core/raft/fast/keys.py`).
+    """Submit (ticket, command, keys) items that may be decided before they commit (see `core/raft/fast/keys.py`).
 
-    No two commands have the same octets (a session and a request number are in them), to execute one twice is to execute it once
-    (by the session), what it is answered does not depend on the state, and none says what its session has the outcomes of (`acked` 0):
-    those that are replayed may change places. Answered by `FastDecided`, `Proposed` (ordered: as with
-    `Propose`), `FastUndecided`, or `Refused`.
+    Each command must carry a session and request number, which make its bytes unique and its execution idempotent. Its response must not
+    depend on the state. Its `acked` must be 0, because replay may reorder commands. Every ticket gets `FastDecided`, `Proposed` (the
+    ordered path, as for `Propose`), `FastUndecided` or `Refused`.
     """
 
     items: tuple[tuple[int, bytes, tuple[int, ...]], ...]
 
 
 class Read(Struct, frozen=True, gc=False):
-    """From which index on does a read see all that was committed before it was asked? Answered by `ReadReady` or `Refused`.
+    """Request the index that a linearizable read must wait for. The result is `ReadReady` or `Refused`.
 
-    `lease`: a leader may answer by its lease, which trusts that clocks run alike; without: a round of heartbeats (ReadIndex).
-    Asked of a follower: it asks the leader.
+    With `lease`, the leader may rely on its lease, which assumes bounded clock drift. Otherwise it runs a heartbeat round (ReadIndex). A
+    follower forwards the request to the leader.
     """
 
     ticket: int
@@ -71,8 +70,11 @@ class Stored(Struct, frozen=True, gc=False):
 
 
 class Storage(Struct, frozen=True, gc=False):
-    """The disk: `writable` False (full, failed): nothing is persisted from here on, and a leader gives way. `slow_s`: how long the
-    `Persist` under way has lasted; a leader whose disk is much slower than its peers' gives way too."""
+    """Disk status.
+
+    When not `writable` (full or failed), nothing more is persisted and a leader transfers leadership. `slow_s` is the age of the in-flight
+    `Persist`. A leader whose disk is much slower than its peers' also transfers leadership.
+    """
 
     writable: bool
     slow_s: float = 0.0
@@ -85,21 +87,20 @@ class Applied(Struct, frozen=True, gc=False):
 
 
 class SnapshotTaken(Struct, frozen=True, gc=False):
-    """A snapshot of the own state machine is durable."""
+    """A snapshot of the local state machine is durable."""
 
     meta: SnapshotMeta
 
 
 class SnapshotStored(Struct, frozen=True, gc=False):
-    """The snapshot that `StoreChunk`s brought is whole, durable, its digest is right, and the state machine has it (`ok`), or it was
-    thrown away (not `ok`)."""
+    """The snapshot received through `StoreChunk` is complete, verified, durable and installed. If not `ok`, it was discarded."""
 
     meta: SnapshotMeta
     ok: bool = True
 
 
 class Chunk(Struct, frozen=True, gc=False):
-    """What `ReadChunk` asked for. `data` None: that snapshot is no longer there."""
+    """The response to `ReadChunk`. `data` is None if the snapshot no longer exists."""
 
     to: int
     meta: SnapshotMeta
@@ -108,22 +109,24 @@ class Chunk(Struct, frozen=True, gc=False):
 
 
 class Change(Struct, frozen=True, gc=False):
-    """Change who belongs to the group. Answered by `Proposed` or `Refused`; one at a time. New members come as learners, always: a
-    new id in `voters` is first a learner, and promoted when it has caught up."""
+    """Change the group's membership, one change at a time.
+
+    The result is `Proposed` or `Refused`. A new ID in `voters` always joins as a learner and is promoted once it has caught up.
+    """
 
     ticket: int
     members: Members
 
 
 class Transfer(Struct, frozen=True, gc=False):
-    """Hand the leadership to this member (0: to whoever is best). Answered by `Proposed` (index 0) when begun, or `Refused`."""
+    """Transfer leadership to `to`, or to the best candidate if 0. The result is `Proposed` (index 0) once started, or `Refused`."""
 
     ticket: int
     to: int = 0
 
 
 class Unreachable(Struct, frozen=True, gc=False):
-    """What was sent to this member lately did not arrive: stop sending much until it is heard again."""
+    """Recent messages to this peer were not delivered. Throttle replication until it responds."""
 
     peer: int
 
@@ -149,8 +152,11 @@ Input = (
 
 
 class Persist(Struct, frozen=True, gc=False):
-    """Write to the log. `entries` replace whatever stands at their indices and after. `hard` None: as before. `sync` False: it need
-    not be durable for its own sake (a commit index alone), and is reported `Stored` like any other."""
+    """Write to the log.
+
+    `entries` replace any existing entries from their first index on. A `hard` of None leaves the hard state unchanged. `sync` is False when
+    only the commit index changed; such a write needs no fsync but is still reported with `Stored`.
+    """
 
     number: int
     hard: HardState | None = None
@@ -164,13 +170,13 @@ class Send(Struct, frozen=True):
 
 
 class Deliver(Struct, frozen=True, gc=False):
-    """Committed: apply them, in this order. Never twice, never with a gap, except that a snapshot takes the place of what it covers."""
+    """Apply these committed entries in order. There are no repeats, and no gaps except those covered by a snapshot."""
 
     entries: tuple[Entry, ...]
 
 
 class Proposed(Struct, frozen=True, gc=False):
-    """The ticket's command stands at this index, if that index is committed with this term."""
+    """The ticket's command is at `index`, provided that index commits with `term`."""
 
     ticket: int
     index: int
@@ -178,8 +184,10 @@ class Proposed(Struct, frozen=True, gc=False):
 
 
 class FastDecided(Struct, frozen=True, gc=False):
-    """The ticket's command will be executed, before whatever conflicts with it and begins from now on: it may be answered. `index`, `term`:
-    where it stands now; after a change of leader it may stand elsewhere."""
+    """The command will execute before any conflicting command that starts later, so the host may respond now.
+
+    `index` and `term` give its current position, which a leader change may move.
+    """
 
     ticket: int
     index: int
@@ -187,13 +195,13 @@ class FastDecided(Struct, frozen=True, gc=False):
 
 
 class FastUndecided(Struct, frozen=True, gc=False):
-    """Nobody knows what becomes of the ticket's command. Ask again, by the ordered path, with the same session and request."""
+    """The command's outcome is unknown. Retry on the ordered path with the same session and request number."""
 
     ticket: int
 
 
 class Refused(Struct, frozen=True, gc=False):
-    """The ticket's wish is not carried out, and never will be by this asking. `leader`: who might (0: nobody known)."""
+    """This attempt was rejected and will never take effect. `leader` is a redirect hint, or 0 if unknown."""
 
     ticket: int
     reason: str
@@ -201,19 +209,25 @@ class Refused(Struct, frozen=True, gc=False):
 
 
 REFUSALS: Final = ("not_leader", "transferring", "busy", "read_only", "too_large", "pending_change", "invalid", "stopped", "lost")
-"""transferring: leadership is being handed over. busy: more is under way than the bounds allow. read_only: the disk takes nothing.
-pending_change: another change of members is under way. lost: a read's leader went away before it had answered."""
+"""Values of `Refused.reason`. The less obvious ones:
+
+- `transferring`: a leadership transfer is in progress.
+- `busy`: an in-flight limit was reached.
+- `read_only`: the disk is not writable.
+- `pending_change`: another membership change is in progress.
+- `lost`: the leader was lost before it confirmed a read.
+"""
 
 
 class ReadReady(Struct, frozen=True, gc=False):
-    """Once the state machine has applied this index, the read sees all that was committed before it was asked."""
+    """The read is linearizable once the state machine has applied `index`."""
 
     ticket: int
     index: int
 
 
 class ReadChunk(Struct, frozen=True, gc=False):
-    """Answer with `Chunk`: these octets of the own snapshot, for that member."""
+    """Read a byte range of a local snapshot for member `to`, and respond with `Chunk`."""
 
     to: int
     meta: SnapshotMeta
@@ -222,8 +236,11 @@ class ReadChunk(Struct, frozen=True, gc=False):
 
 
 class StoreChunk(Struct, frozen=True, gc=False):
-    """Write aside a piece of another's snapshot; pieces come in order, offset 0 begins anew. After the `last`: check the digest, make
-    durable, rename, let the state machine take it, then `SnapshotStored`."""
+    """Write a received snapshot chunk to a temporary file.
+
+    Chunks arrive in order, and offset 0 restarts the file. After the `last` chunk, verify the digest, sync, rename, install the snapshot
+    and feed `SnapshotStored`.
+    """
 
     meta: SnapshotMeta
     offset: int
@@ -232,16 +249,17 @@ class StoreChunk(Struct, frozen=True, gc=False):
 
 
 class Compact(Struct, frozen=True, gc=False):
-    """Entries up to this index are no longer needed; the log on disk may forget them."""
+    """The on-disk log may discard entries up to this index."""
 
     index: int
 
 
 class TakeSnapshot(Struct, frozen=True, gc=False):
-    """Snapshot the state machine as it is after exactly this index, which is the last that was delivered, before anything after it is
-    applied; then `SnapshotTaken`. Members of a Byzantine group prove snapshots to each other by being alike, and an epoch ends with one.
-    Other snapshots may be taken as before. `members`, `epoch`: where an epoch begins at this index, what the snapshot, and those after
-    it, are to say of it; None: the same as before."""
+    """Snapshot the state machine at exactly `index`, the last delivered entry, then feed `SnapshotTaken`.
+
+    Byzantine members validate snapshots by comparing them, and every epoch ends with one. The host may still take other snapshots. If an
+    epoch starts at this index, `members` and `epoch` are the metadata for this and later snapshots. A `members` of None means no change.
+    """
 
     index: int
     members: Members | None = None
@@ -249,8 +267,10 @@ class TakeSnapshot(Struct, frozen=True, gc=False):
 
 
 class EpochStarted(Struct, frozen=True, gc=False):
-    """An epoch (`core/modes`) is in force: after a start of the process, or (`switched`) right now. `mode`: a number of `epoch.NAMES`.
-    `index`: where it began. `blank`: its state is still to be fetched."""
+    """An epoch (`core/modes`) is active, either at process start or after a mode switch (`switched`).
+
+    `mode` indexes `epoch.NAMES`, `index` is where the epoch began, and `blank` means that its initial state must still be fetched.
+    """
 
     epoch: int
     mode: int
@@ -261,7 +281,10 @@ class EpochStarted(Struct, frozen=True, gc=False):
 
 
 class Changed(Struct, frozen=True, gc=False):
-    """Role, term, leader or members are others. role: follower, candidate, leader, learner, removed. `why`: for the log of events."""
+    """The role, term, leader or membership changed.
+
+    `role` is follower, candidate, leader, learner or removed. `why` is a reason for the event log.
+    """
 
     role: str
     term: int
@@ -289,17 +312,17 @@ Effect = (
 
 
 class Replica(Protocol):
-    """A consensus core, whatever its protocol."""
+    """The protocol-independent interface of a consensus core."""
 
     def step(self, now: float, event: Input) -> tuple[Effect, ...]:
-        """Take an input; what is to be done, in this order."""
+        """Process one input and return the effects to execute, in order."""
 
     def next_wake(self) -> float:
-        """When `Wake` is due; infinity where it need not be."""
+        """Return when the next `Wake` is due, or infinity."""
 
     @property
     def leader(self) -> int:
-        """Who leads as far as this replica knows; 0 for nobody."""
+        """The leader known to this replica, or 0."""
 
     @property
     def commit(self) -> int:

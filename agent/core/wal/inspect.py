@@ -14,7 +14,7 @@ from agent.core.wal.segment import SegmentReader
 
 
 class Damage(Struct, frozen=True):
-    """Where, and what."""
+    """The location and kind of corruption."""
 
     reason: str
     file: str
@@ -24,7 +24,7 @@ class Damage(Struct, frozen=True):
 
 
 class SegmentReport(Struct, frozen=True):
-    """A segment by itself. `first` and `last`: the lowest and the highest index of its entries, 0 where it has none."""
+    """One segment, checked in isolation. `first` and `last` are its lowest and highest entry indices, or 0 if it has no entries."""
 
     name: str
     size: int
@@ -39,7 +39,7 @@ class SegmentReport(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """A folder. `damage` None: a replica would start from it, with `recovery` (None for an empty folder)."""
+    """A whole WAL directory. If `damage` is None, a replica would start from `recovery`, which is None for an empty directory."""
 
     group: str
     segments: tuple[SegmentReport, ...]
@@ -50,7 +50,7 @@ class Report(Struct, frozen=True):
 
 
 def inspect(disk: Disk) -> Report:
-    """Raises OSError where it cannot be read."""
+    """Inspect a WAL directory. Raises OSError if it cannot be read."""
     names = disk.names()
     sequences = sorted(number for number in map(segment_sequence, names) if number is not None)
     segments = tuple(_segment(disk, segment_name(number), number == sequences[-1]) for number in sequences)
@@ -58,7 +58,7 @@ def inspect(disk: Disk) -> Report:
     groups = [report.head.group for report in segments if report.head is not None]
     groups += [verdict.group for verdict in snapshots if verdict.meta is not None]
     group = groups[0] if groups else ""
-    aside = tuple(name for name in names if name.endswith(ASIDE) or name == CREATING)
+    temporary = tuple(name for name in names if name.endswith(ASIDE) or name == CREATING)
     recovery: Recovery | None = None
     damage: Damage | None = None
     if CREATING not in names:
@@ -66,7 +66,7 @@ def inspect(disk: Disk) -> Report:
             recovery = recover(disk, group)
         except WalCorrupt as error:
             damage = _damage(error)
-    return Report(group, segments, snapshots, aside, recovery, damage)
+    return Report(group, segments, snapshots, temporary, recovery, damage)
 
 
 def _damage(error: WalCorrupt) -> Damage:
@@ -97,14 +97,14 @@ def _segment(disk: Disk, name: str, last: bool) -> SegmentReport:
 
 
 def dump(disk: Disk, name: str) -> Iterator[str]:
-    """Each record of a segment, a line each; the last line says how it ends."""
+    """Yield one line per record, then one describing how the segment ends."""
     size = disk.size(name)
     try:
         reader = SegmentReader(name, disk.read(name, 0, size), last=True)
         head = reader.head
         yield f"{0:>10} head      group {head.group!r}, member {head.me}, sequence {head.sequence}, after entry {head.last.index}"
         for offset, frame in reader.records():
-            yield f"{offset:>10} {_shown(records.decode(frame.kind, frame.payload))}"
+            yield f"{offset:>10} {_format_record(records.decode(frame.kind, frame.payload))}"
     except (WalCorrupt, ValueError) as error:
         yield f"damaged: {str(error).partition(' (')[0]}"
         return
@@ -112,7 +112,7 @@ def dump(disk: Disk, name: str) -> Iterator[str]:
     yield f"{reader.end:>10} end       of {size} bytes{tail}"
 
 
-def _shown(record: records.Record) -> str:
+def _format_record(record: records.Record) -> str:
     if isinstance(record, EntryPosition):
         return f"snapshot  index {record.index}, term {record.term}"
     if not isinstance(record, Batch):

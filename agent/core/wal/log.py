@@ -34,10 +34,13 @@ MIB: Final = 1 << 20
 
 
 class WalConfig(Struct, frozen=True):
-    """`segment_bytes`: a segment is ended by the first write that finds it so long; what is deleted is whole segments.
-    `fill_bytes`: so far ahead zeros are written. A write within what is there changes nothing but octets, and needs no journal
-    commit of the file system's (docs/design/consensus.md: fdatasync is faster). `snapshots_kept`: newest ones that are kept; the log
-    back to the oldest of them is kept too, so that each can be used."""
+    """WAL sizes and retention.
+
+    - `segment_bytes`: the size at which the next write starts a new segment. Compaction deletes whole segments.
+    - `fill_bytes`: how far ahead to zero-fill. Writing into allocated space needs no file system journal commit, so fdatasync is faster
+      (docs/design/consensus.md).
+    - `snapshots_kept`: snapshots to retain. The log is kept back to the oldest, so that each remains usable.
+    """
 
     segment_bytes: int = 16 * MIB
     fill_bytes: int = MIB // 4
@@ -45,8 +48,10 @@ class WalConfig(Struct, frozen=True):
 
 
 class Position(Struct, frozen=True, gc=False):
-    """Where the next record goes, and what the log says up to there. `filled`: the file's length, zeros ahead included. `terms`: from
-    which index on which term; the first is the place before the log's beginning, or an earlier one."""
+    """The append position and the log's state at that point.
+
+    `filled` is the file length including zero fill. `terms` lists the first index of each term, starting before the log's first entry.
+    """
 
     sequence: int
     salt: int
@@ -59,50 +64,50 @@ class Position(Struct, frozen=True, gc=False):
 
 
 class Log:
-    """Raises ValueError where it is used against its rules: a plan while another is not done, entries that leave a gap."""
+    """The write planner. Raises ValueError on overlapping plans or entries that leave a gap."""
 
     def __init__(self, group: str, me: int, position: Position, segments: Sequence[SegmentInfo], config: WalConfig) -> None:
         self.group = group
         self.me = me
         self.config = config
         self.segments = list(segments)
-        """Those on the disk, the last being written."""
+        """Segments on disk. The last is the active one."""
         self._at = position
         self._then: Position | None = None
 
     @classmethod
     def beginning(cls, group: str, me: int, position: Position, config: WalConfig) -> "Log":
-        """A new one, of one segment."""
+        """Create a new log with one segment."""
         return cls(group, me, position, [SegmentInfo(position.sequence, position.last, position.end)], config)
 
     @classmethod
     def following(cls, group: str, recovery: Recovery, config: WalConfig) -> "Log":
-        """Go on from what was recovered, once `cut_bytes` are cut off."""
+        """Resume a recovered log, assuming that its torn tail (`cut_bytes`) is truncated."""
         recovered = recovery.recovered
         snapshot, entries = recovered.snapshot, recovered.entries
         base = EntryPosition(snapshot.index, snapshot.term)
         last, terms = extended(base, (base,), entries) if entries else (base, (base,))
         filled = recovery.end if recovery.cut_bytes else recovery.size
-        at = Position(recovery.sequence, recovery.salt, recovery.end, recovery.crc, filled, recovered.hard, last, terms)
-        return cls(group, recovery.me, at, recovery.segments, config)
+        position = Position(recovery.sequence, recovery.salt, recovery.end, recovery.crc, filled, recovered.hard, last, terms)
+        return cls(group, recovery.me, position, recovery.segments, config)
 
     @property
     def last(self) -> EntryPosition:
-        """The last entry's place, as far as plans are done."""
+        """Index and term of the last entry written by a completed plan."""
         return self._at.last
 
     @property
     def bytes_on_disk(self) -> int:
-        """Of all segments, without the zeros ahead."""
+        """Total size of the segments, excluding zero fill."""
         return sum(segment.size for segment in self.segments[:-1]) + self._at.end
 
     # -- plans
 
     def plan_append(self, batches: Sequence[Persist | SnapshotMeta]) -> tuple[Op, ...]:
-        """One write of all of them, made durable. A `SnapshotMeta` is the mark of a snapshot that is durable."""
-        at = self._begin()
-        synced = end = at.end
-        crc, hard, last, terms, salt = at.crc, at.hard, at.last, at.terms, at.salt
+        """Plan one synced write for all batches. A `SnapshotMeta` writes a mark for a durable snapshot."""
+        position = self._begin()
+        synced = end = position.end
+        crc, hard, last, terms, salt = position.crc, position.hard, position.last, position.terms, position.salt
         parts: list[bytes] = []
         for batch in batches:
             if isinstance(batch, SnapshotMeta):
@@ -120,58 +125,63 @@ class Log:
             data, crc = frame.encode(kind, payload, end, crc, synced, salt)
             parts.append(data)
             end += len(data)
-        filled = at.filled
+        filled = position.filled
         if end > filled:
             filled = end + -end % self.config.fill_bytes
             parts.append(bytes(filled - end))
-        self._then = Position(at.sequence, salt, end, crc, filled, hard, last, terms)
-        return (Write(segment_name(at.sequence), at.end, b"".join(parts)),)
+        self._then = Position(position.sequence, salt, end, crc, filled, hard, last, terms)
+        return (Write(segment_name(position.sequence), position.end, b"".join(parts)),)
 
     def plan_roll(self) -> tuple[Op, ...]:
-        """The next segment, where the present one is long enough; else nothing (and there is nothing to be done)."""
-        at = self._at
-        if at.end < self.config.segment_bytes:
+        """Plan a new segment if the current one is full. An empty plan needs no `done`."""
+        position = self._at
+        if position.end < self.config.segment_bytes:
             return ()
         self._begin()
-        head = Head(FORMAT, self.group, self.me, at.sequence + 1, at.crc, at.hard, at.last)
-        self._then, made = begin_segment(head, at.terms, self.config)
-        return (Truncate(segment_name(at.sequence), at.end), *made)
+        head = Head(FORMAT, self.group, self.me, position.sequence + 1, position.crc, position.hard, position.last)
+        self._then, ops = begin_segment(head, position.terms, self.config)
+        return (Truncate(segment_name(position.sequence), position.end), *ops)
 
     def done(self) -> None:
-        """The plan is carried out."""
-        then = self._then
-        if then is None:
+        """Record that the plan was executed."""
+        planned = self._then
+        if planned is None:
             raise ValueError("no plan")
-        if then.sequence != self._at.sequence:
+        if planned.sequence != self._at.sequence:
             before = self.segments[-1]
             self.segments[-1] = SegmentInfo(before.sequence, before.before, self._at.end)
-            self.segments.append(SegmentInfo(then.sequence, then.last, then.end))
-        self._at, self._then = then, None
+            self.segments.append(SegmentInfo(planned.sequence, planned.last, planned.end))
+        self._at, self._then = planned, None
 
     def undo(self) -> tuple[Op, ...]:
-        """The plan failed, for want of space: what to do so that nothing is left of it."""
-        at, then = self._at, self._then
-        if then is None:
+        """Return the operations that roll back a plan that failed for lack of space."""
+        position, planned = self._at, self._then
+        if planned is None:
             raise ValueError("no plan")
         self._then = None
-        self._at = Position(at.sequence, at.salt, at.end, at.crc, at.end, at.hard, at.last, at.terms)
-        if then.sequence != at.sequence:
-            return (Remove(segment_name(then.sequence) + ASIDE),)
-        return (Truncate(segment_name(at.sequence), at.end),)
+        self._at = Position(
+            position.sequence, position.salt, position.end, position.crc, position.end, position.hard, position.last, position.terms
+        )
+        if planned.sequence != position.sequence:
+            return (Remove(segment_name(planned.sequence) + ASIDE),)
+        return (Truncate(segment_name(position.sequence), position.end),)
 
     def _begin(self) -> Position:
         if self._then is not None:
             raise ValueError("the plan before is not done")
         return self._at
 
-    # -- forgetting
+    # -- compaction
 
     def plan_compact(self, index: int) -> tuple[Op, ...]:
-        """Delete the segments that hold nothing after this index. Each deletion is durable before the next: what a crash leaves is
-        the log from some segment on. Needs no `done`; an operation that fails is tried again by the next compaction."""
-        at = self._at
-        needed = [place for place, after in pairwise(at.terms) if after.index > index]
-        self._at = structs.replace(at, terms=(*needed, at.terms[-1]))
+        """Plan the deletion of segments with no entries after `index`.
+
+        Each deletion is synced before the next, so a crash leaves a contiguous suffix. It needs no `done`, and the next compaction retries
+        a failed operation.
+        """
+        position = self._at
+        needed = [place for place, after in pairwise(position.terms) if after.index > index]
+        self._at = structs.replace(position, terms=(*needed, position.terms[-1]))
         ops: list[Op] = []
         while len(self.segments) > 1 and self.segments[1].before.index <= index:
             ops += (Remove(segment_name(self.segments.pop(0).sequence)), SyncFolder())
@@ -181,7 +191,7 @@ class Log:
 def extended(
     last: EntryPosition, terms: tuple[EntryPosition, ...], entries: tuple[Entry, ...]
 ) -> tuple[EntryPosition, tuple[EntryPosition, ...]]:
-    """The last place and the terms after these entries. Raises ValueError where they would leave a gap."""
+    """Return `last` and `terms` after appending the entries. Raises ValueError if they leave a gap."""
     first = entries[0].index
     if not terms[0].index < first <= last.index + 1:
         raise ValueError(f"an entry at index {first} where the log holds {terms[0].index + 1} to {last.index}")
@@ -194,14 +204,14 @@ def extended(
 
 
 def begins_anew(snapshot: EntryPosition, last: EntryPosition, terms: tuple[EntryPosition, ...]) -> bool:
-    """Has the log no such entry, so that it begins anew behind the snapshot (`recover.Rebuilt.mark`)?"""
+    """Whether the log lacks the snapshot's entry and must restart after it (see `recover.Rebuilt.mark`)."""
     if snapshot.index <= terms[0].index:
         return False
     return snapshot.index > last.index or next(run.term for run in reversed(terms) if run.index <= snapshot.index) != snapshot.term
 
 
 def begin_segment(head: Head, terms: tuple[EntryPosition, ...], config: WalConfig) -> tuple[Position, tuple[Op, ...]]:
-    """Written aside and renamed: a segment under its own name begins with a whole head."""
+    """Plan a segment that is written under a temporary name and renamed, so that its header is always complete."""
     data, crc = frame.encode(HEAD, records.encode(head), 0, 0, 0, 0)
     name = segment_name(head.sequence)
     filled = len(data) + -len(data) % config.fill_bytes
@@ -210,13 +220,13 @@ def begin_segment(head: Head, terms: tuple[EntryPosition, ...], config: WalConfi
 
 
 def plan_snapshot(meta: SnapshotMeta) -> tuple[Op, ...]:
-    """A snapshot that was written aside gets its name."""
+    """Plan syncing a temporary snapshot file and renaming it into place."""
     name = snapshot_name(meta.index, meta.term)
     return (Sync(name + ASIDE), Rename(name + ASIDE, name), SyncFolder())
 
 
 def plan_purge(snapshots: Sequence[SnapshotMeta], config: WalConfig) -> tuple[list[SnapshotMeta], tuple[Op, ...]]:
-    """The newest of these that are kept, newest first, and how the others go."""
+    """Return the snapshots to keep, newest first, and the operations that delete the rest."""
     ordered = sorted(snapshots, key=lambda meta: (meta.index, meta.term), reverse=True)
     old = ordered[config.snapshots_kept :]
     ops: list[Op] = [Remove(snapshot_name(meta.index, meta.term)) for meta in old]

@@ -27,7 +27,7 @@ from agent.core.wal.recover import Recovery, recover
 
 
 class InitialLog(Struct, frozen=True):
-    """What a new log begins from: a group's first voters all from the same state. `meta` needs no size and no digest."""
+    """The initial state of a new log, identical for all of a group's first voters. `meta` may omit the size and digest."""
 
     meta: SnapshotMeta
     data: bytes
@@ -35,7 +35,7 @@ class InitialLog(Struct, frozen=True):
 
 
 class OpenedLog(Struct, frozen=True):
-    """An open log. `me`: the member's id. `snapshots`: the good ones, newest first. `recovery` None: the log is new."""
+    """An open log of member `me`. `snapshots` lists the valid ones, newest first. `recovery` is None for a new log."""
 
     log: Log
     me: int
@@ -45,7 +45,7 @@ class OpenedLog(Struct, frozen=True):
 
 
 def open_log(disk: Disk, group: str, draw_id: Callable[[], int], config: WalConfig, beginning: InitialLog | None = None) -> OpenedLog:
-    """`draw_id` and `beginning` are used for a new log only. Raises WalCorrupt (nothing has been changed then) and OSError."""
+    """Recover the log, or create one from `draw_id` and `beginning`. Raises OSError, or WalCorrupt without modifying anything."""
     if CREATING in disk.names():
         _wipe(disk)
     recovery = recover(disk, group)
@@ -62,7 +62,7 @@ def open_log(disk: Disk, group: str, draw_id: Callable[[], int], config: WalConf
 
 
 def _wipe(disk: Disk) -> None:
-    """The machine stopped while the log was being made. Its member has said nothing to anybody yet."""
+    """Delete a log whose creation was interrupted. This is safe because its member has sent no messages yet."""
     for name in disk.names():
         if name not in (CREATING, LOCK):
             disk.run(Remove(name))
@@ -72,13 +72,12 @@ def _wipe(disk: Disk) -> None:
 
 
 def _repairs(disk: Disk, recovery: Recovery) -> list[Op]:
-    """Cut off what a crash left unfinished. Whole records of a write that the machine did not live to see durable are kept; they must be
-    made durable before anything is built on them."""
+    """Plan the cleanup after a crash. Complete records of an unsynced write are kept, and must be synced before anything is appended."""
     last = segment_name(recovery.sequence)
     ops: list[Op] = [Truncate(last, recovery.end)] if recovery.cut_bytes else [Sync(last)]
-    aside = [name for name in disk.names() if name.endswith(ASIDE)]
+    temporary = [name for name in disk.names() if name.endswith(ASIDE)]
     # Oldest first, each durably, as in compaction.
-    for name in (*aside, *recovery.leftovers):
+    for name in (*temporary, *recovery.leftovers):
         ops += (Remove(name), SyncFolder())
     ops.append(SyncFolder())
     return ops
@@ -108,5 +107,5 @@ def _create(disk: Disk, group: str, me: int, config: WalConfig, beginning: Initi
 
 
 def finished(meta: SnapshotMeta, size: int, digest: bytes) -> SnapshotMeta:
-    """The same with what is known at the end. An empty snapshot (a group's beginning) keeps the digest that it has, or has none."""
+    """Fill in the size and digest. An empty initial snapshot keeps its existing digest, if any."""
     return structs.replace(meta, size=size, digest=digest if size else meta.digest)

@@ -11,22 +11,23 @@ HEAD: Final = 1
 BATCH: Final = 2
 MARK: Final = 3
 SNAPSHOT: Final = 4
-"""Ends a snapshot's file (`snapshot.py`)."""
+"""The trailer of a snapshot file (`snapshot.py`)."""
 FORMAT: Final = 1
-"""The version of this format. A log of another one is refused."""
+"""Format version. Logs of any other version are refused."""
 
 
 class EntryPosition(Struct, frozen=True, gc=False, array_like=True):
-    """An entry's place, without the entry."""
+    """An entry's index and term."""
 
     index: int = 0
     term: int = 0
 
 
 class Head(Struct, frozen=True, gc=False, array_like=True):
-    """A segment's first record: everything that is needed of the segments before it, so that these can be deleted.
+    """A segment's first record, which carries enough state for earlier segments to be deleted.
 
-    `previous`: the `crc` of the last record before. `hard`: the hard state then. `last`: the log's last entry then."""
+    `previous` is the preceding record's `crc`. `hard` and `last` are the hard state and last entry at that point.
+    """
 
     format: int
     group: str
@@ -38,14 +39,14 @@ class Head(Struct, frozen=True, gc=False, array_like=True):
 
 
 class Batch(Struct, frozen=True, gc=False, array_like=True):
-    """A `Persist`: `hard` None is as before, `entries` replace whatever stands at their indices and after."""
+    """A stored `Persist`. A `hard` of None means unchanged, and `entries` replace existing ones from their first index on."""
 
     hard: HardState | None
     entries: tuple[Entry, ...]
 
 
 class SnapshotEnd(Struct, frozen=True, gc=False, array_like=True):
-    """Ends a snapshot's file: whose it is, and what."""
+    """The trailer of a snapshot file, with its group and metadata."""
 
     format: int
     group: str
@@ -73,7 +74,7 @@ def encode(record: Record) -> bytes:
 
 
 def decode(kind: int, payload: bytes) -> Record:
-    """Raises ValueError where that is no record of this kind."""
+    """Decode a payload. Raises ValueError if it is not a record of this kind."""
     decoder = DECODERS.get(kind)
     if decoder is None:
         raise ValueError(f"kind {kind}")

@@ -21,7 +21,7 @@ UNKNOWN_TERM: Final = -1
 
 
 class SegmentInfo(Struct, frozen=True, gc=False):
-    """A segment that belongs to the log. `before`: the log's last entry when it was begun."""
+    """A segment of the log. `before` is the log's last entry when the segment was created."""
 
     sequence: int
     before: EntryPosition
@@ -29,8 +29,11 @@ class SegmentInfo(Struct, frozen=True, gc=False):
 
 
 class Recovery(Struct, frozen=True):
-    """What was found. `head`, `salt`, `end`, `crc`: of the last segment, for going on. `restart`: the log's entries did not reach the
-    snapshot, so a mark must be written before anything else. `leftovers`: files that nothing needs."""
+    """The result of recovery.
+
+    `sequence`, `salt`, `end` and `crc` give the append position in the last segment. `restart` means that the entries did not reach the
+    snapshot, so a mark must be written first. `leftovers` are obsolete files.
+    """
 
     me: int
     recovered: Recovered
@@ -48,42 +51,42 @@ class Recovery(Struct, frozen=True):
 
 
 class RebuiltLog:
-    """The log as the records build it up."""
+    """The log state, built by replaying records."""
 
     def __init__(self) -> None:
         self.hard = HardState()
         self.base = EntryPosition()
-        """The place before the first of `entries`."""
+        """Index and term just before the first of `entries`."""
         self.entries: list[Entry] = []
         self._marked = 0
-        """Up to here a mark says that there is a snapshot: what that holds is never replaced."""
-        self._doubtful: EntryPosition | None = None
-        """The place of a mark behind which the log may have begun anew."""
+        """A snapshot mark covers entries up to this index, so they can never be replaced."""
+        self._possible_restart: EntryPosition | None = None
+        """A mark after which the log may have restarted."""
 
     @property
     def last(self) -> EntryPosition:
-        """The last entry's place."""
+        """Index and term of the last entry."""
         return EntryPosition(self.entries[-1].index, self.entries[-1].term) if self.entries else self.base
 
     def begin(self, head: Head) -> None:
-        """What the first segment says of those that are gone."""
+        """Initialize from the first segment's header, which summarizes the deleted segments."""
         self.hard, self.base = head.hard, head.last
 
     def batch(self, batch: Batch) -> str:
-        """Put in; what is wrong, or an empty text."""
+        """Apply a batch. Return an error description, or an empty string."""
         committed = max(self.hard.commit, self._marked)
         if batch.hard is not None:
             self.hard = batch.hard
         if not batch.entries:
             return ""
-        self._doubtful = None
+        self._possible_restart = None
         first = batch.entries[0].index
         if first > self.last.index + 1:
             return f"index {first} after {self.last.index}"
         if first <= committed:
             return f"index {first}, which was committed before"
         if first <= self.base.index:
-            # It replaces entries of a segment that was deleted since: they were in no log any more, and never committed.
+            # The batch overwrites uncommitted entries in a segment that has since been deleted.
             self.base, self.entries = EntryPosition(first - 1, UNKNOWN_TERM), []
         for number, entry in enumerate(batch.entries):
             if entry.index != first + number:
@@ -93,12 +96,12 @@ class RebuiltLog:
         return ""
 
     def mark(self, place: EntryPosition) -> bool:
-        """There is a snapshot at this place. False where the log begins anew behind it."""
+        """Apply a snapshot mark. Return False if the log restarts after it."""
         if place.index <= self.base.index:
-            self._doubtful = place
+            self._possible_restart = place
             return True
-        at = place.index - self.base.index - 1
-        if at < len(self.entries) and self.entries[at].term == place.term:
+        position = place.index - self.base.index - 1
+        if position < len(self.entries) and self.entries[position].term == place.term:
             return True
         self.entries.clear()
         self.base = place
@@ -106,22 +109,24 @@ class RebuiltLog:
         return False
 
     def follows(self, last: EntryPosition) -> bool:
-        """Whether a segment whose head says that the log ended there is the next. Where the entry at a mark's place was in a segment that
-        is gone, only this head tells that the log began anew there: the entry was another."""
-        if last == self._doubtful:
+        """Whether a segment whose header names `last` continues this log.
+
+        If a mark's entry was in a deleted segment, only this header reveals that the entry differed and the log restarted there.
+        """
+        if last == self._possible_restart:
             self.entries.clear()
             self.base = last
             self._marked = last.index
         return last == self.last
 
     def trim(self, place: EntryPosition) -> None:
-        """Forget the entries up to this place, which the log has."""
+        """Drop the entries up to `place`, which must be in the log."""
         del self.entries[: place.index - self.base.index]
         self.base = place
 
 
 def recover(disk: Disk, group: str) -> Recovery | None:
-    """Read the whole folder; None where there is no log. Changes nothing. Raises WalCorrupt, and OSError where reading fails."""
+    """Read the whole directory without modifying it. Return None if it has no log. Raises WalCorrupt or OSError."""
     names = disk.names()
     verdicts = [snapshot.verify(disk, name) for name in sorted(filter(snapshot_place, names), reverse=True)]
     for verdict in verdicts:
@@ -137,7 +142,7 @@ def recover(disk: Disk, group: str) -> Recovery | None:
         return None
     run = _last_run(sequences)
     rebuilt, infos, reader, me = _read_run(disk, group, run)
-    reached = _put_on(rebuilt, newest, infos[0], bad, missing=len(run) < len(sequences))
+    reached = _rebase_on_snapshot(rebuilt, newest, infos[0], bad, missing=len(run) < len(sequences))
     hard = rebuilt.hard
     if hard.commit > rebuilt.last.index:
         found = f"commit index {hard.commit} with a log that ends at {rebuilt.last.index}"
@@ -162,8 +167,10 @@ def recover(disk: Disk, group: str) -> Recovery | None:
 
 
 def _last_run(sequences: Sequence[int]) -> list[int]:
-    """The segments up to the last without a gap: whatever is before a gap was being deleted when the machine stopped, or (then the
-    entries do not reach the snapshot, which `_put_on` finds) a segment is missing."""
+    """Return the last contiguous run of segments.
+
+    Segments before a gap are left from an interrupted deletion. If a needed segment is missing instead, `_rebase_on_snapshot` detects it.
+    """
     run = [sequences[-1]]
     for number in reversed(sequences[:-1]):
         if number != run[-1] - 1:
@@ -207,17 +214,19 @@ def _apply(reader: SegmentReader, rebuilt: RebuiltLog) -> None:
         except ValueError as error:
             raise WalCorrupt("undecodable", reader.name, offset, str(error), "a batch or a mark") from error
         if isinstance(record, Batch):
-            wrong = rebuilt.batch(record)
-            if wrong:
-                raise WalCorrupt("gap", reader.name, offset, wrong, "entries that follow the log or replace its end")
+            problem = rebuilt.batch(record)
+            if problem:
+                raise WalCorrupt("gap", reader.name, offset, problem, "entries that follow the log or replace its end")
         elif isinstance(record, EntryPosition) and frame.kind == MARK:
             rebuilt.mark(record)
         else:
             raise WalCorrupt("undecodable", reader.name, offset, f"a record of kind {frame.kind}", f"kind {BATCH} or {MARK}")
 
 
-def _put_on(rebuilt: RebuiltLog, newest: SnapshotMeta, first: SegmentInfo, bad: tuple[snapshot.Verdict, ...], missing: bool) -> bool:
-    """The log on the newest good snapshot. Whether the log reaches it; raises WalCorrupt where entries between are gone."""
+def _rebase_on_snapshot(
+    rebuilt: RebuiltLog, newest: SnapshotMeta, first: SegmentInfo, bad: tuple[snapshot.Verdict, ...], missing: bool
+) -> bool:
+    """Rebase the log on the newest valid snapshot and return whether the log reaches it. Raises WalCorrupt on a gap between them."""
     place = EntryPosition(newest.index, newest.term)
     if rebuilt.base.index > newest.index:
         if bad:

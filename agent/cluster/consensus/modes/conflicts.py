@@ -12,36 +12,36 @@ from agent.core.machine.registry import Registry
 from agent.core.raft.fast.keys import Pending
 
 COMMANDS_MAX: Final = 4_096
-"""Of one look."""
+"""Commands per sampling period."""
 
 
 class Conflicts:
-    """`commands`, `found`: since the start; how many were looked at, and how many of them were in conflict."""
+    """`commands` counts the sampled commands and `found` the conflicting ones. Both are cumulative."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self.commands = 0
         self.found = 0
         self._until = 0.0
-        self._under_way_s = 0.0
+        self._in_flight_s = 0.0
         self._left = 0
         self._pending = Pending(0)
         self._recent: deque[float] = deque()
-        """When those began that are under way; the first is `_done + 1`."""
+        """Start times of the in-flight commands. The first has number `_done + 1`."""
         self._done = 0
 
-    def open(self, now: float, seconds: float, under_way_s: float) -> None:
-        """Look for so long. A command counts as under way for `under_way_s`."""
-        self._until, self._under_way_s, self._left = now + seconds, under_way_s, COMMANDS_MAX
+    def open(self, now: float, seconds: float, in_flight_s: float) -> None:
+        """Sample for `seconds`, treating each command as in flight for `in_flight_s`."""
+        self._until, self._in_flight_s, self._left = now + seconds, in_flight_s, COMMANDS_MAX
         self._pending, self._done = Pending(0), 0
         self._recent.clear()
 
     def note(self, command: bytes, now: float) -> None:
-        """A command begins."""
+        """Record a submitted command."""
         if now >= self._until or not self._left or command == TICK:
             return
         recent = self._recent
-        while recent and recent[0] < now - self._under_way_s:
+        while recent and recent[0] < now - self._in_flight_s:
             recent.popleft()
             self._done += 1
         keys = keys_in(self._registry, command)

@@ -16,11 +16,11 @@ from agent.core.pbft.context import faults, quorum
 from agent.core.replica.log import COMMAND, EPOCH
 
 LASTS_S: Final = 120.0
-"""What an operator has said counts for so long."""
+"""How long a consent remains valid."""
 
 
 class EpochProposal(Struct, frozen=True):
-    """What the epoch after the one of `number - 1` is to be."""
+    """The desired mode of epoch `number`."""
 
     number: int
     mode: int
@@ -28,13 +28,13 @@ class EpochProposal(Struct, frozen=True):
 
 
 class Consents:
-    """Of one member. `clock`: monotonic seconds; set with `voters` by whoever has a group."""
+    """One member's view of the consents. The owner sets `voters` and the monotonic `clock`."""
 
     def __init__(self) -> None:
         self._own: EpochProposal | None = None
         self._own_until = 0.0
         self.since = 0.0
-        """When this member came to want it."""
+        """When this member gave its current consent."""
         self._others: dict[int, tuple[EpochProposal, float]] = {}
         self.voters: Callable[[], tuple[int, ...]] = lambda: ()
         self.clock: Callable[[], float] = lambda: 0.0
@@ -46,28 +46,28 @@ class Consents:
         self._own, self._own_until = wanted, now + LASTS_S
 
     def current(self) -> EpochProposal | None:
-        """What this member wants."""
+        """Return this member's unexpired consent, if any."""
         return self._own if self._own_until > self.clock() else None
 
     def heard(self, member: int, wanted: EpochProposal) -> None:
-        """A voter says what it wants."""
+        """Record another voter's consent."""
         if member in self.voters():
             self._others[member] = (wanted, self.clock() + LASTS_S)
-            for gone in self._others.keys() - set(self.voters()):
-                del self._others[gone]
+            for removed in self._others.keys() - set(self.voters()):
+                del self._others[removed]
 
     def count(self, wanted: EpochProposal) -> int:
-        """Voters that want it, this one among them."""
+        """Count the consenting voters, including this one."""
         now = self.clock()
-        others = sum(said == wanted and until > now for said, until in self._others.values())
+        others = sum(consent == wanted and until > now for consent, until in self._others.values())
         return others + (self.current() == wanted)
 
     def needed(self) -> int:
-        """So many of them decide it."""
+        """Return the number of consents needed to switch."""
         return quorum(len(self.voters()))
 
     def allows(self, data: bytes) -> bool:
-        """Does this member agree to that end of the epoch?"""
+        """Whether this member accepts the encoded entry that ends the epoch."""
         epoch = decode_epoch(data)
         if epoch is None:
             return False
@@ -75,13 +75,13 @@ class Consents:
         return self.current() == wanted or self.count(wanted) > faults(len(self.voters()))
 
     def clear(self) -> None:
-        """Another epoch."""
+        """Reset for a new epoch."""
         self._own = None
         self._others.clear()
 
 
 class ProposalValidator:
-    """What a Byzantine core asks of its host (`pbft.normal.Acceptable`)."""
+    """Implements `pbft.normal.Acceptable`."""
 
     def __init__(self, machine_time: MachineTime, consents: Consents) -> None:
         self._time = machine_time

@@ -20,14 +20,14 @@ from agent.core.modes.epoch import BYZANTINE, NAMES
 
 LOOK_EACH_S: Final = 1.0
 LOOK_S: Final = 0.2
-"""For so long of each `LOOK_EACH_S` the leader looks at what commands touch."""
+"""How long the leader samples conflicts in each `LOOK_EACH_S`."""
 RECORDS_MIN: Final = 20
-"""So many commands of the fast path in a window say more of conflicts than the leader's own do."""
+"""With this many fast path commands in a window, their refusal rate is a better conflict estimate than sampling."""
 UNDER_WAY_MIN_S: Final = 0.002
 
 
 class Counts:
-    """What has been counted since the start, as far as a window is made of it."""
+    """A reading of the cumulative counters. A window is the difference between two readings."""
 
     def __init__(self, service: GroupState, member: Membership, conflicts: Conflicts) -> None:
         transport, core = service.transport.counters, member.core.core
@@ -43,55 +43,55 @@ class Counts:
 
 
 class ModeSelector:
-    """Of one agent. `recommendation`: what the rules wanted at the end of the last window; None: nothing other than what is."""
+    """`recommendation` is the controller's result for the last window, or None for no change."""
 
     def __init__(self, service: GroupState) -> None:
         self._service = service
-        self._rules = Controller()
+        self._controller = Controller()
         self.recommendation: ModeRecommendation | None = None
         self.adviser: Adviser | None = None
-        """Of a learnt model, where one is configured."""
+        """Set if a trained model is configured."""
         self.advice: Advice | None = None
-        """What it wants to be brought about now."""
+        """The model's advice that is due to be applied."""
         self.windows = 0
-        """Since the epoch began, or this member began to lead."""
+        """Windows since the epoch began or this member became leader."""
         self.stats = GroupStats(0)
         self._heard: dict[str, Window] = {}
         self._conflicts: Conflicts | None = None
         self._before: Counts | None = None
         self._ends_at = 0.0
         self._look_at = 0.0
-        self._led = False
+        self._was_leader = False
 
     def entered(self, *, pinned: bool) -> None:
-        """An epoch begins."""
-        self._rules.entered(pinned=pinned)
+        """Reset at the start of an epoch."""
+        self._controller.entered(pinned=pinned)
         self.recommendation, self.windows, self._before, self.advice = None, 0, None, None
         if self.adviser is not None:
             self.adviser.entered()
         self._heard.clear()
 
     def heard(self, name: str, window: Window) -> None:
-        """A member tells what it has seen. It counts for the window that is under way."""
+        """Add a member's report to the current window."""
         host = self._service.host()
         if host is not None and any(peer.name == name for peer in host.members.peers):
             self._heard[name] = window
 
     @property
     def looks(self) -> bool:
-        """Whether anybody wants to know."""
+        """Whether measurements are needed."""
         return self._service.config.mode == "auto" or self.adviser is not None
 
     def look(self, now: float, member: Membership) -> None:
-        """Now and then: has a window come to its end?"""
+        """Sample conflicts and close the window when due. Call it periodically."""
         if not self.looks:
             return
         if self._conflicts is None:
             self._conflicts = Conflicts(member.machine.registry)
         host, conflicts = member.host, self._conflicts
         host.conflicts = conflicts
-        if host.leads != self._led:
-            self._led = host.leads
+        if host.leads != self._was_leader:
+            self._was_leader = host.leads
             self.entered(pinned=member.core.state.pinned)
         if self._before is None:
             self._before, self._ends_at = Counts(self._service, member, conflicts), now + controller.WINDOW_S
@@ -124,12 +124,12 @@ class ModeSelector:
         self.windows += 1
         state = member.core.state
         rules = self._service.config.mode == "auto"
-        self.recommendation = self._rules.look(state.mode, False, self.stats) if rules else None
+        self.recommendation = self._controller.look(state.mode, False, self.stats) if rules else None
         if self.adviser is not None:
             self.advice = self.adviser.look(state.mode, state.tuning, self.stats, may_switch=rules)
 
     def status(self) -> dict[str, Any]:
-        """For people."""
+        """Return the status for the admin API."""
         stats = asdict(self.stats)
         last = self.adviser.advice if self.adviser is not None else None
         return {
@@ -144,22 +144,22 @@ class ModeSelector:
 
 
 def figures_of(windows: list[Window], member: Membership, fast: tuple[int, int], commands_s: float) -> GroupStats:
-    """What the rules look at. `fast`: commands that came to the leader by the fast path, and those of them that it could not take."""
+    """Build the controller's input. `fast` holds the numbers of fast path commands that the leader received and refused."""
     records, refused = fast
-    looked, found = (records, refused) if records >= RECORDS_MIN else (windows[0].commands, windows[0].conflicts)
-    sent, lost = sum(one.sent for one in windows), sum(one.lost for one in windows)
+    sampled, found = (records, refused) if records >= RECORDS_MIN else (windows[0].commands, windows[0].conflicts)
+    sent, lost = sum(window.sent for window in windows), sum(window.lost for window in windows)
     return GroupStats(
         voters=len(member.core.members.voters),
         commands_s=commands_s,
-        conflicts=found / looked if looked else 0.0,
+        conflicts=found / sampled if sampled else 0.0,
         rtt_s=round_trip_s(member),
         loss=lost / (sent + lost) if lost else 0.0,
-        wrong=sum(one.wrong for one in windows),
+        wrong=sum(window.wrong for window in windows),
     )
 
 
 def round_trip_s(member: Membership) -> float:
-    """The median to the other voters, as the leader's heartbeats find it; 0 where it is not known."""
+    """Return the leader's median heartbeat round-trip time to the other voters, or 0 if unknown."""
     progress = getattr(member.core.core, "progress", {})
     found = [progress[voter].rtt_s for voter in member.core.members.voters if voter in progress and progress[voter].rtt_s]
     return median(found) if found else 0.0

@@ -22,34 +22,32 @@ from agent.core.replica.io import EpochStarted
 
 AUTO: Final = "auto"
 AGAIN_S: Final = 1.0
-"""A voter's wish is told, and one that was refused is tried, no more often than this."""
+"""Minimum interval between consent announcements, and between retries of a refused switch."""
 OTHERS_S: Final = 2.0
-"""So long whoever leads a Byzantine epoch has to propose what a quorum wants, before the others do."""
+"""How long a Byzantine epoch's leader has to propose an agreed switch before the other voters do."""
 
 Change = tuple[int, str, Tuning]
-"""The mode, why, and what is to be other than configured."""
+"""(mode, reason, tuning overrides)."""
 Answer = Callable[[str], None]
-"""Hears "" or what is wrong."""
+"""Receives an error message, which is empty on success."""
 
 
 class ModeSwitcher:
-    """Of one agent's part in a group."""
-
     def __init__(self, service: GroupState) -> None:
         self._service = service
         self._member: Membership | None = None
         self.chooser = ModeSelector(service)
         self.switches = 0
-        """Since the start."""
+        """Mode switches since the agent started."""
         self._tried_at = -inf
         self._agreed_at = -inf
         self.refused = ""
-        """Why the mode that is configured, or that the rules want, is not in force; for people."""
+        """Why the configured or recommended mode is not active, shown to operators."""
 
-    # -- life
+    # -- lifecycle
 
     def adopt(self, member: Membership) -> None:
-        """A member has been made."""
+        """Attach to a newly created member."""
         self._member = member
         member.consents.clock = time.monotonic
         member.consents.voters = lambda: member.core.state.members.voters
@@ -60,7 +58,7 @@ class ModeSwitcher:
 
     @property
     def state(self) -> EpochState | None:
-        """The epoch's, as this agent knows it; None where it is no member."""
+        """The current epoch, or None if this agent is not a member."""
         return self._member.core.state if self._member is not None else None
 
     def _on_began(self, began: EpochStarted) -> None:
@@ -81,10 +79,10 @@ class ModeSwitcher:
             "consensus", f"epoch {began.epoch} begins after index {began.index}: {mode}" + (f" ({began.why})" if began.why else "")
         )
 
-    # -- now and then
+    # -- periodic work
 
     def look(self) -> None:
-        """Bring about what is wanted, as far as it is this agent's to do."""
+        """Propose or consent to a needed switch, as this agent's role allows."""
         member = self._member
         if member is None or member.host.broken or member.core.blank:
             return
@@ -92,7 +90,7 @@ class ModeSwitcher:
         self.chooser.look(now, member)
         wanted = self._wanted(member)
         if member.core.mode == BYZANTINE:
-            self._agree(member, wanted, now)
+            self._run_consent(member, wanted, now)
         elif wanted is not None and member.host.leads and now - self._tried_at >= AGAIN_S:
             self._tried_at = now
             mode, why, tuning = wanted
@@ -104,28 +102,28 @@ class ModeSwitcher:
         self.refused = problem
 
     def _wanted(self, member: Membership) -> Change | None:
-        """What the configuration, the rules or a model want other than what is."""
+        """Return the change that the configuration, rules or model call for, if any."""
         state, configured = member.core.state, self._service.config.mode
         if state.pinned or member.core.is_closed(ends_only=True):
             return None
-        chooser, recommendation = self.chooser, self.chooser.recommendation
+        selector, recommendation = self.chooser, self.chooser.recommendation
         if configured != AUTO and NAMES.index(configured) != state.mode:
             return NAMES.index(configured), "consensus.mode", Tuning()
-        # Where there is a model it chooses between ordered and fast; the rules still do about members that lie.
+        # A model, if present, chooses between ordered and fast. The rules still control Byzantine mode.
         if (
             recommendation is not None
             and recommendation.mode != state.mode
-            and (chooser.adviser is None or BYZANTINE in (recommendation.mode, state.mode))
+            and (selector.adviser is None or BYZANTINE in (recommendation.mode, state.mode))
         ):
             return recommendation.mode, recommendation.why, Tuning()
-        if chooser.advice is not None:
-            why = f"the model: round trip {chooser.stats.rtt_s * 1000:.1f} ms, {chooser.advice.gain:.0%} less time per command"
-            return chooser.advice.mode, why, chooser.advice.tuning
+        if selector.advice is not None:
+            why = f"the model: round trip {selector.stats.rtt_s * 1000:.1f} ms, {selector.advice.gain:.0%} less time per command"
+            return selector.advice.mode, why, selector.advice.tuning
         return None
 
     # -- leaving a Byzantine epoch
 
-    def _agree(self, member: Membership, wanted: Change | None, now: float) -> None:
+    def _run_consent(self, member: Membership, wanted: Change | None, now: float) -> None:
         consents, host, number = member.consents, member.host, member.core.state.number + 1
         if host.me not in member.core.state.members.voters:
             return
@@ -136,73 +134,73 @@ class ModeSwitcher:
         if own is None or now - self._agreed_at < AGAIN_S:
             return
         self._agreed_at = now
-        self._say(member, own)
+        self._send_consent(member, own)
         if consents.count(own) >= consents.needed() and now - consents.since >= (0.0 if host.leads else OTHERS_S):
             self._propose(own.mode, own.pinned, f"{consents.count(own)} of {len(consents.voters())} voters want it", self._heard)
 
-    def _say(self, member: Membership, own: EpochProposal) -> None:
-        post, me = self._service.post, member.host.me
+    def _send_consent(self, member: Membership, own: EpochProposal) -> None:
+        messenger, me = self._service.post, member.host.me
         keys = member.keys_of(member.core.state)
-        said = Consent(me, own.number, own.mode, own.pinned, keys.sign(statement(member, me, own)))
+        consent = Consent(me, own.number, own.mode, own.pinned, keys.sign(statement(member, me, own)))
         for voter in member.core.state.members.voters:
-            name = post.name_of(voter)
+            name = messenger.name_of(voter)
             if name and voter != me:
-                self._service.say(name, said)
+                self._service.say(name, consent)
 
     def take(self, name: str, said: Consent | Window) -> None:
-        """Another agent says what it wants, or what it has measured."""
+        """Handle another agent's consent or measurements."""
         if isinstance(said, Window):
             self.chooser.heard(name, said)
         else:
-            self._heard_consent(said)
+            self._on_consent(said)
 
-    def _heard_consent(self, said: Consent) -> None:
+    def _on_consent(self, consent: Consent) -> None:
         member = self._member
-        if member is None or member.core.mode != BYZANTINE or said.number != member.core.state.number + 1:
+        if member is None or member.core.mode != BYZANTINE or consent.number != member.core.state.number + 1:
             return
-        wanted = EpochProposal(said.number, said.mode, said.pinned)
-        if member.keys_of(member.core.state).verify(said.member, statement(member, said.member, wanted), said.sig):
-            member.consents.heard(said.member, wanted)
+        wanted = EpochProposal(consent.number, consent.mode, consent.pinned)
+        if member.keys_of(member.core.state).verify(consent.member, statement(member, consent.member, wanted), consent.sig):
+            member.consents.heard(consent.member, wanted)
 
-    # -- orders
+    # -- admin commands
 
-    def order(self, name: str, pinned: bool, answer: Answer) -> None:
-        """An operator wants this mode, or (`auto`) none in particular: the leader's part, or in a Byzantine epoch any voter's."""
+    def order(self, name: str, pinned: bool, reply: Answer) -> None:
+        """Handle an operator's mode command, where `auto` unpins. It runs on the leader, or on any voter in a Byzantine epoch."""
         member = self._member
         if member is None:
-            answer("this agent is not a member of the group")
+            reply("this agent is not a member of the group")
             return
         state = member.core.state
         configured = self._service.config.mode
         if name == AUTO:
             if not state.pinned:
-                answer("the mode is not pinned")
+                reply("the mode is not pinned")
                 return
             mode, why = (state.mode if configured == AUTO else NAMES.index(configured)), "unpinned by an operator"
         elif name in NAMES:
             mode, why = NAMES.index(name), "an operator"
             if (mode, pinned) == (state.mode, state.pinned):
-                answer(f"the mode is {name} already" + (", and pinned" if pinned else ""))
+                reply(f"the mode is {name} already" + (", and pinned" if pinned else ""))
                 return
             if not pinned and configured not in (AUTO, name):
-                answer(f"consensus.mode is {configured} here, so the group would revert to it; --pin keeps {name}")
+                reply(f"consensus.mode is {configured} here, so the group would revert to it; --pin keeps {name}")
                 return
         else:
-            answer(f"found {name!r}, expected {', '.join(NAMES)} or {AUTO}")
+            reply(f"found {name!r}, expected {', '.join(NAMES)} or {AUTO}")
             return
         problem = self.problem(mode, pinned=pinned)
         if problem or state.mode != BYZANTINE:
             if problem:
-                answer(problem)
+                reply(problem)
             else:
-                self._propose(mode, pinned, why, answer)
+                self._propose(mode, pinned, why, reply)
             return
         member.consents.agree(EpochProposal(state.number + 1, mode, pinned))
         self._agreed_at = -inf
-        answer("")
+        reply("")
 
     def problem(self, mode: int, *, pinned: bool) -> str:
-        """Why the group cannot go over to this mode now; empty where it can."""
+        """Return why the group cannot switch to this mode now, or an empty string."""
         service, member = self._service, self._member
         if member is None or member.core.blank:
             return "this agent does not have the group's state yet"
@@ -234,16 +232,16 @@ class ModeSwitcher:
             return f"{', '.join(lost)} have no persistent state (consensus.memory): they could not rejoin a Byzantine epoch after a restart"
         return ""
 
-    def _propose(self, mode: int, pinned: bool, why: str, answer: Answer, tuning: Tuning = Tuning()) -> None:  # noqa: B008 - frozen
+    def _propose(self, mode: int, pinned: bool, why: str, reply: Answer, tuning: Tuning = Tuning()) -> None:  # noqa: B008 - frozen
         member = self._member
         assert member is not None
         epoch = Epoch(member.core.state.number + 1, mode, tuning=tuning, pinned=pinned, why=why, at_s=int(time.time()))
-        member.host.end_epoch(encode_epoch(epoch), lambda reason, index: answer(_refused(reason)))
+        member.host.end_epoch(encode_epoch(epoch), lambda reason, index: reply(_refusal_message(reason)))
 
-    # -- for people
+    # -- status
 
     def status(self) -> dict[str, Any]:
-        """All that `GET /consensus/mode` says, as far as this agent knows it by itself."""
+        """Return the locally known part of `GET /consensus/mode`."""
         member, configured = self._member, self._service.config.mode
         if member is None:
             return {
@@ -287,7 +285,7 @@ class ModeSwitcher:
         }
 
     def suspicions(self) -> dict[str, int]:
-        """What spoke against members in this Byzantine epoch, by kind."""
+        """Return the misbehaviour counts of this Byzantine epoch, by kind."""
         found: dict[str, int] = {}
         counts = getattr(self._member.core.core, "suspicions", None) if self._member is not None else None
         if counts is not None:
@@ -296,13 +294,13 @@ class ModeSwitcher:
         return found
 
 
-def statement(member: Membership, who: int, wanted: EpochProposal) -> bytes:
-    """What a consent's signature is over: nothing that is signed anywhere else."""
+def statement(member: Membership, signer: int, wanted: EpochProposal) -> bytes:
+    """Return the bytes that a consent signs, prefixed to separate them from other signed messages."""
     context = context_of(member.group, member.core.state)
-    return b"pilotfish consent 1\x00" + msgspec.msgpack.encode((context, who, wanted.number, wanted.mode, wanted.pinned))
+    return b"pilotfish consent 1\x00" + msgspec.msgpack.encode((context, signer, wanted.number, wanted.mode, wanted.pinned))
 
 
-def _refused(reason: str) -> str:
+def _refusal_message(reason: str) -> str:
     if reason == "pending_change":
         return "a mode switch is in progress; retry when `pilotfish consensus mode` shows it has finished"
     if reason == "not_leader":

@@ -17,12 +17,12 @@ class Ordering:
         self._context = context
         self._pending = Pending(0)
         self._ordered: dict[bytes, int] = {}
-        """Places of commands that came this way in this term; the oldest are forgotten."""
+        """Log index of each fast path command in this term. The oldest are evicted."""
 
     def begin(self, sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[Entry]:
-        """We are elected by the voters whose `sets` these are: entries for what they hold, behind the term's first entry."""
+        """Return entries that replay the electors' witness `sets`, to be appended after the term's first entry."""
         context = self._context
-        # What was inherited has unknown keys.
+        # The keys of inherited entries are unknown.
         self._pending = Pending(context.log.last)
         self._ordered = {}
         replayed = self._to_replay(sets)
@@ -37,52 +37,55 @@ class Ordering:
         return entries
 
     def _to_replay(self, sets: Mapping[int, tuple[WitnessedCommand, ...]]) -> list[WitnessedCommand]:
-        """First those that may have been decided: enough of these voters hold them, in any of two majorities. They do not conflict with
-        each other, so their order does not matter. Then the others, which nobody was told of: to have it over with."""
+        """Order the witnessed commands for replay.
+
+        Those held by enough voters of either configuration may have been decided, so they go first; they cannot conflict with each other.
+        The rest were never acknowledged, and are replayed only to clear the witnesses.
+        """
         members = self._context.members
         known: dict[bytes, WitnessedCommand] = {}
         certain: set[bytes] = set()
         for group in (members.voters, members.outgoing):
-            heard = [voter for voter in group if voter in sets]
+            responders = [voter for voter in group if voter in sets]
             count: dict[bytes, int] = {}
-            for voter in heard:
+            for voter in responders:
                 for held in sets[voter]:
                     known[held.command] = held
                     count[held.command] = count.get(held.command, 0) + 1
-            enough = witnessed(len(group), len(heard)) if group else 0
-            certain.update([command for command, times in count.items() if times >= enough])
+            threshold = witnessed(len(group), len(responders)) if group else 0
+            certain.update([command for command, times in count.items() if times >= threshold])
         if not known:
             return []
         for entry in self._context.log.entries:
-            # Committed or not, it stands before whatever comes now.
+            # Already in the log, so it precedes all new entries whether or not it is committed.
             known.pop(entry.data, None)
         return [known[command] for command in sorted(known, key=lambda one: (one not in certain, one))]
 
     def note_proposed(self, keys: tuple[Keys | None, ...], first: int) -> None:
-        """Entries of the ordered path from `first` on: what touches the same must wait for them."""
+        """Record the keys of ordered path entries from index `first`, so that conflicting commands wait for them."""
         context = self._context
         if not keys:
             self._pending.barrier = context.log.last
             return
-        for place, one in enumerate(keys):
-            self._pending.add(one, first + place, context.commit)
+        for offset, entry_keys in enumerate(keys):
+            self._pending.add(entry_keys, first + offset, context.commit)
 
     def on_record(self, message: FastRecord, open_to_new: bool) -> tuple[FastReply, bool]:
-        """What to answer when it is durable; True: the log has grown. `open_to_new`: the leader takes proposals."""
+        """Return the reply to send once durable, and whether the log grew. `open_to_new` means that the leader accepts proposals."""
         context = self._context
         log = context.log
         settled = not context.members.outgoing and log.members_index <= context.commit and context.me in context.members.voters
-        room = context.config.max_uncommitted_bytes - log.bytes_after(context.commit)
+        budget = context.config.max_uncommitted_bytes - log.bytes_after(context.commit)
         entries: list[Entry] = []
         answers = []
         for record in message.records:
             command = record.command
-            known = self._place_of(command, record.number >= RELAYED)
+            known = self._index_of(command, record.number >= RELAYED)
             if known:
                 answers.append(FastAnswer(record.number, False, known))
                 continue
-            room -= len(command)
-            if not open_to_new or room < 0 or len(command) > context.config.max_command_bytes:
+            budget -= len(command)
+            if not open_to_new or budget < 0 or len(command) > context.config.max_command_bytes:
                 answers.append(FastAnswer(record.number, False, 0))
                 continue
             index = log.last + len(entries) + 1
@@ -90,27 +93,27 @@ class Ordering:
             accepted = accepted and record.number < RELAYED and context.witness.accept(command, record.keys, context.now)
             entries.append(Entry(context.term, index, COMMAND, command))
             self._pending.add(record.keys, index, context.commit)
-            self._note(command, index)
+            self._remember_index(command, index)
             if accepted:
-                # Whoever reads from now on must see it.
+                # Every later read must see this command.
                 context.fast_index = index
             answers.append(FastAnswer(record.number, accepted, index))
         if entries:
             log.extend(entries)
         return FastReply(context.term, log.members_index, tuple(answers)), bool(entries)
 
-    def _note(self, command: bytes, index: int) -> None:
+    def _remember_index(self, command: bytes, index: int) -> None:
         self._ordered[command] = index
         if len(self._ordered) > ORDERED_MAX:
             del self._ordered[next(iter(self._ordered))]
 
-    def _place_of(self, command: bytes, everywhere: bool) -> int:
-        """Where it stands already; 0: nowhere that we know. `everywhere`: look through the whole log."""
+    def _index_of(self, command: bytes, scan_log: bool) -> int:
+        """Return the command's log index, or 0 if unknown. `scan_log` searches the whole log."""
         known = self._ordered.get(command, 0)
-        if not known and everywhere:
+        if not known and scan_log:
             known = next((entry.index for entry in self._context.log.entries if entry.data == command), 0)
         return known
 
 
 RELAYED = 1 << 52
-"""Numbers from here on: not a submission but a witness that has held the command for long, and wants to know that it is committed."""
+"""Record numbers from here on mark a witness relaying a long-held command to learn whether it committed."""

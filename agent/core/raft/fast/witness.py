@@ -18,23 +18,23 @@ _decoder: Final = msgspec.msgpack.Decoder(tuple[WitnessedCommand, ...])
 
 
 class Witness:
-    """`extra`: what was written down by an earlier life."""
+    """The set of held commands. `extra` is the state persisted before a restart."""
 
     def __init__(self, count_max: int, bytes_max: int, extra: bytes, now: float) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._cells: dict[int, tuple[int, int]] = {}
-        """By key: of which kind the commands are that have it, and how many they are."""
+        """Key hash -> (kind, number of commands with that key)."""
         self.commands: dict[bytes, tuple[Keys, float]] = {}
-        """Each with its keys, and since when it is held; the oldest first."""
+        """Command -> (keys, time accepted), oldest first."""
         self._bytes = 0
         self.changed = False
-        """Since it was written down last."""
+        """Whether the set changed since it was last persisted."""
         for held in _decoder.decode(extra) if extra else ():
             self._put(held.command, held.keys, now)
 
     def accept(self, command: bytes, keys: Keys, now: float) -> bool:
-        """Hold it. False: it conflicts with another, or there is no room. One that is held already is accepted again."""
+        """Hold a command, or return False if it conflicts or the witness is full. Accepting is idempotent."""
         if command in self.commands:
             return True
         if len(self.commands) >= self._count_max or self._bytes + len(command) > self._bytes_max or self.conflicts(keys):
@@ -58,7 +58,7 @@ class Witness:
             self._cells[key >> KIND_BITS] = (key & KIND_MASK, count + 1)
 
     def forget(self, command: bytes) -> None:
-        """It is committed."""
+        """Drop a committed command."""
         held = self.commands.pop(command, None)
         if held is None:
             return
@@ -80,12 +80,12 @@ class Witness:
         return tuple([WitnessedCommand(keys, command) for command, (keys, _) in self.commands.items()])
 
     def encoded(self) -> bytes:
-        """As it is written down."""
+        """Serialize the set for persistence and clear `changed`."""
         self.changed = False
         return _encoder.encode(self.all()) if self.commands else b""
 
     def older_than(self, since: float, count: int) -> list[bytes]:
-        """Up to so many commands that are held since then or earlier."""
+        """Return up to `count` commands accepted at or before `since`."""
         found: list[bytes] = []
         for command, (_, when) in self.commands.items():
             if when > since or len(found) == count:
