@@ -27,7 +27,7 @@ REQUESTS = (
     "agent/core/placement/table.py",
     "agent/proxy/http2/*.py",
     "agent/runtime/http2/*.py",
-    "agent/runtime/wheel.py",
+    "agent/runtime/timer_wheel.py",
     "agent/runtime/tls/transport.py",
     "agent/runtime/otlp/wire.py",
     *(f"agent/runtime/api/{name}.py" for name in ("call", "connection", "plan", "router", "wire")),

@@ -18,6 +18,7 @@ from agent.core.control.lease import Lease
 from agent.core.control.messages import (
     SECTION_BYTES_MAX,
     VERSION,
+    AgentCommand,
     CommandAck,
     Document,
     DocumentAck,
@@ -26,7 +27,6 @@ from agent.core.control.messages import (
     Heartbeat,
     HeartbeatAck,
     Leave,
-    Order,
     Redirect,
     Register,
     ReportInterval,
@@ -333,7 +333,7 @@ class ControlClient:
         elif isinstance(message, ReportInterval):
             self._pace = message
             self._timeouts.spread_s = message.spread_s
-        elif isinstance(message, Order):
+        elif isinstance(message, AgentCommand):
             self._order(line, message)
 
     def _welcome(self, line: CoordinatorConnection, welcome: Welcome) -> None:
@@ -384,7 +384,7 @@ class ControlClient:
         followed.digest = digest
         return ""
 
-    def _order(self, line: CoordinatorConnection, order: Order) -> None:
+    def _order(self, line: CoordinatorConnection, order: AgentCommand) -> None:
         try:
             act = self.orders.get(order.action)
             if act is None:

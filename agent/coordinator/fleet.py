@@ -16,6 +16,7 @@ from agent.core.control import lease
 from agent.core.control.lease import LivenessDetector, Timings
 from agent.core.control.messages import (
     VERSION,
+    AgentCommand,
     CommandAck,
     DocumentAck,
     FromAgent,
@@ -23,7 +24,6 @@ from agent.core.control.messages import (
     Heartbeat,
     HeartbeatAck,
     Leave,
-    Order,
     Redirect,
     Register,
     Report,
@@ -144,7 +144,7 @@ class Fleet:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._orders[number] = (agent, done)
         try:
-            if not self.say(agent, encode(Order(number, action, arguments))):
+            if not self.say(agent, encode(AgentCommand(number, action, arguments))):
                 raise AgentCommandError("gone", f"{agent} is not connected")
             async with asyncio.timeout(wait_s):
                 await done

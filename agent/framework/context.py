@@ -23,7 +23,7 @@ from agent.proxy.upstream.sources import Sources
 from agent.runtime.garbage_collection import Collector
 from agent.runtime.log import Logger
 from agent.runtime.memory_pressure import MemoryPressure
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 if TYPE_CHECKING:
     from ssl import SSLContext

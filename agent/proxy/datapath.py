@@ -35,7 +35,7 @@ from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
 from agent.proxy.upstream.dialer import Connector, Destination
 from agent.proxy.upstream.pool import Pool, PoolLimits
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 SET_BACK_S: Final = 1.0
 """A larger backward change between two wall clock readings is a step, not slewing."""

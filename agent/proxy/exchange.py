@@ -14,7 +14,7 @@ from agent.proxy.cache.cache_writer import CacheWriter, keeper_of
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.interfaces import ExchangeWaiter
 from agent.proxy.listener_context import Plan
-from agent.proxy.reply import Downstream, Mute, Reply
+from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.upstream.forward import Forward
@@ -377,7 +377,7 @@ class Exchange(Reply):
         self.why = True
         self.record = RequestRecord(self.head, self.listener_context.table, self.started)
         self.record.in_full = True
-        self.transport = Mute()
+        self.transport = NullTransport()
 
     def describe_record(self, record: RequestRecord, elapsed: float, keep: bool) -> None:
         """Complete and retain the request record, and send the explanation if the client requested it."""

@@ -104,7 +104,7 @@ class Downstream:
         raise NotImplementedError
 
 
-class Mute:
+class NullTransport:
     """A transport that drops what is written."""
 
     def write(self, data: bytes) -> None:

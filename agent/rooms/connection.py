@@ -17,7 +17,7 @@ from agent.rooms.room import INLINE_BYTES_MAX, Room
 from agent.rooms.tokens import Grant
 from agent.runtime.api.call import Call
 from agent.runtime.api.websocket import WebSocket
-from agent.runtime.wheel import Alarm
+from agent.runtime.timer_wheel import Alarm
 
 HEARTBEAT_S: Final = 15.0
 MISSED_HEARTBEATS_MAX: Final = 3

@@ -8,7 +8,7 @@ from agent.rooms.interfaces import CloseCode, RoomStore
 from agent.rooms.room import Room
 from agent.rooms.stats import RoomStats
 from agent.runtime.log import Logger
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 FINAL_SAVE_S: Final = 5.0
 SWEEP_S: Final = 5.0

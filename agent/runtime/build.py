@@ -3,12 +3,12 @@
 import platform
 
 from agent import __version__
-from agent.runtime import wheel
+from agent.runtime import timer_wheel
 
 
 def build() -> str:
     """``compiled`` where mypyc built the hot modules at installation, ``interpreted`` otherwise."""
-    return "interpreted" if wheel.__file__.endswith(".py") else "compiled"
+    return "interpreted" if timer_wheel.__file__.endswith(".py") else "compiled"
 
 
 def describe() -> str:

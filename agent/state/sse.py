@@ -6,7 +6,7 @@ from typing import Any, Final
 from agent.core.machine.records import Event
 from agent.runtime.api.plan import Plan
 from agent.runtime.api.wire import date, to_json
-from agent.runtime.wheel import Alarm
+from agent.runtime.timer_wheel import Alarm
 from agent.state.context import StateContext
 from agent.state.event_encoding import event_text
 from agent.state.watch_hub import Watch

@@ -11,7 +11,7 @@ from agent.core.machine.history import Compacted
 from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
 from agent.runtime.api.config import ApiConfig
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 from agent.state import system_keys
 from agent.state.service import Service
 from agent.state.stats import StateStats

@@ -11,7 +11,7 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.websocket import WebSocket
 from agent.runtime.api.wire import to_json
-from agent.runtime.wheel import Alarm
+from agent.runtime.timer_wheel import Alarm
 from agent.state.bodies import SocketBody, WatchBody
 from agent.state.context import StateContext
 from agent.state.errors import of_reason

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from agent.sim.fleet.assumptions import Assumptions, Found, Workload
+from agent.sim.fleet.assumptions import Assumptions, FleetResult, Workload
 from agent.sim.fleet.world import simulate
 from loadtest.fleet.rig import EXCLUSIVE, FRESH_S, PAGES, PLAIN, Fleet
 from loadtest.fleet.scenario import tell
@@ -93,7 +93,7 @@ def measured(fleet: Fleet) -> Assumptions:
     )
 
 
-def real(fleet: Fleet, asked: Workload) -> Found:
+def real(fleet: Fleet, asked: Workload) -> FleetResult:
     """The same in reality: an agent and its application are killed after a third of the time."""
     head = fleet.heads.agents[fleet.heads.chief()]
     memory_gib = sum(memory(fleet.agents[name].pid).pss for name in fleet.wanted) / 2**20
@@ -121,11 +121,11 @@ def real(fleet: Fleet, asked: Workload) -> Found:
 
 def _found(
     log: Sequence[Request], asked: Workload, passed: float, killed: float, cores: float, memory_gib: float, lead: float, kb_s: float
-) -> Found:
+) -> FleetResult:
     took = sorted(one.took_s for one in log)
     pages = [one.hit for one in log if one.service == PAGES]
     late = [one for one in log if one.service == EXCLUSIVE and one.ended > killed and one.took_s > TOOK_LONG_S]
-    return Found(
+    return FleetResult(
         requests=len(log),
         requests_per_s=len(log) / passed,
         hit_ratio=sum(pages) / len(pages),
@@ -145,7 +145,7 @@ def _found(
     )
 
 
-def beside(said: Found, so: Found) -> str:
+def beside(said: FleetResult, so: FleetResult) -> str:
     """In Markdown: what the model said, what was measured, by how much it was wrong."""
     rows = (
         ("requests a second", said.requests_per_s, so.requests_per_s),

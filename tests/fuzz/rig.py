@@ -13,9 +13,9 @@ from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.listener_context import EGRESS, ListenerContext
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.telemetry.counters import ListenerCounters
-from agent.proxy.upstream.connection import Try, UpstreamConnection
+from agent.proxy.upstream.connection import AttemptHandler, UpstreamConnection
 from agent.proxy.upstream.pool import Pool, PoolLimits
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 
 class StoppedLoop:
@@ -81,7 +81,7 @@ class DirectPool(Pool):
         super().__init__(loop, wheel, "upstream", 80, PoolLimits(512, 128, 30.0, 1024))
         self.made: list[UpstreamConnection] = []
 
-    def acquire(self, user: Try, fresh: bool = False) -> None:
+    def acquire(self, user: AttemptHandler, fresh: bool = False) -> None:
         connection: UpstreamConnection | None = self.idle.pop() if self.idle and not fresh else None
         if connection is None:
             connection = UpstreamConnection(self, 32_768, 128)

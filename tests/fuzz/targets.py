@@ -18,7 +18,7 @@ from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH,
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, RequestHead, ResponseHead, parse_request_head, parse_response_head
 from agent.core.http.trace import has_trace
 from agent.core.routing import endpoint as outcome
-from agent.proxy.upstream.connection import CLOSED, TUNNEL, ConnectionHome, Try, UpstreamConnection
+from agent.proxy.upstream.connection import CLOSED, TUNNEL, AttemptHandler, ConnectionHome, UpstreamConnection
 from tests.fuzz.control_targets import CONTROL_TARGETS
 from tests.fuzz.llhttp import METHODS, Requests, Responses
 from tests.fuzz.pbft_targets import PBFT_TARGETS
@@ -255,7 +255,7 @@ def client(data: bytes) -> None:
         assert [message.status < 300 for message in other.messages] == [message.status < 300 for message in reader.messages]
 
 
-class Told(Try, ConnectionHome):
+class Told(AttemptHandler, ConnectionHome):
     """What a connection to an upstream tells its user."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from msgspec import Struct
 from agent.cli.maelstrom.messages import MALFORMED_REQUEST, RequestError, octets
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Footprint, Part, PartType
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 READ: Final = "r"
 WRITE: Final = "w"
@@ -24,7 +24,7 @@ class Transact(Struct, frozen=True, array_like=True, gc=False, tag="maelstrom.tx
 
 
 class Transactions(Part):
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.values: dict[bytes, bytes | tuple[bytes, ...]] = {}
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from agent.cluster.consensus.directory import ObservedMember
 from agent.cluster.consensus.group_state import GroupState
 from agent.cluster.consensus.host import Host
-from agent.cluster.consensus.messages import Order, Ordered
+from agent.cluster.consensus.messages import AdminRequest, AdminResponse
 from agent.cluster.consensus.modes.switcher import ModeSwitcher
 from agent.cluster.consensus.placement import peer_of
 from agent.core.gossip.facts import VOTER
@@ -71,10 +71,12 @@ class AdminCommands:
         run_locally = action == "mode" and host is not None and host.mode == BYZANTINE
         try:
             if service.leads or run_locally:
-                self._execute(Order(ticket, action, name, pinned), lambda problem, detail=b"": self._resolve(ticket, problem, detail))
+                self._execute(
+                    AdminRequest(ticket, action, name, pinned), lambda problem, detail=b"": self._resolve(ticket, problem, detail)
+                )
             else:
                 leader = service.leader_name()
-                if not leader or not service.say(leader, Order(ticket, action, name, pinned)):
+                if not leader or not service.say(leader, AdminRequest(ticket, action, name, pinned)):
                     return NO_LEADER, b""
             async with asyncio.timeout(WAIT_S):
                 return await future
@@ -96,9 +98,9 @@ class AdminCommands:
             raise AdminCommandError(f"the snapshot was not taken: {reason}")
         return index
 
-    def take(self, name: str, message: Order | Ordered) -> None:
+    def take(self, name: str, message: AdminRequest | AdminResponse) -> None:
         """Handle a command forwarded by another agent, or the response to one of ours."""
-        if isinstance(message, Ordered):
+        if isinstance(message, AdminResponse):
             self._resolve(message.ticket, message.problem, message.detail)
             return
         ticket, host = message.ticket, self._service.host()
@@ -108,14 +110,14 @@ class AdminCommands:
             self._execute(message, lambda problem, detail=b"": self._answer(name, ticket, problem, detail))
 
     def _answer(self, name: str, ticket: int, problem: str, detail: bytes) -> None:
-        self._service.say(name, Ordered(ticket, problem[:512], detail))
+        self._service.say(name, AdminResponse(ticket, problem[:512], detail))
 
     def _resolve(self, ticket: int, problem: str, detail: bytes) -> None:
         future = self._waiting.get(ticket)
         if future is not None and not future.done():
             future.set_result((problem, detail))
 
-    def _execute(self, command: Order, reply: "AdminCallback") -> None:
+    def _execute(self, command: AdminRequest, reply: "AdminCallback") -> None:
         host, modes = self._service.host(), self._modes
         action, name = command.what, command.name
         if action == "mode" and host is not None and host.mode == BYZANTINE:

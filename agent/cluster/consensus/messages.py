@@ -47,15 +47,15 @@ class Outcomes(Struct, frozen=True, array_like=True, tag=2):
     items: tuple[CommandResult, ...]
 
 
-class Questions(Struct, frozen=True, array_like=True, tag=3):
+class Queries(Struct, frozen=True, array_like=True, tag=3):
     items: tuple[Query, ...]
 
 
-class Answers(Struct, frozen=True, array_like=True, tag=4):
+class QueryResults(Struct, frozen=True, array_like=True, tag=4):
     items: tuple[CommandResult, ...]
 
 
-class Order(Struct, frozen=True, array_like=True, tag=5):
+class AdminRequest(Struct, frozen=True, array_like=True, tag=5):
     """An admin command for the leader. `what` is one of:
 
     - `add`, `remove`, `transfer`: act on the agent `name`.
@@ -69,7 +69,7 @@ class Order(Struct, frozen=True, array_like=True, tag=5):
     pinned: bool = False
 
 
-class Ordered(Struct, frozen=True, array_like=True, tag=6):
+class AdminResponse(Struct, frozen=True, array_like=True, tag=6):
     """The result of an admin command. `problem` is empty on success, and `detail` is the JSON response."""
 
     ticket: Number
@@ -103,7 +103,7 @@ class Window(Struct, frozen=True, array_like=True, tag=8):
     wrong: Number = 0
 
 
-Message = GlobalEnvelope | Commands | Outcomes | Questions | Answers | Order | Ordered | Consent | Window
+Message = GlobalEnvelope | Commands | Outcomes | Queries | QueryResults | AdminRequest | AdminResponse | Consent | Window
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Message)
 UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)

@@ -291,7 +291,7 @@ class Consensus(GroupState):
             self.forwarder.take_commands(name, message.items)
         elif isinstance(message, messages.Outcomes):
             self.forwarder.take_outcomes(message.items)
-        elif isinstance(message, messages.Questions | messages.Answers):
+        elif isinstance(message, messages.Queries | messages.QueryResults):
             self.asking.take(name, message)
         elif isinstance(message, messages.GlobalEnvelope):
             self.on_carried(name, message.payload)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from agent.cluster.hierarchy.bootstrap import member_of
 from agent.cluster.hierarchy.group_state import GlobalState
-from agent.cluster.hierarchy.messages import HOPS_MAX, Order, Ordered
+from agent.cluster.hierarchy.messages import HOPS_MAX, AdminRequest, AdminResponse
 from agent.cluster.hierarchy.messaging import GlobalMessenger
 from agent.cluster.hierarchy.recovery import ALONE, RegionCommandError, regroup
 from agent.cluster.hierarchy.region_replica import RegionReplica
@@ -61,14 +61,14 @@ class RegionCommands:
             if not future.done():
                 future.set_result(problem)
 
-        ticket = self._pass_on(Order(1, 0, what, region), told)
+        ticket = self._pass_on(AdminRequest(1, 0, what, region), told)
         try:
             async with asyncio.timeout(WAIT_S):
                 return await future
         finally:
             self._waiting.pop(ticket, None)
 
-    def _pass_on(self, order: Order, answer: Answer) -> int:
+    def _pass_on(self, order: AdminRequest, answer: Answer) -> int:
         """Obey, or hand it to the next on the way; the ticket of what is waited for."""
         replica = self._shared.replica
         if replica is not None and replica.leads:
@@ -79,14 +79,14 @@ class RegionCommands:
             del self._waiting[next(iter(self._waiting))]
         self._last += 1
         self._waiting[self._last] = answer
-        if order.hops > HOPS_MAX or not to or not self._words.send(to, Order(order.hops, self._last, order.what, order.region)):
+        if order.hops > HOPS_MAX or not to or not self._words.send(to, AdminRequest(order.hops, self._last, order.what, order.region)):
             del self._waiting[self._last]
             answer(NO_LEADER)
         return self._last
 
-    def take(self, source: str, message: Order | Ordered) -> None:
+    def take(self, source: str, message: AdminRequest | AdminResponse) -> None:
         """Another agent hands one on, or tells what came of it."""
-        if isinstance(message, Ordered):
+        if isinstance(message, AdminResponse):
             answer = self._waiting.pop(message.ticket, None)
             if answer is not None:
                 answer(message.problem)
@@ -98,12 +98,12 @@ class RegionCommands:
             if replica is None or not replica.leads:
                 told(CHANGED)
                 return
-        self._pass_on(Order(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), told)
+        self._pass_on(AdminRequest(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), told)
 
     def _tell(self, source: str, ticket: int, problem: str) -> None:
-        self._words.send(source, Ordered(ticket, problem[:512]))
+        self._words.send(source, AdminResponse(ticket, problem[:512]))
 
-    def _obey(self, replica: "RegionReplica", order: Order, answer: Answer) -> None:
+    def _obey(self, replica: "RegionReplica", order: AdminRequest, answer: Answer) -> None:
         members = replica.members
         try:
             if order.what == "transfer":

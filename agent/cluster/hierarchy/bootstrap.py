@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.hierarchy.commands import Found
+from agent.core.hierarchy.commands import BootstrapGlobal
 from agent.core.hierarchy.part import GlobalPart
 from agent.core.replica.log import Members, Peer
 
@@ -49,7 +49,7 @@ class GlobalBootstrap:
         self._region = region
         self._regions = tuple(sorted(regions))
         self._settle_s = settle_s
-        self._found_command: Found | None = None
+        self._found_command: BootstrapGlobal | None = None
         self._since = 0.0
         self.why = "the region has no leader yet"
         """For people: what it waits for."""
@@ -58,7 +58,7 @@ class GlobalBootstrap:
         """A global group's that these begin."""
         return id_of(self._cluster, self._group, members)
 
-    def look(self, now: float, part: GlobalPart, home: int, regions: Regions) -> Found | None:
+    def look(self, now: float, part: GlobalPart, home: int, regions: Regions) -> BootstrapGlobal | None:
         """What the region's group is to decide now."""
         if part.me:
             if part.home == home:
@@ -66,7 +66,7 @@ class GlobalBootstrap:
                 return None
             # Its log was begun anew from what was left of the old one, and may lack what the member had promised.
             self.why = "the region's group was recovered and counts as a new member: add it (`pilotfish consensus regions add`)"
-            return Found(home, Members(), part.group, home, True)
+            return BootstrapGlobal(home, Members(), part.group, home, True)
         found_command = self._wished(home, regions)
         if found_command is None or self._found_command is None or found_command != self._found_command:
             self._found_command, self._since = found_command, now
@@ -74,19 +74,19 @@ class GlobalBootstrap:
             return None
         return found_command
 
-    def _wished(self, home: int, regions: Regions) -> Found | None:
+    def _wished(self, home: int, regions: Regions) -> BootstrapGlobal | None:
         groups = groups_of(regions)
         members = self._members(home, regions)
         if members is not None:
             group = id_of(self._cluster, self._group, members)
             if not groups or group in groups:
                 self.why = f"found {', '.join(self._regions)}; waiting for membership to stabilize"
-                return Found(home, members, group, home)
+                return BootstrapGlobal(home, members, group, home)
         if len(groups) > 1:
             self.why = f"regions belong to {len(groups)} global groups: {', '.join(f'{group:x}' for group in sorted(groups))}"
         elif groups:
             self.why = f"a global group already exists: add this region (`pilotfish consensus regions add {self._region}`)"
-            return Found(home, Members(), groups.pop(), home)
+            return BootstrapGlobal(home, Members(), groups.pop(), home)
         return None
 
     def _members(self, home: int, regions: Regions) -> Members | None:

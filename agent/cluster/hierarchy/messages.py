@@ -25,7 +25,7 @@ class Outcomes(Struct, frozen=True, array_like=True, tag=2):
     items: tuple[CommandResult, ...]
 
 
-class Across(Struct, frozen=True, array_like=True, tag=3):
+class RegionEnvelope(Struct, frozen=True, array_like=True, tag=3):
     """A message of the protocol from the region `sender`, for whoever acts for ours."""
 
     sender: Number
@@ -56,15 +56,15 @@ class StatusResponse(Struct, frozen=True, array_like=True, tag=5):
     """The leading one's name."""
 
 
-class Questions(Struct, frozen=True, array_like=True, tag=6):
+class Queries(Struct, frozen=True, array_like=True, tag=6):
     items: tuple[Query, ...]
 
 
-class Answers(Struct, frozen=True, array_like=True, tag=7):
+class QueryResults(Struct, frozen=True, array_like=True, tag=7):
     items: tuple[CommandResult, ...]
 
 
-class Order(Struct, frozen=True, array_like=True, tag=8):
+class AdminRequest(Struct, frozen=True, array_like=True, tag=8):
     """An operator's wish. `what`: add, remove or transfer; `region`: which."""
 
     hops: Annotated[int, Meta(ge=1, le=HOPS_MAX)]
@@ -73,14 +73,14 @@ class Order(Struct, frozen=True, array_like=True, tag=8):
     region: Region = ""
 
 
-class Ordered(Struct, frozen=True, array_like=True, tag=9):
+class AdminResponse(Struct, frozen=True, array_like=True, tag=9):
     """Done, or why not."""
 
     ticket: Number
     problem: Annotated[str, Meta(max_length=512)] = ""
 
 
-Message = Commands | Outcomes | Across | StatusRequest | StatusResponse | Questions | Answers | Order | Ordered
+Message = Commands | Outcomes | RegionEnvelope | StatusRequest | StatusResponse | Queries | QueryResults | AdminRequest | AdminResponse
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Message)
 UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, cast
 
-from agent.cluster.consensus.messages import Answers, GlobalEnvelope, Questions
+from agent.cluster.consensus.messages import GlobalEnvelope, Queries, QueryResults
 from agent.cluster.hierarchy import messages
 from agent.cluster.hierarchy.group_state import GlobalState
 from agent.cluster.hierarchy.region_replica import RegionReplica
@@ -76,11 +76,11 @@ class GlobalMessenger:
             self._told[member] = now
             replica.feed(Unreachable(member))
 
-    def say(self, name: str, message: Questions | Answers) -> bool:
+    def say(self, name: str, message: Queries | QueryResults) -> bool:
         """Reads of agents without a copy, which the region's leader answers."""
-        if isinstance(message, Questions):
-            return self.send(name, messages.Questions(message.items))
-        return self.send(name, messages.Answers(message.items))
+        if isinstance(message, Queries):
+            return self.send(name, messages.Queries(message.items))
+        return self.send(name, messages.QueryResults(message.items))
 
     def read(self, consistency: str, ready: Callable[[str, int], None]) -> None:
         self._read(consistency, ready)

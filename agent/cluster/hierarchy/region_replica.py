@@ -17,7 +17,7 @@ from agent.cluster.consensus.interfaces import Job
 from agent.cluster.hierarchy.config import HierarchyTiming
 from agent.cluster.hierarchy.stats import GlobalStats
 from agent.core.hierarchy.part import LOG_BYTES, GlobalPart
-from agent.core.hierarchy.representative import ActingEffect, Answered, Representative, ToRegion
+from agent.core.hierarchy.representative import ActingEffect, CommandApplied, Representative, ToRegion
 from agent.core.machine.envelope import seal
 from agent.core.machine.outcome import Outcome
 from agent.core.raft.config import RaftConfig
@@ -53,7 +53,7 @@ def global_config(timing: HierarchyTiming) -> RaftConfig:
     )
 
 
-class _Kept(Job):
+class _PendingPersist(Job):
     """What the core wants kept, on its way into the region's log."""
 
     __slots__ = ("_replica",)
@@ -262,7 +262,7 @@ class RegionReplica:
         if not self.over:
             self._stats.kept += 1
             self.under_way += 1
-            self.host.submit(_Kept(self, wanted, time.monotonic()))
+            self.host.submit(_PendingPersist(self, wanted, time.monotonic()))
 
     def refused(self, command: bytes, reason: str) -> None:
         """What was to be kept is not, or nobody knows: while this agent leads on it is offered again, and counts once."""
@@ -280,7 +280,7 @@ class RegionReplica:
         for effect in effects:
             if isinstance(effect, ToRegion):
                 self._send(effect.region, effect.message)
-            elif isinstance(effect, Answered):
+            elif isinstance(effect, CommandApplied):
                 self._on_answered(effect)
             elif isinstance(effect, Refused):
                 self._on_refused(effect)
@@ -291,7 +291,7 @@ class RegionReplica:
             else:
                 self._on_changed_effect(effect)
 
-    def _on_answered(self, effect: Answered) -> None:
+    def _on_answered(self, effect: CommandApplied) -> None:
         job = self._jobs.pop(effect.ticket, None)
         if job is None:
             return

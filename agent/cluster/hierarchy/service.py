@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from agent.cluster.consensus.forwarder import Done
 from agent.cluster.consensus.interfaces import Job
-from agent.cluster.consensus.messages import Answers, Questions
+from agent.cluster.consensus.messages import Queries, QueryResults
 from agent.cluster.consensus.remote_reads import RemoteReader
 from agent.cluster.hierarchy import messages, report
 from agent.cluster.hierarchy.admin_commands import RegionCommands
@@ -298,20 +298,20 @@ class Hierarchy(GlobalState):
             self.forwarder.take(source, message.hops, message.items)
         elif isinstance(message, messages.Outcomes):
             self.forwarder.take_outcomes(message.items)
-        elif isinstance(message, messages.Order | messages.Ordered):
+        elif isinstance(message, messages.AdminRequest | messages.AdminResponse):
             self.orders.take(source, message)
         elif source.startswith("@"):
             self.region_transport.strangers += 1  # the rest is said within a region
-        elif isinstance(message, messages.Across):
+        elif isinstance(message, messages.RegionEnvelope):
             self._receive(message.sender, message.payload)
         elif isinstance(message, messages.StatusRequest):
             self.words.send(source, self.looked(message))
         elif isinstance(message, messages.StatusResponse):
             self.hear(message)
-        elif isinstance(message, messages.Questions):
-            self.asking.take(source, Questions(message.items))
+        elif isinstance(message, messages.Queries):
+            self.asking.take(source, Queries(message.items))
         else:
-            self.asking.take(source, Answers(message.items))
+            self.asking.take(source, QueryResults(message.items))
 
     def _on_replica(self, region: str, frame: Frame) -> None:
         part = self.part
@@ -321,7 +321,7 @@ class Hierarchy(GlobalState):
             self._receive(frame.sender, frame.payload)
         else:
             leader = self.consensus.leader_name()
-            if leader and self.words.send(leader, messages.Across(frame.sender, frame.payload)):
+            if leader and self.words.send(leader, messages.RegionEnvelope(frame.sender, frame.payload)):
                 self.stats.handed_on += 1
             else:
                 self.stats.lost += 1

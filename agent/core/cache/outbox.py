@@ -14,7 +14,7 @@ QUEUE_MAX: Final = 512
 WIDE_EVERY_S: Final = 1.0
 
 
-class Order:
+class PendingInvalidation:
     """A pending invalidation of one URL or, if `host` is empty, of the whole service."""
 
     __slots__ = ("host", "service", "target")
@@ -37,7 +37,7 @@ class Outbox:
         """Invalidations that were covered by one already queued."""
         self.widened = 0
         """Purges of a whole service in place of single URLs."""
-        self._waiting: dict[bytes, Order] = {}
+        self._waiting: dict[bytes, PendingInvalidation] = {}
         self._wide: dict[str, float] = {}
         """Due times of pending service-wide purges."""
         self._wide_at: dict[str, float] = {}
@@ -55,22 +55,22 @@ class Outbox:
             self.coalesced += 1
             return
         if len(self._waiting) < QUEUE_MAX:
-            self._waiting[key] = Order(service, host, target)
+            self._waiting[key] = PendingInvalidation(service, host, target)
             return
         for name in [name for name, order in self._waiting.items() if order.service == service]:
             del self._waiting[name]
         self._wide[service] = max(now, self._wide_at.get(service, now - WIDE_EVERY_S) + WIDE_EVERY_S)
         self.widened += 1
 
-    def due(self, now: float) -> list[Order]:
+    def due(self, now: float) -> list[PendingInvalidation]:
         """Remove and return the invalidations that may be sent now."""
         self._tokens = min(self._tokens + max(now - self._filled_at, 0.0) * RATE, BURST)
         self._filled_at = now
-        found: list[Order] = []
+        found: list[PendingInvalidation] = []
         for service in [service for service, at in self._wide.items() if at <= now]:
             del self._wide[service]
             self._wide_at[service] = now
-            found.append(Order(service, b"", b""))
+            found.append(PendingInvalidation(service, b"", b""))
         for name in list(self._waiting):
             if self._tokens < 1.0:
                 break

@@ -135,7 +135,7 @@ class Document(Struct, frozen=True, array_like=True, tag=20, gc=False):
     body: Annotated[bytes, Meta(max_length=DOCUMENT_BYTES_MAX)]
 
 
-class Order(Struct, frozen=True, array_like=True, tag=21, gc=False):
+class AgentCommand(Struct, frozen=True, array_like=True, tag=21, gc=False):
     """To be done once by this life of the agent's; answered by `CommandAck`. action: drain."""
 
     number: Natural
@@ -144,7 +144,7 @@ class Order(Struct, frozen=True, array_like=True, tag=21, gc=False):
 
 
 FromAgent = Register | Heartbeat | Report | Subscribe | DocumentAck | CommandAck | Leave
-FromCoordinator = Welcome | Redirect | HeartbeatAck | ReportInterval | FullReportRequest | Document | Order
+FromCoordinator = Welcome | Redirect | HeartbeatAck | ReportInterval | FullReportRequest | Document | AgentCommand
 
 
 class Unreadable(Exception):

@@ -6,7 +6,7 @@ from agent.core.machine.commands import Count
 from agent.core.replica.log import Entry, HardState, Members, SnapshotMeta
 
 
-class Found(Struct, frozen=True, array_like=True, gc=False, tag="global.found", forbid_unknown_fields=True):
+class BootstrapGlobal(Struct, frozen=True, array_like=True, gc=False, tag="global.found", forbid_unknown_fields=True):
     """Makes this region member `me` of the global group `group`.
 
     `members` is the initial membership, or empty if the region will be added later. `home` is the ID of the only regional group allowed to
@@ -40,7 +40,7 @@ class Recover(Struct, frozen=True, array_like=True, gc=False, tag="global.recove
     floor: Count
 
 
-class Keep(Struct, frozen=True, array_like=True, gc=False, tag="global.keep", forbid_unknown_fields=True):
+class PersistGlobal(Struct, frozen=True, array_like=True, gc=False, tag="global.keep", forbid_unknown_fields=True):
     """Persists the global core's writes and commit index.
 
     `life` is the regional term of the proposal, and `serial` counts commands within it. Each batch replaces existing entries from its first
@@ -55,7 +55,7 @@ class Keep(Struct, frozen=True, array_like=True, gc=False, tag="global.keep", fo
     commit: Count
 
 
-class Piece(Struct, frozen=True, array_like=True, gc=False, tag="global.piece", forbid_unknown_fields=True):
+class SnapshotChunk(Struct, frozen=True, array_like=True, gc=False, tag="global.piece", forbid_unknown_fields=True):
     """A chunk of a global snapshot from another region. Chunks arrive in order, and offset 0 restarts the transfer."""
 
     life: Count

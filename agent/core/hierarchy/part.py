@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.hierarchy.commands import Found, Keep, Mark, Piece, Recover, Regroup
+from agent.core.hierarchy.commands import BootstrapGlobal, Mark, PersistGlobal, Recover, Regroup, SnapshotChunk
 from agent.core.machine.config import Limits
 from agent.core.machine.machine import BUILT_IN, Machine
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType, Registry, SnapshotError
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 from agent.core.replica.log import MEMBERS, Entry, HardState, Members, Recovered, SnapshotMeta
 
 VERSION: Final = 1
@@ -79,7 +79,7 @@ class GlobalPart(Part):
 
     snapshot_every = SNAPSHOT_EVERY
 
-    def __init__(self, shared: Shared, registry: Registry = REGISTRY) -> None:
+    def __init__(self, shared: SharedState, registry: Registry = REGISTRY) -> None:
         super().__init__(shared)
         self.machine = Machine(registry, LIMITS)
         self.life = 0
@@ -122,7 +122,7 @@ class GlobalPart(Part):
 
     # -- commands
 
-    def on_found(self, command: Found) -> Outcome:
+    def on_found(self, command: BootstrapGlobal) -> Outcome:
         if self.me:
             if not command.anew or command.me == self.me:
                 return Outcome("conflict", self.shared.revision, self.me)
@@ -174,7 +174,7 @@ class GlobalPart(Part):
         self.life, self.serial = life, serial
         return True
 
-    def on_keep(self, command: Keep) -> Outcome:
+    def on_keep(self, command: PersistGlobal) -> Outcome:
         if not self._begins(command.life, command.serial):
             return Outcome("conflict", self.shared.revision)
         for batch in command.batches:
@@ -215,7 +215,7 @@ class GlobalPart(Part):
         self.meta, self.image = meta, image
         self._applied_bytes = 0
 
-    def on_piece(self, command: Piece) -> Outcome:
+    def on_piece(self, command: SnapshotChunk) -> Outcome:
         if not self._begins(command.life, command.serial):
             return Outcome("conflict", self.shared.revision)
         if command.offset == 0:
@@ -287,12 +287,12 @@ def _rows(head: bytes, entries: list[Entry], image: bytes, state: Iterator[bytes
         yield STATE, chunk
 
 
-def global_part(kind: Callable[[Shared], GlobalPart] = GlobalPart) -> PartType:
+def global_part(kind: Callable[[SharedState], GlobalPart] = GlobalPart) -> PartType:
     """For the registry of a region's state machine."""
     commands = (
-        CommandType(Found, GlobalPart.on_found),
-        CommandType(Keep, GlobalPart.on_keep),
-        CommandType(Piece, GlobalPart.on_piece),
+        CommandType(BootstrapGlobal, GlobalPart.on_found),
+        CommandType(PersistGlobal, GlobalPart.on_keep),
+        CommandType(SnapshotChunk, GlobalPart.on_piece),
         CommandType(Regroup, GlobalPart.on_regroup),
         CommandType(Recover, GlobalPart.on_recover),
     )

@@ -1,6 +1,6 @@
 """Runs the global core on a regional leader, using the regional log as its disk.
 
-`Persist` becomes a regional `Keep` command, and `Stored` follows when it is applied, so durability rests on a regional majority. A
+`Persist` becomes a regional `PersistGlobal` command, and `Stored` follows when it is applied, so durability rests on a regional majority. A
 leader starts from `GlobalPart.recovered` after applying an entry of its own term, which guarantees it has all earlier persisted
 state. It stops on losing regional leadership.
 
@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.hierarchy.commands import Keep, Piece
+from agent.core.hierarchy.commands import PersistGlobal, SnapshotChunk
 from agent.core.hierarchy.part import GlobalPart
 from agent.core.machine.envelope import encode_command
 from agent.core.machine.outcome import Outcome
@@ -54,7 +54,7 @@ class ToRegion(Struct, frozen=True):
     message: object
 
 
-class Answered(Struct, frozen=True):
+class CommandApplied(Struct, frozen=True):
     """The ticket's command is applied here, at this index of the global log. `outcome` None: what came of it is not known here (another
     took its place, or a snapshot jumped over it); under a session it may be asked again."""
 
@@ -63,7 +63,7 @@ class Answered(Struct, frozen=True):
     outcome: Outcome | None
 
 
-ActingEffect = ToRegion | Answered | Refused | Proposed | Changed
+ActingEffect = ToRegion | CommandApplied | Refused | Proposed | Changed
 
 
 class Representative:
@@ -136,7 +136,7 @@ class Representative:
         if batch.sync or batch.entries or self._batches or self._offered is not None:
             self._batches.append(batch)
             return
-        # A commit index alone, which `Keep` carries anyway: not worth a command of its own.
+        # A commit index alone, which `PersistGlobal` carries anyway: not worth a command of its own.
         self._stored = batch.number
         inputs.append(Stored(batch.number))
 
@@ -144,7 +144,7 @@ class Representative:
         if effect.index:
             before = self._places.get(effect.index)
             if before is not None:
-                self._out.append(Answered(before[1], effect.index, None))
+                self._out.append(CommandApplied(before[1], effect.index, None))
             self._places[effect.index] = (effect.term, effect.ticket)
         self._out.append(effect)
 
@@ -186,13 +186,13 @@ class Representative:
         assert self._offered is not None
         return self._offered
 
-    def _next(self) -> Keep | Piece | None:
+    def _next(self) -> PersistGlobal | SnapshotChunk | None:
         serial = self._serial + 1
         batches = self._batches
         if not batches and self._pieces:
             # In the order in which the core wanted them: what it keeps after a snapshot comes after it.
             piece = self._pieces.popleft()
-            return Piece(self.life, serial, piece.meta, piece.offset, piece.data, piece.last)
+            return SnapshotChunk(self.life, serial, piece.meta, piece.offset, piece.data, piece.last)
         if not batches and self._commit <= self._offered_commit:
             return None
         hard: HardState | None = None
@@ -207,7 +207,7 @@ class Representative:
                 size += sum(len(entry.data) for entry in batch.entries)
         # Batches that are still queued may replace entries, which must not be applied before that.
         self._offered_commit = min([self._commit, *(batch.entries[0].index - 1 for batch in batches if batch.entries)])
-        return Keep(self.life, serial, self._earlier + number, hard, tuple(kept), self._offered_commit)
+        return PersistGlobal(self.life, serial, self._earlier + number, hard, tuple(kept), self._offered_commit)
 
     def progress(self, now: float) -> tuple[ActingEffect, ...]:
         """The region's state machine has applied more: tell the core what is kept, and the clients what came of their commands."""
@@ -243,7 +243,7 @@ class Representative:
     def _forget(self, meta: SnapshotMeta) -> None:
         """What a snapshot jumped over: what came of those commands is not known here."""
         for index in [index for index in self._places if index <= meta.index]:
-            self._out.append(Answered(self._places.pop(index)[1], index, None))
+            self._out.append(CommandApplied(self._places.pop(index)[1], index, None))
 
     def _answer(self) -> None:
         fresh = self._part.fresh
@@ -252,7 +252,7 @@ class Representative:
             place = self._places.pop(entry.index, None)
             if place is not None:
                 term, ticket = place
-                self._out.append(Answered(ticket, entry.index, outcome if term == entry.term else None))
+                self._out.append(CommandApplied(ticket, entry.index, outcome if term == entry.term else None))
 
     # -- how stale the region's copy may be
 

@@ -9,7 +9,7 @@ from agent.core.machine.commands import BarrierEnter, BarrierLeave
 from agent.core.machine.locks import Owner, complaint_of
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 VERSION: Final = 1
 BARRIERS: Final = "barriers"
@@ -37,7 +37,7 @@ class Barrier:
 
 
 class Barriers(Part):
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.table: dict[bytes, Barrier] = {}
         self.by_lease: dict[int, set[bytes]] = {}

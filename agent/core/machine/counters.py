@@ -9,7 +9,7 @@ from agent.core.machine.commands import CounterAdd, CounterDelete
 from agent.core.machine.locks import complaint_of
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Footprint, Part, PartType
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 VERSION: Final = 1
 COUNTERS: Final = "counters"
@@ -18,7 +18,7 @@ _MODULUS: Final = 1 << 64
 
 
 class Counters(Part):
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.table: dict[bytes, int] = {}
 

@@ -10,7 +10,7 @@ import msgspec
 from agent.core.machine.commands import Idempotent
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
-from agent.core.machine.shared import NEVER_MS, Shared
+from agent.core.machine.shared import NEVER_MS, SharedState
 
 VERSION: Final = 1
 KEY_CHARACTERS_MAX: Final = 128
@@ -31,7 +31,7 @@ class StoredOutcome:
 class IdempotencyTable(Part):
     """Stored outcomes by idempotency key. The machine sets `execute` to a callback that runs an encoded command."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.table: dict[str, StoredOutcome] = {}
         self.execute: Callable[[bytes], Outcome] = _unattached

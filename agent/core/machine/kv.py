@@ -11,7 +11,7 @@ from agent.core.machine.kv_snapshot import KvSnapshot, rows_of
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.records import Event, Item, Record, item_of
 from agent.core.machine.registry import Part
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 from agent.core.machine.sorted_keys import SortedKeys
 
 VERSION: Final = 1
@@ -21,7 +21,7 @@ NO_BOUND: Final = 1 << 62
 class Store(Part):
     """The key-value state. Other components may read `records` but must not modify it."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.records: dict[bytes, Record] = {}
         self.order = SortedKeys()

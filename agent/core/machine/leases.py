@@ -12,7 +12,7 @@ import msgspec
 from agent.core.machine.commands import LeaseGrant, LeaseKeep, LeaseRevoke
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
-from agent.core.machine.shared import NEVER_MS, Shared
+from agent.core.machine.shared import NEVER_MS, SharedState
 
 VERSION: Final = 1
 HEAP_SLACK: Final = 1_024
@@ -34,7 +34,7 @@ class Lease:
 
 
 class Leases(Part):
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.table: dict[int, Lease] = {}
         self.last = 0

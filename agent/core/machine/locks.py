@@ -12,7 +12,7 @@ import msgspec
 from agent.core.machine import commands as c
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 VERSION: Final = 1
 LOCKS: Final = "locks"
@@ -36,9 +36,9 @@ class LockState:
 
 
 class LockTable(Part):
-    """Base class of locks and elections. `kind` identifies the table in `Shared.touched`."""
+    """Base class of locks and elections. `kind` identifies the table in `SharedState.touched`."""
 
-    def __init__(self, shared: Shared, kind: str) -> None:
+    def __init__(self, shared: SharedState, kind: str) -> None:
         super().__init__(shared)
         self.kind = kind
         self.table: dict[bytes, LockState] = {}
@@ -172,7 +172,7 @@ class LockTable(Part):
 
 
 class Locks(LockTable):
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared, LOCKS)
 
     def on_acquire(self, command: c.LockAcquire) -> Outcome:
@@ -183,7 +183,7 @@ class Locks(LockTable):
 
 
 class Elections(LockTable):
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         super().__init__(shared, ELECTIONS)
 
     def on_campaign(self, command: c.Campaign) -> Outcome:
@@ -206,7 +206,7 @@ class Elections(LockTable):
         return self.leave(command.name, command.lease, command.owner, 0)
 
 
-def complaint_of(shared: Shared, name: bytes, owner: str = "") -> Outcome | None:
+def complaint_of(shared: SharedState, name: bytes, owner: str = "") -> Outcome | None:
     """Return an error outcome if the name or owner is invalid."""
     limits = shared.limits
     if not name:

@@ -21,7 +21,7 @@ from agent.core.machine.locks import ELECTIONS_PART, LOCKS_PART, Elections, Lock
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Part, Registry, UnknownCommand
 from agent.core.machine.sessions import SESSIONS, Sessions
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 from agent.core.machine.snapshot import Restored, Snapshot, digest_of, read_snapshot
 from agent.core.replica.log import COMMAND, Entry
 
@@ -41,9 +41,9 @@ class Machine:
         self._initial_limits = limits if limits is not None else Limits()
         self.life = 0
         """Incremented whenever the state is replaced, as by a snapshot."""
-        self._set(Shared(self._initial_limits), {})
+        self._set(SharedState(self._initial_limits), {})
 
-    def _set(self, shared: Shared, parts: dict[str, Part]) -> None:
+    def _set(self, shared: SharedState, parts: dict[str, Part]) -> None:
         """Install the given state, creating empty parts if `parts` is empty."""
         registry = self.registry
         self.shared = shared
@@ -131,7 +131,7 @@ class Machine:
 
     def clear(self, index: int = 0) -> None:
         """Reset to a new group's empty state at `index`."""
-        shared = Shared(self._initial_limits)
+        shared = SharedState(self._initial_limits)
         shared.index = index
         self.adopt(Restored(shared, {}))
 

@@ -13,7 +13,7 @@ from msgspec import Struct, defstruct
 from agent.core.machine.commands import Count, Idempotent
 from agent.core.machine.envelope import UNREADABLE
 from agent.core.machine.outcome import Outcome
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 Footprint = frozenset[bytes] | None
 
@@ -29,7 +29,7 @@ class SnapshotError(Exception):
 class Part:
     """A part of the state. `shared` is what all parts have in common."""
 
-    def __init__(self, shared: Shared) -> None:
+    def __init__(self, shared: SharedState) -> None:
         self.shared = shared
 
     def freeze(self) -> Iterator[Any]:
@@ -94,7 +94,7 @@ class CommandType:
 class PartType:
     """A registered part. `name` and `version` are stored in snapshots, and `make(shared)` creates an empty instance."""
 
-    def __init__(self, name: str, version: int, make: Callable[[Shared], Part], commands: Iterable[CommandType]) -> None:
+    def __init__(self, name: str, version: int, make: Callable[[SharedState], Part], commands: Iterable[CommandType]) -> None:
         self.name = name
         self.version = version
         self.make = make

@@ -14,7 +14,7 @@ from agent.core.machine.commands import SessionEnd, SessionKeep, SessionOpen
 from agent.core.machine.leases import Lease, Leases
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Part, PartType
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 VERSION: Final = 1
 OUTCOME_BYTES: Final = 64
@@ -76,7 +76,7 @@ def size_of(value: object) -> int:
 
 
 class Sessions(Part):
-    def __init__(self, shared: Shared, leases: Leases) -> None:
+    def __init__(self, shared: SharedState, leases: Leases) -> None:
         super().__init__(shared)
         self.table: dict[int, Session] = {}
         self.windows = 0
@@ -158,7 +158,7 @@ def _id(row: Any) -> int:
     return id
 
 
-def _make(shared: Shared) -> Sessions:
+def _make(shared: SharedState) -> Sessions:
     assert isinstance(shared.leases, Leases)
     return Sessions(shared, shared.leases)
 

@@ -29,7 +29,7 @@ class LeaseBook(Protocol):
         """Remove a single-key lease after its key was deleted or changed lease."""
 
 
-class Shared:
+class SharedState:
     """Per-machine shared state. Times are machine time in ms."""
 
     def __init__(self, limits: Limits) -> None:

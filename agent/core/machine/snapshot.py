@@ -15,7 +15,7 @@ from agent.core.machine.config import Limits
 from agent.core.machine.envelope import UNREADABLE
 from agent.core.machine.frames import FORMAT, Header
 from agent.core.machine.registry import Part, Registry, SnapshotError
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 
 CHUNK_BYTES: Final = 262_144
 FRAME_BYTES: Final = 65_536
@@ -38,7 +38,7 @@ class Snapshot:
     Some chunks are empty, which keeps each step well under a millisecond.
     """
 
-    def __init__(self, registry: Registry, shared: Shared, parts: dict[str, Part]) -> None:
+    def __init__(self, registry: Registry, shared: SharedState, parts: dict[str, Part]) -> None:
         versions = [(name, kind.version) for name, kind in registry.parts.items()]
         self.index = shared.index
         header: tuple[Any, ...] = (FORMAT, shared.index, shared.time_ms, shared.revision, shared.fence, versions)
@@ -94,7 +94,7 @@ def _encode_frames(header: tuple[Any, ...], frozen: list[Iterator[Any]]) -> Iter
 class Restored:
     """A state read from a snapshot, for a machine to adopt."""
 
-    def __init__(self, shared: Shared, parts: dict[str, Part]) -> None:
+    def __init__(self, shared: SharedState, parts: dict[str, Part]) -> None:
         self.shared = shared
         self.parts = parts
 
@@ -107,7 +107,7 @@ def read_snapshot(registry: Registry, chunks: Iterable[bytes]) -> Restored:
     except (StopIteration, *UNREADABLE) as error:
         raise SnapshotError("no header: these octets are no snapshot of a state machine") from error
     _check(header, registry)
-    shared = Shared(Limits())
+    shared = SharedState(Limits())
     shared.index, shared.time_ms, shared.revision, shared.fence = header.index, header.time_ms, header.revision, header.fence
     shared.origin = header.origin
     parts = {name: kind.make(shared) for name, kind in registry.parts.items()}

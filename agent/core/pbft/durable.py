@@ -33,7 +33,7 @@ GONE: Final = -1
 """The kind of a request that was executed but whose batch is no longer stored."""
 
 
-class Piece(Struct, frozen=True, array_like=True):
+class RequestHeader(Struct, frozen=True, array_like=True):
     """A request of a batch without its commands."""
 
     origin: int
@@ -53,7 +53,7 @@ class Record(Struct, frozen=True, array_like=True):
     proposal: Proposal | None
     digest: bytes
     view: int
-    pieces: tuple[Piece, ...]
+    pieces: tuple[RequestHeader, ...]
     placed: bool
     index: int
     term: int
@@ -92,14 +92,16 @@ def state_of(mark: Mark) -> State:
 def record_of(slot: Slot) -> Record:
     batch = slot.batch
     after = slot.after
-    pieces: tuple[Piece, ...] = ()
+    pieces: tuple[RequestHeader, ...] = ()
     rebuildable = True
     if batch is not None:
-        pieces = tuple(Piece(request.origin, request.number, request.kind, len(request.items)) for request in batch.requests)
+        pieces = tuple(RequestHeader(request.origin, request.number, request.kind, len(request.items)) for request in batch.requests)
         rebuildable = after is not None and len(slot.placed) == len(batch.requests)
     elif after is not None:
         ends = [first for _, _, first in slot.placed[1:]] + [after.index + 1]
-        pieces = tuple(Piece(origin, number, GONE, end - first) for (origin, number, first), end in zip(slot.placed, ends, strict=True))
+        pieces = tuple(
+            RequestHeader(origin, number, GONE, end - first) for (origin, number, first), end in zip(slot.placed, ends, strict=True)
+        )
     other = slot.cert is not None and slot.cert.digest not in (slot.digest, NULL)
     return Record(
         slot.seq,

@@ -7,7 +7,7 @@ from agent.core.placement.model import Loads, Member, Move, Slice
 from agent.core.placement.slots import SLOTS
 
 
-class Piece:
+class DraftSlice:
     """A slice that can change."""
 
     __slots__ = ("before", "end", "generation", "load", "owners", "start", "to", "why")
@@ -38,12 +38,12 @@ class Draft:
         }
         self.loads = loads
         self.version = version
-        self.pieces = [Piece(one, loads.of(one.start, one.end)) for one in slices]
+        self.pieces = [DraftSlice(one, loads.of(one.start, one.end)) for one in slices]
         marks = bytearray(SLOTS)
         for slot in pinned:
             marks[slot] = 1
         self.pinned = {id(piece) for piece in self.pieces if 1 in marks[piece.start : piece.end]}
-        self.held: dict[str, list[Piece]] = {name: [] for name in self.members}
+        self.held: dict[str, list[DraftSlice]] = {name: [] for name in self.members}
         self.carried = dict.fromkeys(self.members, 0.0)
         for piece in self.pieces:
             for owner in piece.owners:
@@ -62,11 +62,11 @@ class Draft:
     def relative(self, name: str) -> float:
         return self.carried[name] / self.members[name].weight
 
-    def zones_of(self, piece: Piece, but: str = "") -> set[str]:
+    def zones_of(self, piece: DraftSlice, but: str = "") -> set[str]:
         """Where the piece has owners; members without a zone are each a place of their own."""
         return {self.members[owner].zone or owner for owner in piece.owners if owner in self.members and owner != but}
 
-    def place_for(self, piece: Piece, but: str = "") -> str:
+    def place_for(self, piece: DraftSlice, but: str = "") -> str:
         """The least loaded member that the piece has not, in another zone than its other owners where that can be; nobody: empty."""
         taken = self.zones_of(piece, but)
         second = ""
@@ -78,7 +78,7 @@ class Draft:
             second = second or name
         return second
 
-    def set_owners(self, piece: Piece, owners: Sequence[str], why: str) -> None:
+    def set_owners(self, piece: DraftSlice, owners: Sequence[str], why: str) -> None:
         """Change who has the piece, and with it everyone's load."""
         touched = {name for name in (*piece.owners, *owners) if name in self.members}
         for name in touched:
@@ -96,10 +96,10 @@ class Draft:
         for name in touched:
             insort(self.order, (self.relative(name), name))
 
-    def cut(self, piece: Piece) -> None:
+    def cut(self, piece: DraftSlice) -> None:
         """Two of one, in the middle of the load. Nobody's load changes."""
         at = self.loads.middle(piece.start, piece.end)
-        other = Piece(Slice(at, piece.end, piece.before, piece.generation), self.loads.of(at, piece.end))
+        other = DraftSlice(Slice(at, piece.end, piece.before, piece.generation), self.loads.of(at, piece.end))
         other.owners, other.to, other.why = piece.owners, piece.to, piece.why
         piece.end = at
         piece.load = self.loads.of(piece.start, at)
@@ -108,7 +108,7 @@ class Draft:
             if owner in self.held:
                 self.held[owner].append(other)
 
-    def join(self, piece: Piece, following: Piece) -> None:
+    def join(self, piece: DraftSlice, following: DraftSlice) -> None:
         """One of two neighbours that the same members own."""
         piece.end = following.end
         piece.load += following.load

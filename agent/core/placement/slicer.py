@@ -13,7 +13,7 @@ Planning is deterministic. Steps 4 and 5 always reduce the sum of squared loads,
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from agent.core.placement.draft import Draft, Piece
+from agent.core.placement.draft import Draft, DraftSlice
 from agent.core.placement.model import Loads, Member, Plan, Rules, Slice, imbalance, percent
 from agent.core.placement.slots import SLOTS
 
@@ -99,7 +99,7 @@ def _rehouse(draft: Draft, members: Collection[Member], rules: Rules) -> float:
     return forced
 
 
-def _owners_wanted(draft: Draft, piece: Piece, rules: Rules) -> int:
+def _owners_wanted(draft: Draft, piece: DraftSlice, rules: Rules) -> int:
     """More than usual for a single slot that one member cannot well carry; back to fewer only when half of that would do."""
     if rules.replicas_max <= rules.replicas or piece.end - piece.start > 1:
         return rules.replicas
@@ -149,7 +149,7 @@ def _cut_hot(draft: Draft, rules: Rules) -> int:
     return splits
 
 
-def _put(waiting: list[Piece], part: Piece) -> None:
+def _put(waiting: list[DraftSlice], part: DraftSlice) -> None:
     low, high = 0, len(waiting)
     key = (part.load, -part.start)
     while low < high:
@@ -208,13 +208,13 @@ def _even_out(draft: Draft, rules: Rules) -> float:
     return moved / SLOTS
 
 
-def _carry_out(draft: Draft, piece: Piece, giver: str, taker: str, why: str) -> None:
+def _carry_out(draft: Draft, piece: DraftSlice, giver: str, taker: str, why: str) -> None:
     draft.set_owners(piece, [taker if owner == giver else owner for owner in piece.owners], why)
 
 
 def _next_move(
     draft: Draft, slots_max: int, mean: float, stuck: set[str], to: str = "", least: float = 0.0
-) -> tuple[Piece, str, str] | None:
+) -> tuple[DraftSlice, str, str] | None:
     """What to move, from whom, and to whom (`to`, or else the least loaded): of the most loaded member that has something which can go, and
     carries more than `least`. stuck: members that have nothing more to give in this plan, for whoever takes has ever more."""
     for load, giver in reversed(draft.order):
@@ -229,9 +229,9 @@ def _next_move(
     return None
 
 
-def _best_move(draft: Draft, giver: str, slots_max: int, mean: float, to: str) -> tuple[Piece, str] | None:
+def _best_move(draft: Draft, giver: str, slots_max: int, mean: float, to: str) -> tuple[DraftSlice, str] | None:
     """The slice of the giver whose move takes most off the higher of the two for each slot moved."""
-    best: tuple[float, int, Piece, str] | None = None
+    best: tuple[float, int, DraftSlice, str] | None = None
     high = draft.relative(giver)
     giver_weight = draft.members[giver].weight
     for piece in draft.held[giver]:
@@ -250,7 +250,7 @@ def _best_move(draft: Draft, giver: str, slots_max: int, mean: float, to: str) -
     return (best[2], best[3]) if best is not None else None
 
 
-def _crowds(draft: Draft, piece: Piece, giver: str, taker: str) -> bool:
+def _crowds(draft: Draft, piece: DraftSlice, giver: str, taker: str) -> bool:
     """Whether the move would put two owners into one zone that are not in one now."""
     rest = draft.zones_of(piece, giver)
     return (draft.members[taker].zone or taker) in rest and (draft.members[giver].zone or giver) not in rest

@@ -13,7 +13,7 @@ from agent.core.modes.forest import Forest
 from agent.core.prefetch.cooccurrence import MARK, WINDOW, Cooccurrence
 from agent.core.prefetch.cost_model import Budget, Price, gain_ms
 from agent.core.prefetch.markov import Learner, Markov, VisitorHistories
-from agent.core.prefetch.samples import Calibration, Contest, Features, Reservoir
+from agent.core.prefetch.samples import Calibration, Features, PredictorComparison, Reservoir
 
 WATCHED_MAX: Final = 4_096
 """Guesses that are watched at a time, and fetched objects that nobody has used yet."""
@@ -127,7 +127,7 @@ class Planner:
     def use(self, ranker: Forest | None) -> None:
         """Whose word stands from now on; None: the chain's. A ranker that does worse is dismissed."""
         self.ranker = ranker
-        self.contest = Contest()
+        self.contest = PredictorComparison()
         self._ranked = Calibration()
 
     def expects(self, key: bytes) -> bool:

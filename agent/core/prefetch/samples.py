@@ -77,7 +77,7 @@ def loss(likely: float, came: bool) -> float:
     return -log(bounded if came else 1.0 - bounded)
 
 
-class Contest:
+class PredictorComparison:
     """How well the chain's word and a ranker's did of late on the same guesses, each as far as it was believed."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from aiohttp.typedefs import Handler
 from agent.admin.api import RequestError
 from agent.coordinator.access_control import ANYBODY, CALLER, Caller
 from agent.features.access.audit import AuditLog
-from agent.features.access.policy import Need, Policy
+from agent.features.access.policy import Policy, RequiredGrant
 from agent.runtime.api.errors import ApiError
 from agent.runtime.local_caller import is_local_caller
 
@@ -25,19 +25,19 @@ REPORTS: Final = {"/load", "/route"}
 OPERATIONS: Final = {"/cache/purge", "/reload", "/withdraw", "/drain", "/cluster/ping", "/consensus/transfer", "/consensus/snapshot"}
 
 
-def _need(method: str, path: str) -> Need:
+def _need(method: str, path: str) -> RequiredGrant:
     if method == "GET" and path in VIEWS:
-        return Need("admin", "read", path.encode(), role="viewer")
+        return RequiredGrant("admin", "read", path.encode(), role="viewer")
     if method == "POST" and (path in REPORTS or path in OPERATIONS):
-        return Need("admin", "write", path.encode(), role="agent" if path in REPORTS else "operator")
-    return Need(None)
+        return RequiredGrant("admin", "write", path.encode(), role="agent" if path in REPORTS else "operator")
+    return RequiredGrant(None)
 
 
 class AdminGuard:
     def __init__(self, policy: Callable[[], Policy], audit: AuditLog) -> None:
         self._policy = policy
         self._audit = audit
-        self._reading: dict[int, tuple[web.Request, Need]] = {}
+        self._reading: dict[int, tuple[web.Request, RequiredGrant]] = {}
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -47,7 +47,7 @@ class AdminGuard:
             return await handler(request)
         need = _need(method, request.path)
         if method == "POST" and request.path == "/withdraw" and await is_local_caller(request):
-            need = Need(None, role="anyone")  # the pod's preStop hook has no credentials
+            need = RequiredGrant(None, role="anyone")  # the pod's preStop hook has no credentials
         try:
             caller = request[CALLER] = self._check(request, need)
         except ApiError as error:
@@ -76,7 +76,7 @@ class AdminGuard:
                 except ApiError:
                     request.transport.abort()
 
-    def _check(self, request: web.Request, need: Need) -> Caller:
+    def _check(self, request: web.Request, need: RequiredGrant) -> Caller:
         caller = ANYBODY
         try:
             caller = self._policy().identify(request.headers.get("Authorization"), request.transport)

@@ -9,7 +9,7 @@ from agent.core.machine.outcome import Outcome
 from agent.features.access.api_rules import RULES
 from agent.features.access.audit import AuditLog
 from agent.features.access.lease_rules import leases_in, look_up, require_lease
-from agent.features.access.policy import Need, Policy
+from agent.features.access.policy import Policy, RequiredGrant
 from agent.features.access.state_rules import operation_of
 from agent.features.access.system_guard import SystemGuard, peer_of
 from agent.runtime.api.call import Call
@@ -25,10 +25,10 @@ COORDINATOR: Final = "\0coordinator"
 """Owns the local coordinator's leases. The NUL keeps it apart from token names."""
 
 
-def _needs(call: Call) -> Iterator[Need]:
+def _needs(call: Call) -> Iterator[RequiredGrant]:
     """A generator, so that credentials are checked before the request is parsed."""
     rule = RULES.get(call.plan.route.label)
-    yield from rule(call) if rule is not None else [Need(None)]
+    yield from rule(call) if rule is not None else [RequiredGrant(None)]
 
 
 class ApiGuard(SystemGuard):
@@ -58,7 +58,7 @@ class ApiGuard(SystemGuard):
         authorization = None if header is None else header.decode(errors="surrogateescape")
         return self._policy().identify(authorization, cast(ApiConnection, call.connection).transport)
 
-    def _check(self, call: Call, needs: Iterable[Need]) -> Caller:
+    def _check(self, call: Call, needs: Iterable[RequiredGrant]) -> Caller:
         caller = ANYBODY
         try:
             caller = self._identify(call)

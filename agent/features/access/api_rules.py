@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec.json import Decoder
 
-from agent.features.access.policy import Need
+from agent.features.access.policy import RequiredGrant
 from agent.features.access.state_rules import STATE_RULES, operation_of, routes
 from agent.objects.bodies import BatchBody, key_of
 from agent.runtime.api.call import Call
@@ -19,50 +19,50 @@ def _path(call: Call) -> bytes:
     return name if b"/" in name else name + b"/"
 
 
-def _object(call: Call) -> Iterator[Need]:
+def _object(call: Call) -> Iterator[RequiredGrant]:
     fills = "lease" in call.plan.parameters or call.plan.flag("refresh")  # a fill lease makes other callers wait
-    yield Need("objects", "write" if fills else operation_of(call), _path(call))
+    yield RequiredGrant("objects", "write" if fills else operation_of(call), _path(call))
 
 
-def _batch(call: Call) -> Iterator[Need]:
-    yield Need("objects")
+def _batch(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("objects")
     body = call.read_body(_BATCH)
     body.check()
     for item in (*body.get, *body.put, *body.delete):
-        yield Need("objects", "read" if body.get else "write", _path(call) + key_of(item))
+        yield RequiredGrant("objects", "read" if body.get else "write", _path(call) + key_of(item))
 
 
-def _read_documents(call: Call) -> Iterator[Need]:
+def _read_documents(call: Call) -> Iterator[RequiredGrant]:
     only = b"" if b"/" in call.plan.name else call.plan.parameters.get("id", b"")
-    yield Need("documents", "read", _path(call) + only)
+    yield RequiredGrant("documents", "read", _path(call) + only)
 
 
-def _persona(call: Call) -> Iterator[Need]:
+def _persona(call: Call) -> Iterator[RequiredGrant]:
     recalls = call.plan.route.label.endswith("/recall")
-    yield Need("documents", "read" if recalls else operation_of(call), b"personas/%b/" % call.plan.name)
+    yield RequiredGrant("documents", "read" if recalls else operation_of(call), b"personas/%b/" % call.plan.name)
 
 
-def _room_token(call: Call) -> Iterator[Need]:
+def _room_token(call: Call) -> Iterator[RequiredGrant]:
     from agent.rooms.api import TokenRequest  # loads the Yjs library, which only agents with rooms need
 
-    yield Need("rooms")
+    yield RequiredGrant("rooms")
     request = call.read_body(Decoder(TokenRequest))
-    yield Need("rooms", request.access, request.room.encode())
+    yield RequiredGrant("rooms", request.access, request.room.encode())
 
 
 _PERSONA_PATHS: Final = " ".join(f"personas/{{name}}/{part}" for part in ("memories", "recall", "emotions", "relationships", "messages"))
 RULES: Final = {
     **STATE_RULES,
     **routes("GET", "openapi.json", lambda call: []),
-    **routes("GET", "objects", lambda call: [Need("objects", role="viewer")]),
-    **routes("GET", "hot", lambda call: [Need("objects", "read", b"")]),
+    **routes("GET", "objects", lambda call: [RequiredGrant("objects", role="viewer")]),
+    **routes("GET", "hot", lambda call: [RequiredGrant("objects", "read", b"")]),
     **routes("GET PUT DELETE", "objects/{name}", _object),
     **routes("POST", "objects/{name}", _batch),
-    **routes("GET", "documents", lambda call: [Need("documents", role="viewer")]),
+    **routes("GET", "documents", lambda call: [RequiredGrant("documents", role="viewer")]),
     **routes("GET", "documents/{name}", _read_documents),
-    **routes("POST DELETE", "documents/{name}", lambda call: [Need("documents", "write", _path(call))]),
-    **routes("GET DELETE", "subjects/{name} subjects/{name}/erasure", lambda call: [Need("documents", operation_of(call), b"")]),
+    **routes("POST DELETE", "documents/{name}", lambda call: [RequiredGrant("documents", "write", _path(call))]),
+    **routes("GET DELETE", "subjects/{name} subjects/{name}/erasure", lambda call: [RequiredGrant("documents", operation_of(call), b"")]),
     **routes("GET POST DELETE", _PERSONA_PATHS, _persona),
-    **routes("GET", "rooms/{name}", lambda call: [Need("rooms", "write", call.plan.name)]),
+    **routes("GET", "rooms/{name}", lambda call: [RequiredGrant("rooms", "write", call.plan.name)]),
     **routes("POST", "room-tokens", _room_token),
 }

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.json import Decoder
 
 from agent.coordinator.access_control import Caller
-from agent.features.access.policy import Need, Policy, reserved
+from agent.features.access.policy import Policy, RequiredGrant, reserved
 from agent.features.access.state_rules import routes
 from agent.framework.access_config import Operation
 from agent.runtime.api.call import Call
@@ -83,10 +83,10 @@ def require_lease(policy: Policy, caller: Caller, operation: Operation, lease: i
     """Raises ApiError (403), which does not reveal what the lease holds."""
     if info.owner == caller.name:
         return
-    if info.holds_system_keys and not policy.allows(caller, Need("system", operation)):
+    if info.holds_system_keys and not policy.allows(caller, RequiredGrant("system", operation)):
         raise reserved()
     # A session that holds nothing may be an agent's own, and keeps other callers' responses.
     private = info.owner or (info.session and not info.names)
-    needs = [Need(None)] if private else [Need("state", operation, name) for name in info.names]
+    needs = [RequiredGrant(None)] if private else [RequiredGrant("state", operation, name) for name in info.names]
     if not all(policy.allows(caller, need) for need in needs):
         raise ApiError(403, "forbidden", f"{'session' if info.session else 'lease'} {lease} belongs to another caller", NO)

@@ -11,7 +11,7 @@ from agent.framework.access_config import AccessConfig, AccessGrant, Operation, 
 from agent.runtime.api.errors import NO, ApiError
 
 
-class Need(NamedTuple):
+class RequiredGrant(NamedTuple):
     """A grant that a request needs, unless the caller has `role`."""
 
     resource: Resource | None
@@ -58,13 +58,13 @@ class Policy:
         certificate = transport.get_extra_info("peercert") if transport is not None else None
         return self._identities.by_certificate(certificate) if certificate else self._anonymous
 
-    def allows(self, caller: Caller, need: Need) -> bool:
+    def allows(self, caller: Caller, need: RequiredGrant) -> bool:
         """No role covers the system's keys: changing them would bypass the coordinator's audit log."""
         if any(need.covered_by(grant) for grant in self._grants.get(caller.name, ())):
             return True
         return need.resource != "system" and may(caller.role, need.role)
 
-    def require(self, caller: Caller, need: Need) -> None:
+    def require(self, caller: Caller, need: RequiredGrant) -> None:
         """Raises ApiError (401, 403)."""
         if self.allows(caller, need):
             return

@@ -5,7 +5,7 @@ from typing import Final, TypeVar
 
 from msgspec.json import Decoder
 
-from agent.features.access.policy import Need
+from agent.features.access.policy import RequiredGrant
 from agent.framework.access_config import Operation
 from agent.runtime.api.bodies import octets
 from agent.runtime.api.call import Call
@@ -29,25 +29,25 @@ def operation_of(call: Call) -> Operation:
     return "read" if call.plan.method in ("GET", "HEAD") else "write"
 
 
-def range_need(operation: Operation, start: bytes, end: bytes) -> Need:
-    return Need("system" if system_keys.is_system_range(start, end) else "state", operation, start, end)
+def range_need(operation: Operation, start: bytes, end: bytes) -> RequiredGrant:
+    return RequiredGrant("system" if system_keys.is_system_range(start, end) else "state", operation, start, end)
 
 
-def _key(operation: Operation, key: bytes) -> Need:
-    return Need("system" if key.startswith(system_keys.START) else "state", operation, key)
+def _key(operation: Operation, key: bytes) -> RequiredGrant:
+    return RequiredGrant("system" if key.startswith(system_keys.START) else "state", operation, key)
 
 
-def _body_key(operation: Operation, field: str, body: CasBody | CompareBody | KeyOp | PutOp) -> Need:
+def _body_key(operation: Operation, field: str, body: CasBody | CompareBody | KeyOp | PutOp) -> RequiredGrant:
     return _key(operation, octets(field, body.key, body.key_base64))
 
 
-def _compare_and_set(call: Call) -> Iterator[Need]:
-    yield Need("state")
+def _compare_and_set(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("state")
     yield _body_key("write", "key", call.read_body(_CAS))
 
 
-def _transaction(call: Call) -> Iterator[Need]:
-    yield Need("state")
+def _transaction(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("state")
     body = call.read_body(_TXN)
     for index, compare in enumerate(body.compares):
         yield _body_key("read", f"if[{index}].key", compare)
@@ -60,15 +60,15 @@ def _transaction(call: Call) -> Iterator[Need]:
                 yield range_need("read", *range_of(f"{branch}[{index}].range", step.range))
 
 
-def _watch(call: Call) -> Iterator[Need]:
-    yield Need("state")
+def _watch(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("state")
     if isinstance(call.stream, WatchSocket):  # an open socket is being checked again
         yield from (range_need("read", watch.start, watch.end) for watch in call.stream.watches.values())
     elif call.plan.parameters or not wants_websocket(call.plan.sender.head):
         yield range_need("read", *watched(call.plan))
 
 
-def _lease(call: Call) -> Iterator[Need]:
+def _lease(call: Call) -> Iterator[RequiredGrant]:
     """Reading a lease lists its keys, and ending a lease or session deletes them. With `access`, `lease_rules` applies instead."""
     state: StateContext = call.plan.route.owner
     if (machine := state.service.machine) is not None:
@@ -93,16 +93,16 @@ MULTI_KEY_RULES: Final = {
 STATE_RULES: Final = {
     **SINGLE_KEY_RULES,
     **MULTI_KEY_RULES,
-    **routes("DELETE", "leases/{name}", lambda call: [Need("state", "write")]),
-    **routes("GET", "leases/{name}", lambda call: [Need("state")]),
-    **routes("GET POST DELETE", "sessions sessions/{name} sessions/{name}/keepalive", lambda call: [Need("state")]),
-    **routes("POST", "leases leases/{name}/keepalive", lambda call: [Need("state", "write")]),
-    **routes("GET", "leases", lambda call: [Need("state", "read", b"")]),
-    **routes("GET", "status", lambda call: [Need("state", role="viewer")]),
+    **routes("DELETE", "leases/{name}", lambda call: [RequiredGrant("state", "write")]),
+    **routes("GET", "leases/{name}", lambda call: [RequiredGrant("state")]),
+    **routes("GET POST DELETE", "sessions sessions/{name} sessions/{name}/keepalive", lambda call: [RequiredGrant("state")]),
+    **routes("POST", "leases leases/{name}/keepalive", lambda call: [RequiredGrant("state", "write")]),
+    **routes("GET", "leases", lambda call: [RequiredGrant("state", "read", b"")]),
+    **routes("GET", "status", lambda call: [RequiredGrant("state", role="viewer")]),
     **routes(
         "GET PUT POST DELETE",
         "locks/{name} counters/{name} elections/{name} elections/{name}/observe "
         "barriers/{name} barriers/{name}/enter barriers/{name}/leave",
-        lambda call: [Need("state", operation_of(call), call.plan.name)],
+        lambda call: [RequiredGrant("state", operation_of(call), call.plan.name)],
     ),
 }

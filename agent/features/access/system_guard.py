@@ -6,7 +6,7 @@ from typing import cast
 
 from agent.coordinator.access_control import ANYBODY, Caller
 from agent.features.access.audit import AuditLog
-from agent.features.access.policy import Need, reserved
+from agent.features.access.policy import RequiredGrant, reserved
 from agent.features.access.state_rules import MULTI_KEY_RULES, SINGLE_KEY_RULES, range_need
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
@@ -48,7 +48,7 @@ class SystemGuard:
         header = call.plan.sender.head.get(b"authorization")
         return header is not None and any(hmac.compare_digest(header, known) for known in self._headers)
 
-    def _check(self, call: Call, needs: Iterable[Need]) -> Caller:
+    def _check(self, call: Call, needs: Iterable[RequiredGrant]) -> Caller:
         if any(need.resource == "system" for need in needs):
             error = reserved()
             self._audit.denied(ANYBODY, peer_of(call), call.plan.route.label, error)

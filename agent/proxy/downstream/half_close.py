@@ -11,7 +11,7 @@ from typing import Any, Final
 from agent.proxy.exchange import Exchange
 from agent.proxy.reply import Downstream
 from agent.runtime.sockets import is_down
-from agent.runtime.wheel import Timed
+from agent.runtime.timer_wheel import Timed
 
 PATIENCE_S: Final = 1.0
 """Most answers are there sooner than this, and nothing has to be asked."""

@@ -4,7 +4,7 @@ import math
 from typing import Final
 
 from agent.proxy.interfaces import DeadlineHandler
-from agent.runtime.wheel import Timed
+from agent.runtime.timer_wheel import Timed
 
 IDLE: Final = 0
 HEAD: Final = 1

@@ -7,7 +7,7 @@ from agent.core.http.fields import Field
 from agent.core.routing import endpoint as outcome
 from agent.proxy.datapath import DataPath
 from agent.proxy.http2.client import ClientSession, ClientStream
-from agent.proxy.upstream.connection import TUNNEL, Multiplexer, PinnedConnections, Try, UpstreamConnection
+from agent.proxy.upstream.connection import TUNNEL, AttemptHandler, Multiplexer, PinnedConnections, UpstreamConnection
 from agent.proxy.upstream.pool import Pool
 
 STREAMS_MAX: Final = 1024
@@ -28,11 +28,11 @@ class Http2Pool(Multiplexer):
         self.owner = owner
         self.sessions: list[PooledSession] = []
         """Sessions that accept new streams."""
-        self.waiting: OrderedDict[Try, bool] = OrderedDict()
+        self.waiting: OrderedDict[AttemptHandler, bool] = OrderedDict()
         """Attempts, and whether each may fall back to HTTP/1.1."""
         self.dialling = False
 
-    def acquire(self, user: Try, may_fall_back: bool, resent: bool) -> None:
+    def acquire(self, user: AttemptHandler, may_fall_back: bool, resent: bool) -> None:
         session = self._available()
         if session is not None:
             stream = ClientStream(session)
@@ -45,7 +45,7 @@ class Http2Pool(Multiplexer):
             self.waiting[user] = may_fall_back
             self.serve_waiting()
 
-    def forget(self, user: Try) -> None:
+    def forget(self, user: AttemptHandler) -> None:
         self.waiting.pop(user, None)
 
     def close(self) -> None:
@@ -154,7 +154,7 @@ class PooledSession(ClientSession):
             self.home.on_dial_failed(outcome.CONNECT_FAILURE, detail, self.http1_for_s)
 
 
-class Carrier(Try):
+class Carrier(AttemptHandler):
     """Borrows a connection from the `Pool` as a tunnel, and runs a session in it."""
 
     def __init__(self, home: Http2Pool) -> None:

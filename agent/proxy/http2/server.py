@@ -16,7 +16,7 @@ from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
 from agent.runtime.http2.session import NO_ERROR, REFUSED_STREAM, Received, Session
-from agent.runtime.wheel import Alarm
+from agent.runtime.timer_wheel import Alarm
 
 GOAWAY_WAIT_S: Final = 1.0
 """The time between the two GOAWAY frames if the client does not acknowledge the PING."""

@@ -23,7 +23,7 @@ _ATTEMPT_STEPS: Final = frozenset({"try", "try failed", "response discarded", "r
 """Steps that are reported as spans. All others become span events."""
 
 
-class Try:
+class AttemptSpan:
     """One attempt, reconstructed from the request record."""
 
     def __init__(self, begun: float, endpoint: str, hedge: bool) -> None:
@@ -37,18 +37,18 @@ class Try:
         self.detail = ""
 
 
-def tries_of(record: RequestRecord) -> dict[int, Try]:
+def tries_of(record: RequestRecord) -> dict[int, AttemptSpan]:
     """Return the request's attempts by number.
 
     A resend after a closed connection counts as the same attempt. Background revalidations that began after the response are excluded.
     """
-    found: dict[int, Try] = {}
+    found: dict[int, AttemptSpan] = {}
     over = record.started + record.elapsed_s - CLOCK_S
     if 0.0 < record.tried_at < over:
-        found[1] = Try(record.tried_at, record.tried, False)
+        found[1] = AttemptSpan(record.tried_at, record.tried, False)
     for when, step, *values in sorted(record.more, key=lambda entry: float(entry[0])):
         if step == "try" and when < over:
-            found[values[0]] = Try(when, values[1], values[2])
+            found[values[0]] = AttemptSpan(when, values[1], values[2])
         elif step in ("try failed", "response discarded"):
             open_ones = [one for one in found.values() if one.ended == 0.0 and one.endpoint == values[0]]
             if open_ones:
@@ -154,7 +154,7 @@ class SpanMaker:
         return found
 
     def _attempt_span(
-        self, record: RequestRecord, trace: Trace, parent: bytes, flags: int, name: bytes, number: int, one: Try, offset_s: float
+        self, record: RequestRecord, trace: Trace, parent: bytes, flags: int, name: bytes, number: int, one: AttemptSpan, offset_s: float
     ) -> bytes:
         attributes = [attribute("http.request.method", record.head.method if record.head.method in METHODS else b"_OTHER")]
         attributes.extend(self._url(record, False))

@@ -12,10 +12,10 @@ from agent.core.routing.predictive.load_report import HEADER, parse_report
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
 from agent.proxy.sink import ResponseSink
-from agent.proxy.upstream.connection import Multiplexer, PinnedConnections, Try, UpstreamConnection
+from agent.proxy.upstream.connection import AttemptHandler, Multiplexer, PinnedConnections, UpstreamConnection
 
 
-class Contest:
+class AttemptOwner:
     """What tries and their time limits know of the request that they are tries of (`agent.proxy.upstream.forward.Forward`)."""
 
     def __init__(self, path: DataPath, policy: RoutePolicy, sink: ResponseSink) -> None:
@@ -62,10 +62,10 @@ class Contest:
         raise NotImplementedError
 
 
-class Attempt(Try):
+class Attempt(AttemptHandler):
     """One try on one endpoint."""
 
-    def __init__(self, forward: Contest, endpoint: Endpoint, started: float, number: int) -> None:
+    def __init__(self, forward: AttemptOwner, endpoint: Endpoint, started: float, number: int) -> None:
         self.forward = forward
         self.endpoint = endpoint
         self.started = started

@@ -11,7 +11,7 @@ from agent.core.routing import endpoint as outcome
 from agent.proxy.response_buffers import ResponseBuffers
 from agent.proxy.sink import COPY_MAX, ResponseSink
 from agent.runtime.sockets import read_remaining
-from agent.runtime.wheel import Timed
+from agent.runtime.timer_wheel import Timed
 
 INFORMATIONAL_MAX: Final = 16
 """1xx responses to one request; a flood of them is a fault (502)."""
@@ -31,11 +31,11 @@ _NO_TRAILERS: Final[list[Field]] = []
 class Multiplexer:
     """The HTTP/2 connections to one endpoint (`agent.proxy.http2.pool`)."""
 
-    def acquire(self, user: "Try", may_fall_back: bool, resent: bool) -> None:
+    def acquire(self, user: "AttemptHandler", may_fall_back: bool, resent: bool) -> None:
         """Like `Pool.acquire`, for a stream. may_fall_back: an HTTP/1.1 connection will do if the endpoint rejects HTTP/2."""
         raise NotImplementedError
 
-    def forget(self, user: "Try") -> None:
+    def forget(self, user: "AttemptHandler") -> None:
         """`user` has stopped waiting."""
         raise NotImplementedError
 
@@ -61,7 +61,7 @@ class PinnedConnections:
             multiplexer.close()
 
 
-class Try:
+class AttemptHandler:
     """One attempt at a request; what an `UpstreamConnection` tells about it."""
 
     def wants_tunnel(self) -> bool:
@@ -140,7 +140,7 @@ class UpstreamConnection(Timed):
         self.header_count_max = header_count_max
         self.transport: Any = None
         self.state = IDLE
-        self.user: Try | None = None
+        self.user: AttemptHandler | None = None
         self.method = b"GET"
         self.buffer = b""
         self.head: ResponseHead | None = None
@@ -239,7 +239,7 @@ class UpstreamConnection(Timed):
 
     # -- use
 
-    def begin(self, user: Try, method: bytes) -> None:
+    def begin(self, user: AttemptHandler, method: bytes) -> None:
         """Take the connection for one request; the caller then writes it to `transport`."""
         self.user = user
         self.method = method
@@ -411,7 +411,7 @@ class UpstreamConnection(Timed):
                 if self.state == IN_BODY and self.user is user:
                     self._finish(data[left:], _NO_TRAILERS)
 
-    def _read_chunked(self, user: Try, decoder: ChunkedDecoder, data: bytes) -> None:
+    def _read_chunked(self, user: AttemptHandler, decoder: ChunkedDecoder, data: bytes) -> None:
         try:
             pieces = decoder.feed(data)
         except BadMessage as error:

@@ -18,7 +18,7 @@ from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord, note_admission, note_answer, note_try, wire_of_try
 from agent.proxy.upstream import timeouts
-from agent.proxy.upstream.attempt import Attempt, Contest
+from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import CLOSED, TUNNEL, UpstreamConnection
 from agent.proxy.upstream.pinned_pool import PinnedPool
 from agent.proxy.upstream.pool import Pool
@@ -28,7 +28,7 @@ REFUSALS_MAX: Final = 2
 """Refused HTTP/2 streams are resent this often, outside the retry budget: one GOAWAY can refuse many at once."""
 
 
-class Forward(Contest):
+class Forward(AttemptOwner):
     """One request to one service."""
 
     def __init__(self, path: DataPath, policy: RoutePolicy, cluster: Cluster, sink: ResponseSink, head: RequestHead, wire: bytes) -> None:

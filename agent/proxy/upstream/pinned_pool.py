@@ -6,9 +6,9 @@ A ClusterIP or other layer-4 balancer chooses a backend per connection, so shari
 import asyncio
 from time import perf_counter
 
-from agent.proxy.upstream.connection import CLOSED, PinnedConnections, Try, UpstreamConnection
+from agent.proxy.upstream.connection import CLOSED, AttemptHandler, PinnedConnections, UpstreamConnection
 from agent.proxy.upstream.pool import PRUDENCE, Pool, PoolLimits
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 
 class PinnedPool(Pool):
@@ -19,7 +19,7 @@ class PinnedPool(Pool):
         self.parked: dict[PinnedConnections, UpstreamConnection] = {}
         """Each client's idle connection, oldest first."""
 
-    def acquire(self, user: Try, fresh: bool = False) -> None:
+    def acquire(self, user: AttemptHandler, fresh: bool = False) -> None:
         owner = user.pinned_connections()
         if owner is not None and owner in self.parked:
             connection = self._unpark(owner)
@@ -62,7 +62,7 @@ class PinnedPool(Pool):
             self._learn_idle_limit(connection)
         super().on_gone(connection)
 
-    def _new_connection(self, user: Try) -> UpstreamConnection:
+    def _new_connection(self, user: AttemptHandler) -> UpstreamConnection:
         connection = super()._new_connection(user)
         connection.owner = user.pinned_connections()
         return connection

@@ -8,11 +8,11 @@ from time import perf_counter
 from typing import Final
 
 from agent.core.routing import endpoint as outcome
-from agent.proxy.upstream.connection import CLOSED, ConnectionHome, Multiplexer, Try, UpstreamConnection
+from agent.proxy.upstream.connection import CLOSED, AttemptHandler, ConnectionHome, Multiplexer, UpstreamConnection
 from agent.proxy.upstream.dialer import PLAIN
 from agent.proxy.upstream.resolver import CachedName, is_name
 from agent.runtime.sockets import SHORTAGES
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 DIALS_MAX: Final = 512
 """Maximum concurrent dials per endpoint, because its accept queue is short."""
@@ -71,7 +71,7 @@ class Pool(ConnectionHome):
         self.dialling = 0
         self.kept_s = 0.0
         """The endpoint's last observed idle timeout, or 0 if it is longer than ours."""
-        self.waiting: deque[Try] = deque()
+        self.waiting: deque[AttemptHandler] = deque()
         self.connects = 0
         self.connect_failures = 0
         self.overflows = 0
@@ -80,7 +80,7 @@ class Pool(ConnectionHome):
         """Returns the reason why a new connection must not be used, if there is one."""
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def acquire(self, user: Try, fresh: bool = False) -> None:
+    def acquire(self, user: AttemptHandler, fresh: bool = False) -> None:
         """Call `user.on_connected` now or when there is a connection, or `user.on_unreachable`.
 
         fresh: do not reuse a connection (after a reused one turned out to be closed).
@@ -115,7 +115,7 @@ class Pool(ConnectionHome):
             return False
         return perf_counter() - self.idle[-1].idle_since > PRUDENCE * self.kept_s
 
-    def forget(self, user: Try) -> None:
+    def forget(self, user: AttemptHandler) -> None:
         """Remove `user` from the wait queue."""
         if user in self.waiting:
             self.waiting.remove(user)
@@ -174,13 +174,13 @@ class Pool(ConnectionHome):
         if self.waiting and self._may_dial():
             self._dial(self.waiting.popleft())
 
-    def _dial(self, user: Try) -> None:
+    def _dial(self, user: AttemptHandler) -> None:
         self.dialling += 1
         task = self.loop.create_task(self._connect(user))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _new_connection(self, user: Try) -> UpstreamConnection:
+    def _new_connection(self, user: AttemptHandler) -> UpstreamConnection:
         limits = self.limits
         connection = UpstreamConnection(self, limits.head_bytes_max, limits.header_count_max)
         connection.held = user.wants_tunnel() or user.wants_http2()
@@ -188,7 +188,7 @@ class Pool(ConnectionHome):
             connection.retire_at = perf_counter() + limits.age_max_s * (1.0 - AGE_JITTER * random())
         return connection
 
-    async def _connect(self, user: Try) -> None:
+    async def _connect(self, user: AttemptHandler) -> None:
         limits = self.limits
         connection: UpstreamConnection | None = None
         code = outcome.CONNECT_FAILURE
@@ -224,7 +224,7 @@ class Pool(ConnectionHome):
         user.on_connected(connection)
         self._dial_next()
 
-    async def _open_any(self, user: Try) -> UpstreamConnection:
+    async def _open_any(self, user: AttemptHandler) -> UpstreamConnection:
         """Try each address in turn. The connect timeout applies to each, and not to the DNS lookup."""
         hosts = [self.host]
         if self.name is not None:
@@ -236,7 +236,7 @@ class Pool(ConnectionHome):
                 continue
         return await self._open(user, hosts[-1])
 
-    async def _open(self, user: Try, host: str) -> UpstreamConnection:
+    async def _open(self, user: AttemptHandler, host: str) -> UpstreamConnection:
         connection = self._new_connection(user)
         alpn = "h2,http/1.1" if user.wants_http2() else "http/1.1"
         dialer = self.dialer.without_tls() if user.wants_tunnel() else self.dialer

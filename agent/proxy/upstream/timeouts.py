@@ -5,7 +5,7 @@ from typing import Final
 from agent.core.routing import endpoint as outcome
 from agent.proxy import flags
 from agent.proxy.sink import Failure
-from agent.proxy.upstream.attempt import Attempt, Contest
+from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import TUNNEL, UpstreamConnection
 
 REQUEST: Final = "the request timed out before the upstream responded"
@@ -31,12 +31,12 @@ def flag_of(code: int) -> str:
     return _FLAG_OF.get(code, flags.UPSTREAM_RESET)
 
 
-def late_flag(request: Contest) -> str:
+def late_flag(request: AttemptOwner) -> str:
     """Return the flag that distinguishes the client's deadline from a configured timeout."""
     return flags.DEADLINE if request.clients_deadline else flags.UPSTREAM_TIMEOUT
 
 
-def blamed(request: Contest, attempt: Attempt, now: float, code: int, detail: str) -> int:
+def blamed(request: AttemptOwner, attempt: Attempt, now: float, code: int, detail: str) -> int:
     """Return the outcome to report to the endpoint and the circuit breaker.
 
     A client with a very short deadline or a slow upload must not be able to eject an endpoint or open the breaker.
@@ -49,14 +49,14 @@ def blamed(request: Contest, attempt: Attempt, now: float, code: int, detail: st
     return outcome.CANCELLED if request.clients_deadline and now - attempt.started < PATIENCE_S else code
 
 
-def failure_of(request: Contest, code: int, detail: str) -> Failure:
+def failure_of(request: AttemptOwner, code: int, detail: str) -> Failure:
     """Convert the last attempt's outcome to the failure that the client receives."""
     if code == outcome.TIMEOUT:
         return Failure(504, late_flag(request) if detail == REQUEST else flags.UPSTREAM_TIMEOUT, detail)
     return Failure(503 if code == outcome.CONNECT_FAILURE or code == outcome.LOCAL else 502, flag_of(code), detail)
 
 
-def arm_response_limit(request: Contest, connection: UpstreamConnection, now: float) -> None:
+def arm_response_limit(request: AttemptOwner, connection: UpstreamConnection, now: float) -> None:
     """After sending the request, arm the earliest of the timeouts for its response head."""
     path = request.path
     limit = request.deadline
@@ -73,7 +73,7 @@ def arm_response_limit(request: Contest, connection: UpstreamConnection, now: fl
         path.wheel.arm(connection, limit)
 
 
-def arm_idle_limit(request: Contest, connection: UpstreamConnection, now: float) -> None:
+def arm_idle_limit(request: AttemptOwner, connection: UpstreamConnection, now: float) -> None:
     """Arm the idle timeout, the only one that applies once the response has started or a tunnel is open."""
     limit_s = request.path.client_timeouts.tunnel_idle if connection.state == TUNNEL else request.policy.idle_s
     connection.limit_reason = IDLE

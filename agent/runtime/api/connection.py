@@ -11,7 +11,7 @@ from agent.runtime.api.call import Call, ResponseWriter
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import Plan
 from agent.runtime.api.stream import Stream
-from agent.runtime.wheel import Alarm
+from agent.runtime.timer_wheel import Alarm
 
 if TYPE_CHECKING:
     from agent.runtime.api.server import ApiServer

@@ -19,7 +19,7 @@ from agent.runtime.api.guard import Guard
 from agent.runtime.api.plan import Plan, Route, Sender, foreign, split_target
 from agent.runtime.api.router import ALL, Router
 from agent.runtime.api.stats import ServerStats
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 PLANS_MAX: Final = 2_048
 SENDERS_MAX: Final = 512

@@ -56,7 +56,7 @@ class Silent(Adversary):
         return []
 
 
-class Mute(Adversary):
+class SilentPrimary(Adversary):
     """Silent as a primary only: takes requests and orders none, but votes in everything else."""
 
     def says(self, to: int, message: Any) -> Out:
@@ -231,7 +231,7 @@ class Flooder(Adversary):
 
 LIARS: Final[dict[str, Callable[..., Adversary]]] = {
     "silent": Silent,
-    "mute": Mute,
+    "mute": SilentPrimary,
     "late": Late,
     "equivocator": Equivocator,
     "colluder": Colluder,

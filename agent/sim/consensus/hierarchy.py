@@ -12,8 +12,8 @@ from math import inf
 from random import Random
 from typing import Any
 
-from agent.core.hierarchy.commands import Found
-from agent.core.hierarchy.representative import ActingEffect, Answered, Representative, ToRegion
+from agent.core.hierarchy.commands import BootstrapGlobal
+from agent.core.hierarchy.representative import ActingEffect, CommandApplied, Representative, ToRegion
 from agent.core.machine.envelope import TICK, encode_command, seal
 from agent.core.machine.outcome import Outcome
 from agent.core.replica.io import Changed, Input, Propose, Receive, Refused, Wake
@@ -81,7 +81,7 @@ class World(Watcher):
         """An operator tells each region which member of the global group it is, until it knows."""
         leader = region.leader()
         if leader is None or not part_of(leader).me:
-            command = Command(0, 0, 0, encode_command(Found(region.number + 1, self.members)))
+            command = Command(0, 0, 0, encode_command(BootstrapGlobal(region.number + 1, self.members)))
             if leader is not None:
                 region.service.propose(leader, command, _ignore)
             self.engine.after(0.2, self._found, region)
@@ -145,7 +145,7 @@ class World(Watcher):
         for effect in effects:
             if isinstance(effect, ToRegion):
                 self._send(host, effect)
-            elif isinstance(effect, Answered):
+            elif isinstance(effect, CommandApplied):
                 reply = replica.tickets.pop(effect.ticket, None)
                 if reply is not None:
                     reply(Response("ok", effect.outcome, effect.index) if effect.outcome is not None else Response("lost"))

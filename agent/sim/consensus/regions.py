@@ -6,13 +6,13 @@ from math import inf
 from typing import Any, Protocol
 from zlib import crc32
 
-from agent.core.hierarchy.commands import Piece
+from agent.core.hierarchy.commands import SnapshotChunk
 from agent.core.hierarchy.part import GlobalPart, global_part
 from agent.core.hierarchy.representative import Representative
 from agent.core.machine.machine import BUILT_IN, Machine
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import Registry
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 from agent.core.replica.log import Entry
 from agent.sim.consensus.host import Host, Response
 from agent.sim.consensus.oracle import Violation
@@ -60,7 +60,7 @@ class ObservedGlobalPart(GlobalPart):
 
     snapshot_every = 12
 
-    def __init__(self, shared: Shared, ears: RegionObserver) -> None:
+    def __init__(self, shared: SharedState, ears: RegionObserver) -> None:
         super().__init__(shared)
         self._ears = ears
 
@@ -72,7 +72,7 @@ class ObservedGlobalPart(GlobalPart):
         for entry in entries:
             self._ears.hear(self, entry)
 
-    def on_piece(self, command: Piece) -> Outcome:
+    def on_piece(self, command: SnapshotChunk) -> Outcome:
         outcome = super().on_piece(command)
         self._ears.kept(self)
         return outcome

@@ -73,7 +73,7 @@ class Workload(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     seed: int = 1
 
 
-class Found(Struct, frozen=True, kw_only=True):
+class FleetResult(Struct, frozen=True, kw_only=True):
     """What became of it. Times of requests in milliseconds."""
 
     requests: int

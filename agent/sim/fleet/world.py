@@ -8,7 +8,7 @@ from random import Random
 from typing import Final
 
 from agent.core.placement.slots import SLOTS
-from agent.sim.fleet.assumptions import Assumptions, Found, Workload
+from agent.sim.fleet.assumptions import Assumptions, FleetResult, Workload
 from agent.sim.fleet.control import Scaling, Shards, deaths, leaseless
 
 ZONES: Final = "abc"
@@ -51,7 +51,7 @@ class World:
         gone = set(self.random.sample(range(asked.agents), round(share * asked.agents)))
         return [self.at if number in gone else NEVER for number in range(asked.agents)]
 
-    def run(self) -> Found:
+    def run(self) -> FleetResult:
         """All of it."""
         asked, random = self.asked, self.random
         home = [random.randrange(asked.agents) for _ in range(asked.users)]
@@ -140,11 +140,11 @@ class World:
             fewest, last = fewest + least, last + ready
         return asked.agents, fewest, last
 
-    def _found(self) -> Found:
+    def _found(self) -> FleetResult:
         asked, assumed = self.asked, self.assumed
         ordered = sorted(self.took)
         rate = len(ordered) / asked.seconds
-        return Found(
+        return FleetResult(
             requests=len(ordered),
             requests_per_s=rate,
             hit_ratio=self.hits / max(self.cacheable, 1),
@@ -164,6 +164,6 @@ class World:
         )
 
 
-def simulate(asked: Workload, assumed: Assumptions) -> Found:
+def simulate(asked: Workload, assumed: Assumptions) -> FleetResult:
     """What becomes of the fleet."""
     return World(asked, assumed).run()

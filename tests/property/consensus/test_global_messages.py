@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from agent.cluster.consensus.messages import CommandResult, ForwardedCommand
 from agent.cluster.hierarchy import messages
-from agent.cluster.hierarchy.messages import Across, Commands, Order, Ordered, Outcomes, StatusRequest, StatusResponse
+from agent.cluster.hierarchy.messages import AdminRequest, AdminResponse, Commands, Outcomes, RegionEnvelope, StatusRequest, StatusResponse
 
 numbers = st.integers(0, 2**63 - 1)
 hops = st.integers(1, messages.HOPS_MAX)
@@ -17,11 +17,11 @@ tolds = st.builds(CommandResult, numbers, st.text(max_size=64), st.binary(max_si
 every = st.one_of(
     st.builds(Commands, hops, st.lists(asks, max_size=5).map(tuple)),
     st.builds(Outcomes, st.lists(tolds, max_size=5).map(tuple)),
-    st.builds(Across, numbers, st.binary(max_size=50)),
+    st.builds(RegionEnvelope, numbers, st.binary(max_size=50)),
     st.builds(StatusRequest, numbers, st.booleans()),
     st.builds(StatusResponse, numbers, st.booleans(), numbers, numbers, seconds, numbers, numbers, seconds, st.text(max_size=64)),
-    st.builds(Order, hops, numbers, st.text(max_size=64), st.text(max_size=64)),
-    st.builds(Ordered, numbers, st.text(max_size=512)),
+    st.builds(AdminRequest, hops, numbers, st.text(max_size=64), st.text(max_size=64)),
+    st.builds(AdminResponse, numbers, st.text(max_size=512)),
 )
 
 

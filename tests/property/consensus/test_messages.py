@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.cluster.consensus import messages
-from agent.cluster.consensus.messages import CommandResult, Commands, ForwardedCommand, Ordered, Outcomes, Query, Questions
+from agent.cluster.consensus.messages import AdminResponse, CommandResult, Commands, ForwardedCommand, Outcomes, Queries, Query
 
 numbers = st.integers(0, 2**63 - 1)
 asks = st.builds(ForwardedCommand, numbers, numbers, numbers, numbers, st.binary(max_size=50))
@@ -14,8 +14,8 @@ tolds = st.builds(CommandResult, numbers, st.text(max_size=64), st.binary(max_si
 every = st.one_of(
     st.builds(Commands, st.lists(asks, max_size=5).map(tuple)),
     st.builds(Outcomes, st.lists(tolds, max_size=5).map(tuple)),
-    st.builds(Questions, st.lists(st.builds(Query, numbers, st.booleans(), st.binary(max_size=50)), max_size=5).map(tuple)),
-    st.builds(Ordered, numbers, st.text(max_size=512)),
+    st.builds(Queries, st.lists(st.builds(Query, numbers, st.booleans(), st.binary(max_size=50)), max_size=5).map(tuple)),
+    st.builds(AdminResponse, numbers, st.text(max_size=512)),
 )
 
 

@@ -16,7 +16,7 @@ from agent.core.http.head import parse_request_head, parse_response_head
 from agent.proxy.cache.serve import hit_wire
 from agent.proxy.datapath import DataPath
 from agent.proxy.plugins.host import PluginHost
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 POLICY = CachePolicy(enabled=True)
 

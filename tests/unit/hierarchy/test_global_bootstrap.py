@@ -2,10 +2,10 @@
 
 from agent.cluster.hierarchy.bootstrap import GlobalBootstrap, id_of, member_of
 from agent.core.gossip.facts import RegionEndpoint
-from agent.core.hierarchy.commands import Found
+from agent.core.hierarchy.commands import BootstrapGlobal
 from agent.core.hierarchy.part import GlobalPart
 from agent.core.machine.config import Limits
-from agent.core.machine.shared import Shared
+from agent.core.machine.shared import SharedState
 from agent.core.replica.log import Members
 
 REGIONS = ("us", "eu", "ap")
@@ -14,7 +14,7 @@ IDS = {"eu": 11, "us": 22, "ap": 33}
 
 
 def part() -> GlobalPart:
-    return GlobalPart(Shared(Limits()))
+    return GlobalPart(SharedState(Limits()))
 
 
 def founding(region: str, regions: tuple[str, ...] = REGIONS) -> GlobalBootstrap:
@@ -26,7 +26,9 @@ def doors(*regions: str, group: int = 0, **members: int) -> dict[str, dict[str, 
     return {region: {f"{region}-1": RegionEndpoint(ids[region], group, "10.0.0.1", 7949, True, f"{region}-1")} for region in regions}
 
 
-def wish(one: GlobalBootstrap, seen: dict[str, dict[str, RegionEndpoint]], home: int, of: GlobalPart | None = None) -> Found | None:
+def wish(
+    one: GlobalBootstrap, seen: dict[str, dict[str, RegionEndpoint]], home: int, of: GlobalPart | None = None
+) -> BootstrapGlobal | None:
     of = of or part()
     assert one.look(0.0, of, home, seen) is None
     return one.look(SETTLE_S, of, home, seen)
@@ -61,7 +63,7 @@ def test_a_region_whose_agents_do_not_agree_who_it_is_is_waited_for() -> None:
 def test_who_sees_a_group_that_it_is_not_of_joins_it() -> None:
     seen = doors("eu", "us", group=77)
     for one in (founding("ap"), founding("ap", ("eu", "us")), founding("ap", ())):
-        assert wish(one, seen, 34) == Found(34, Members(), 77, 34)
+        assert wish(one, seen, 34) == BootstrapGlobal(34, Members(), 77, 34)
         assert "regions add ap" in one.why
     # The group that it would found itself is its own.
     group = id_of("blue", "main", _members())
@@ -83,12 +85,12 @@ def test_of_two_groups_none_is_joined_and_a_region_that_founds_none_waits() -> N
 
 def test_a_log_that_was_begun_anew_is_another_member() -> None:
     kept = part()
-    kept.on_found(Found(11, _members(), 77, 11))
+    kept.on_found(BootstrapGlobal(11, _members(), 77, 11))
     one = founding("eu")
     assert one.look(0.0, kept, 11, {}) is None and one.why == ""
     found = one.look(0.0, kept, 12, {})
-    assert found == Found(12, Members(), 77, 12, True)
+    assert found == BootstrapGlobal(12, Members(), 77, 12, True)
     kept.on_found(found)
     assert (kept.me, kept.home, kept.applied, kept.members) == (12, 12, 0, Members())
-    assert kept.on_found(Found(13, Members(), 77, 13)).error == "conflict"
+    assert kept.on_found(BootstrapGlobal(13, Members(), 77, 13)).error == "conflict"
     assert kept.on_found(found).error == "conflict"  # said again

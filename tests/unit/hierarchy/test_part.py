@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from agent.core.hierarchy.commands import Found, Keep, Piece, Regroup
+from agent.core.hierarchy.commands import BootstrapGlobal, PersistGlobal, Regroup, SnapshotChunk
 from agent.core.hierarchy.part import LOG_BYTES, GlobalPart, global_part
-from agent.core.hierarchy.representative import Answered, Representative, ToRegion
+from agent.core.hierarchy.representative import CommandApplied, Representative, ToRegion
 from agent.core.machine.commands import Put
 from agent.core.machine.envelope import encode_command, seal
 from agent.core.machine.machine import BUILT_IN, Machine
@@ -47,19 +47,19 @@ def put(value: bytes, index: int, term: int = 1) -> Entry:
     return Entry(term, index, COMMAND, seal(0, 0, 0, 0, encode_command(Put(b"k", value))))
 
 
-def keep(serial: int, *entries: Entry, life: int = 3, commit: int = 0, hard: HardState | None = None) -> Keep:
-    return Keep(life, serial, serial, hard, (entries,) if entries else (), commit)
+def keep(serial: int, *entries: Entry, life: int = 3, commit: int = 0, hard: HardState | None = None) -> PersistGlobal:
+    return PersistGlobal(life, serial, serial, hard, (entries,) if entries else (), commit)
 
 
 def founded() -> Region:
     region = Region()
-    assert not region.decide(Found(7, ALONE)).error
+    assert not region.decide(BootstrapGlobal(7, ALONE)).error
     return region
 
 
 def test_a_region_is_one_member_for_good() -> None:
     region = founded()
-    assert region.decide(Found(8, ALONE)).error == "conflict"
+    assert region.decide(BootstrapGlobal(8, ALONE)).error == "conflict"
     assert region.part.me == 7
     assert region.part.recovered().snapshot.members == ALONE
 
@@ -104,8 +104,8 @@ def test_another_regions_snapshot_comes_in_pieces(right: bool) -> None:
     data = b"".join(source.part.machine.snapshot())
     digest = sha256(data if right else b"something else").digest()
     meta = SnapshotMeta(3, 1, ALONE, 0, len(data), digest)
-    region.decide(Piece(3, 1, meta, 0, data[:40], False))
-    region.decide(Piece(3, 2, meta, 40, data[40:], True))
+    region.decide(SnapshotChunk(3, 1, meta, 0, data[:40], False))
+    region.decide(SnapshotChunk(3, 2, meta, 40, data[40:], True))
     assert region.part.installed == (meta, right)
     assert (region.part.applied, region.part.machine.kv.records.get(b"k") is not None) == ((3, True) if right else (1, False))
 
@@ -134,7 +134,7 @@ def test_an_acting_leader_promises_what_its_region_has_decided_and_the_next_goes
     assert first.leads and region.part.hard.vote == 7
     said = first.step(0.1, Propose(((1, put(b"a", 0).data),)))
     assert [type(effect) for effect in said] == [Proposed]
-    answered = [effect for effect in turn(region, first, 0.1) if isinstance(effect, Answered)]
+    answered = [effect for effect in turn(region, first, 0.1) if isinstance(effect, CommandApplied)]
     assert [(one.ticket, one.outcome and one.outcome.error) for one in answered] == [(1, "")]
     term, applied = region.part.hard.term, region.part.applied
 
@@ -145,7 +145,7 @@ def test_an_acting_leader_promises_what_its_region_has_decided_and_the_next_goes
     first.step(0.3, Propose(((2, put(b"late", 0).data),)))
     late = first.wanted()
     assert late is not None and region.decide(late).error == "conflict"
-    assert not [effect for effect in first.progress(0.3) if isinstance(effect, Answered | ToRegion)]
+    assert not [effect for effect in first.progress(0.3) if isinstance(effect, CommandApplied | ToRegion)]
     assert region.part.machine.kv.records[b"k"].value == b"a"
 
 
@@ -162,7 +162,7 @@ def test_a_leader_that_acts_again_in_its_term_goes_on_from_what_it_had_kept() ->
     turn(region, again, 0.2)
     assert again.leads
     again.step(0.3, Propose(((9, put(b"b", 0).data),)))
-    assert [effect.ticket for effect in turn(region, again, 0.3) if isinstance(effect, Answered)] == [9]
+    assert [effect.ticket for effect in turn(region, again, 0.3) if isinstance(effect, CommandApplied)] == [9]
     assert region.part.machine.kv.records[b"k"].value == b"b"
 
 
@@ -243,7 +243,7 @@ def test_snapshot_transfer_outlives_a_compaction():
 
 def test_backlog_never_applies_entries_that_a_new_leader_replaced():
     region = Region()
-    region.decide(Found(7, Members(voters=(7, 8, 9), peers=(Peer(7, "a"), Peer(8, "b"), Peer(9, "c")))))
+    region.decide(BootstrapGlobal(7, Members(voters=(7, 8, 9), peers=(Peer(7, "a"), Peer(8, "b"), Peer(9, "c")))))
     follower = acting(region)
     for index in (2, 3, 4):
         follower.step(0.0, Receive(8, Append(1, index - 1, 1, 1, (put(LARGE, index),))))

@@ -9,7 +9,7 @@ from agent.cluster.consensus.interfaces import Job
 from agent.cluster.hierarchy.config import HierarchyTiming
 from agent.cluster.hierarchy.region_replica import BATCH_BYTES_MAX, RegionReplica, batches
 from agent.cluster.hierarchy.stats import GlobalStats
-from agent.core.hierarchy.commands import Found
+from agent.core.hierarchy.commands import BootstrapGlobal
 from agent.core.hierarchy.part import GlobalPart, global_part
 from agent.core.machine.commands import Put
 from agent.core.machine.envelope import encode_command, seal
@@ -30,7 +30,7 @@ class Region:
         self.machine = Machine(Registry((*BUILT_IN, global_part())))
         self.term = 3
         self.jobs: list[Job] = []
-        self.decide(encode_command(Found(7, ALONE, 1, 1)))
+        self.decide(encode_command(BootstrapGlobal(7, ALONE, 1, 1)))
 
     @property
     def part(self) -> GlobalPart:

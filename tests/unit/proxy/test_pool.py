@@ -6,13 +6,13 @@ import pytest
 
 from agent.core.routing.config import ServiceLimits
 from agent.proxy.upstream import pool as pools
-from agent.proxy.upstream.connection import Try, UpstreamConnection
+from agent.proxy.upstream.connection import AttemptHandler, UpstreamConnection
 from agent.proxy.upstream.pool import Pool, PoolLimits
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 from tests.harness.wait import until
 
 
-class ConnectionHolder(Try):
+class ConnectionHolder(AttemptHandler):
     """Takes a connection and never gives it back, as a WebSocket does."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ from agent.core.routing.table import RouteTable, ServiceRoutes
 from agent.proxy.datapath import TABLES_MAX, DataPath
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.telemetry.request_record import RequestRecord
-from agent.runtime.wheel import TimerWheel
+from agent.runtime.timer_wheel import TimerWheel
 
 
 def test_they_do_not_keep_all_configurations_that_there_were() -> None:

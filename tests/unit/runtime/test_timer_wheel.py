@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.runtime.wheel import TICK_S, Timed, TimerWheel
+from agent.runtime.timer_wheel import TICK_S, Timed, TimerWheel
 
 
 class FakeLoop:

@@ -11,13 +11,13 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from agent.sim.fleet.assumptions import SCENARIOS, Assumptions, Found, Workload
+from agent.sim.fleet.assumptions import SCENARIOS, Assumptions, FleetResult, Workload
 from agent.sim.fleet.world import simulate
 
 USUAL: Final = Workload()
 AGENTS_MAX: Final = 10_000
 USERS_MAX: Final = 200_000
-ROWS: Final[tuple[tuple[str, Callable[[Found], str]], ...]] = (
+ROWS: Final[tuple[tuple[str, Callable[[FleetResult], str]], ...]] = (
     ("requests per second", lambda one: f"{one.requests_per_s:,.0f}"),
     ("hit ratio of cacheable requests", lambda one: f"{one.hit_ratio:.1%}"),
     ("p50 / p99 ms", lambda one: f"{one.p50_ms:.1f} / {one.p99_ms:.1f}"),
@@ -58,7 +58,7 @@ def run(args: argparse.Namespace) -> int:
         print(f"pilotfish simulate fleet: {error}", file=sys.stderr)
         return 2
     gc.disable()  # many objects and no cycles
-    found: dict[str, Found] = {one.scenario: simulate(one, assumed) for one in runs}
+    found: dict[str, FleetResult] = {one.scenario: simulate(one, assumed) for one in runs}
     gc.enable()
     if args.json:
         print(json.dumps({"assumed": msgspec.to_builtins(assumed), "found": msgspec.to_builtins(found)}, indent=2))
@@ -81,7 +81,7 @@ def _asked(args: argparse.Namespace) -> list[Workload]:
     return [msgspec.convert({**msgspec.to_builtins(usual), "scenario": name}, Workload) for name in names]
 
 
-def table(found: Mapping[str, Found]) -> str:
+def table(found: Mapping[str, FleetResult]) -> str:
     """In Markdown, a column a scenario."""
     lines = [f"| | {' | '.join(found)} |", "|---|" + "---|" * len(found)]
     lines += [f"| {title} | {' | '.join(cell(one) for one in found.values())} |" for title, cell in ROWS]
