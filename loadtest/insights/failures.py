@@ -58,7 +58,7 @@ def main(tuning_only: bool) -> None:
     parts = {"tuning": tuning}
     if not tuning_only:
         parts["new seed"] = episodes(signals.FAULTS, signals.HARMLESS, 2)
-        parts["unseen shapes"] = episodes(signals.UNSEEN_FAULTS, signals.UNSEEN_HARMLESS, 3)
+        parts["unseen shapes"] = episodes(signals.IRREGULAR_FAULTS, signals.IRREGULAR_HARMLESS, 3)
     if not tuning_only and not missing():
         samples = []
         for _, values in (*tuning[0], *tuning[1]):

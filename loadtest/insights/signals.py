@@ -1,4 +1,4 @@
-"""Synthetic resource signals, as shares of the limit, sampled every ten seconds."""
+"""Synthetic resource signals for development, as shares of the limit, sampled every ten seconds."""
 
 from bisect import bisect_left
 from collections.abc import Callable
@@ -8,9 +8,9 @@ from random import Random
 
 HOUR = 360
 FAULTS = ("linear", "leak under GC", "accelerating", "noisy queue", "staircase")
-UNSEEN_FAULTS = ("random jumps", "rate change", "load-dependent", "slowing", "exponential")
+IRREGULAR_FAULTS = ("random jumps", "rate change", "load-dependent", "slowing", "exponential")
 HARMLESS = ("GC sawtooth", "cache warm-up", "daily peak", "step", "bursts")
-UNSEEN_HARMLESS = ("log rotation", "wandering", "bounded cache")
+IRREGULAR_HARMLESS = ("log rotation", "wandering", "bounded cache")
 
 
 def fault(shape: str, random: Random) -> list[float]:
