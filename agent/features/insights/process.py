@@ -1,13 +1,17 @@
 """Measures the application's processes and cgroup. These calls block, so they run in a thread."""
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 import psutil
 
 from agent.runtime.resource_usage import CGROUPS
+
+UNLIMITED: Final = 2**60
+"""cgroup v1 shows the absence of a memory limit as a number above this."""
 
 
 class ProcessProbe:
@@ -23,7 +27,10 @@ class ProcessProbe:
         try:
             if self._root is None or not self._root.is_running() or self._root.status() == psutil.STATUS_ZOMBIE:
                 self._root = self._find()
-            return _measure(self._root) | read_cgroup(_cgroup_of(self._root.pid))
+            found = _measure(self._root) | _working_disk(self._root.pid)
+            for group in _cgroups_of(self._root.pid):
+                found |= read_cgroup(group)
+            return found
         except psutil.Error as error:
             raise LookupError(f"cannot read the application's process: {error}") from None
 
@@ -69,21 +76,40 @@ def _words(path: Path) -> list[str]:
         return []
 
 
-def _cgroup_of(pid: int) -> Path:
-    """Another container's cgroup lies outside the agent's namespace, and is visible only through that container's root."""
-    group = next((word[3:] for word in _words(Path(f"/proc/{pid}/cgroup")) if word.startswith("0::")), "..")
-    return Path("/proc", str(pid), "root", CGROUPS.relative_to("/")) if ".." in group else CGROUPS / group.strip("/")
+def _working_disk(pid: int) -> dict[str, float]:
+    """The file system of the working directory, if it is writable. This path also works across mount namespaces."""
+    with suppress(OSError):
+        disk = os.statvfs(f"/proc/{pid}/cwd")
+        if not disk.f_flag & os.ST_RDONLY:
+            used = disk.f_blocks - disk.f_bfree
+            return {"disk": used * disk.f_frsize, "disk_limit": (used + disk.f_bavail) * disk.f_frsize}
+    return {}
+
+
+def _cgroups_of(pid: int) -> Iterator[Path]:
+    """The unified cgroup, and those of the v1 CPU and memory controllers. Another container's are visible only through its root."""
+    for line in _words(Path(f"/proc/{pid}/cgroup")):
+        controllers, _, path = line.partition(":")[2].partition(":")
+        for controller in {"", "cpu", "memory"}.intersection(controllers.split(",")):
+            group = CGROUPS / controller / path.strip("/")
+            yield group if ".." not in path and group.is_dir() else Path("/proc", str(pid), "root", CGROUPS.relative_to("/"), controller)
 
 
 def read_cgroup(group: Path) -> dict[str, float]:
-    """The limits and counters of a cgroup v2. Its working set leaves out the page cache, which the kernel can reclaim."""
-    words = _words(group / "cpu.stat") + _words(group / "memory.stat")
-    stats = dict(zip(words[::2], words[1::2], strict=False))
+    """The limits and counters of a cgroup, v2 or v1. Its working set leaves out the page cache, which the kernel can reclaim."""
+
+    def read(*names: str) -> list[str]:
+        return [word for name in names for word in _words(group / name)]
+
+    words = read("cpu.stat", "memory.stat")
+    stats = {name.removeprefix("total_"): value for name, value in zip(words[::2], words[1::2], strict=False)}  # v1 lists totals last
     found: dict[str, float] = {}
     with suppress(ValueError, KeyError):
-        quota, period = map(float, _words(group / "cpu.max"))
-        found.update(cores=quota / period, periods=float(stats["nr_periods"]), throttled=float(stats["nr_throttled"]))
+        quota, period = map(float, read("cpu.max") or read("cpu.cfs_quota_us", "cpu.cfs_period_us"))
+        if quota > 0:
+            found.update(cores=quota / period, periods=float(stats["nr_periods"]), throttled=float(stats["nr_throttled"]))
     with suppress(ValueError, KeyError):
-        limit, current = map(float, _words(group / "memory.max") + _words(group / "memory.current"))
-        found.update(memory_limit=limit, working_set=current - float(stats["inactive_file"]) - float(stats["active_file"]))
+        limit, current = map(float, read("memory.max", "memory.current") or read("memory.limit_in_bytes", "memory.usage_in_bytes"))
+        if limit < UNLIMITED:
+            found.update(memory_limit=limit, working_set=current - float(stats["inactive_file"]) - float(stats["active_file"]))
     return found

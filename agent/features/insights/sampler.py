@@ -17,7 +17,6 @@ from agent.features.insights.process import ProcessProbe
 from agent.features.insights.scrape import scrape
 from agent.framework.addresses import parse_address
 from agent.framework.context import AgentContext, LoadReport
-from agent.framework.load import waiting
 from agent.proxy.telemetry.counters import CLASSES, ServiceCounters
 from agent.proxy.upstream.pool import Pool
 
@@ -152,7 +151,8 @@ class Sampler:
         values = {"upstream_pool": max(map(pool_usage, agent.path.clusters.values()), default=0.0), "upstream_pool_limit": 1.0}
         if agent.application is not None:
             served = totals(agent.path.counters.get(INGRESS) or ServiceCounters(INGRESS))
-            values.update(queue=sum(map(waiting, agent.application.endpoints)), served=served.requests, failed=served.errors)
+            # By default the proxy forwards at once, so requests queue inside the application.
+            values.update(queue=agent.application.unanswered + len(agent.application.queue), served=served.requests, failed=served.errors)
         if (node := agent.get(CLUSTER)) is not None and node.swim is not None:
             counters = node.swim.counters  # a probe that fails on every path means a dead peer, not a lossy link
             values.update(probes=counters.probes, probes_missed=counters.probes_indirect - counters.probes_failed)
