@@ -12,12 +12,12 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=Path("../shared/data"), help="the folder with the public data sets")
     parser.add_argument("--tuning-only", action="store_true", help="skip the held-out data; use this while changing a detector")
     args = parser.parse_args()
-    if args.benchmark == "failures":
-        failures.main(args.tuning_only)
-    elif args.benchmark == "processes":
+    if args.benchmark == "processes":
         processes.main()
     elif not args.data.is_dir():
         parser.error(f"{args.data} is not a folder")
+    elif args.benchmark == "failures":
+        failures.main(args.data, args.tuning_only)
     else:
         (public_data.nab if args.benchmark == "nab" else public_data.petshop)(args.data, args.tuning_only)
 

@@ -3,16 +3,18 @@
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from random import Random
+from types import ModuleType
 
 from agent.core.failure.trend import CLEARANCES, CONFIRMATIONS, FAILURE_MODEL, LEAD, STRIDE, WARM_UP, Predictor, linear_remaining
 from agent.core.models.spec import TrainingJob
 from agent.core.modes.forest import Forest
 from agent.ml.needed import missing
 from agent.ml.trainer import train
-from loadtest.insights import signals
+from loadtest.insights import held_out_signals, signals
+from loadtest.insights.healthy_agents import AGENTS, Episodes, weeks
 
-Episodes = list[tuple[str, list[float]]]
 Method = Callable[[list[float]], Iterator[int]]
 
 
@@ -37,10 +39,10 @@ def linear_alarms(values: list[float]) -> Iterator[int]:
                 yield index
 
 
-def episodes(faults: tuple[str, ...], harmless: tuple[str, ...], seed: int) -> tuple[Episodes, Episodes]:
+def episodes(source: ModuleType, seed: int) -> tuple[Episodes, Episodes]:
     random = Random(seed)
-    failing = [(shape, signals.fault(shape, random)) for shape in faults for _ in range(40)]
-    return failing, [(shape, signals.harmless(shape, random)) for shape in harmless for _ in range(14)]
+    failing = [(shape, source.fault(shape, random)) for shape in source.FAULTS for _ in range(40)]
+    return failing, [(shape, source.harmless(shape, random)) for shape in source.HARMLESS for _ in range(14)]
 
 
 def score(method: Method, failing: Episodes, harmless: Episodes) -> str:
@@ -48,24 +50,34 @@ def score(method: Method, failing: Episodes, harmless: Episodes) -> str:
     missed = Counter(shape for shape, minutes in leads if not any(5 <= lead <= 15 for lead in minutes))
     false = Counter(shape for shape, values in harmless for _ in method(values))
     correct, raised = len(failing) - missed.total(), sum(len(minutes) for _, minutes in leads) + false.total()
-    weekly = false.total() * 7 / len(harmless)
-    return f"{correct / max(raised, 1):.0%} | {correct / len(failing):.0%} | {weekly:.2f} | {dict(missed)} | {dict(false)}"
+    return f"{correct / max(raised, 1):.1%} | {correct / len(failing):.1%} | {dict(missed)} | {dict(false)}"
 
 
-def main(tuning_only: bool) -> None:
-    tuning = episodes(signals.FAULTS, signals.HARMLESS, 1)
+def methods_for(development: tuple[Episodes, Episodes]) -> dict[str, Method]:
     methods: dict[str, Method] = {"linear extrapolation": linear_alarms, "trend rule": predictor_alarms}
-    parts = {"tuning": tuning}
-    if not tuning_only:
-        parts["new seed"] = episodes(signals.FAULTS, signals.HARMLESS, 2)
-        parts["unseen shapes"] = episodes(signals.IRREGULAR_FAULTS, signals.IRREGULAR_HARMLESS, 3)
-    if not tuning_only and not missing():
+    if not missing():
         samples = []
-        for _, values in (*tuning[0], *tuning[1]):
+        for _, values in (*development[0], *development[1]):
             predictor = Predictor()
             samples += [sample for index, value in enumerate(values) for sample in predictor.observe(index, value)]
         methods["LightGBM"] = partial(predictor_alarms, forest=train(TrainingJob(FAILURE_MODEL, samples)))
-    print("| data | method | precision | recall | false alarms per signal-week | missed | false |\n|---|---|---|---|---|---|---|")
-    for part, data in parts.items():
+    return methods
+
+
+def main(data: Path, tuning_only: bool) -> None:
+    parts = {"development": episodes(signals, 1)}
+    methods = methods_for(parts["development"])
+    if not tuning_only:
+        parts["new seed"] = episodes(signals, held_out_signals.SEED)
+        parts["held-out shapes"] = episodes(held_out_signals, held_out_signals.SEED)
+    print("| data | method | precision | recall | missed | false |\n|---|---|---|---|---|---|")
+    for part, (failing, harmless) in parts.items():
         for name, method in methods.items():
-            print(f"| {part} | {name} | {score(method, *data)} |", flush=True)
+            print(f"| {part} | {name} | {score(method, failing, harmless)} |", flush=True)
+    false: dict[str, Counter[str]] = {name: Counter() for name in methods}
+    for week in weeks(data, held_out=not tuning_only):
+        for name, method in methods.items():
+            false[name].update(signal for signal, values in week for _ in method(values))
+    print(f"\n| method | false alarms per agent and week | totals for {AGENTS} agents |\n|---|---|---|")
+    for name, counts in false.items():
+        print(f"| {name} | {counts.total() / AGENTS:.2f} | {dict(counts)} |")

@@ -53,7 +53,7 @@ def weeks(data: Path, held_out: bool) -> Iterator[Episodes]:
 
     for agent in range(AGENTS):
         yield [
-            *days("memory", signals.HARMLESS + signals.IRREGULAR_HARMLESS + held_out_signals.HARMLESS * held_out),
+            *days("memory", signals.HARMLESS + held_out_signals.HARMLESS * held_out),
             *days("queue", ("bursts", "daily peak")),
             *days("disk", ("log rotation",)),
             ("descriptors", week(traffic, 1)),

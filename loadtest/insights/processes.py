@@ -1,68 +1,83 @@
-"""Confirms failure prediction on real processes, in real time and with default settings. Takes about 25 minutes."""
+"""Confirms failure prediction on real processes, in real time. Needs root and nftables, and takes about 33 minutes."""
 
 import multiprocessing
 import os
-import resource
 import socket
 import time
-from contextlib import ExitStack, suppress
-from math import exp
-from mmap import mmap
-from random import Random
+from contextlib import ExitStack
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
-import psutil
-
+from agent.runtime.resource_usage import CGROUPS, own_cgroup
+from loadtest.insights import faulty_app
 from tests.harness.agent import AgentProcess
+from tests.harness.cluster.mesh import Mesh
+from tests.harness.net.namespace import own_network, run
 
-LIMIT = 128 * 2**20
-CHUNK = 64 * 1024
-DESCRIPTORS = 1_024
-LIFE_S = 24 * 60
-KINDS = ("memory leak", "leak under GC", "descriptor leak", "GC sawtooth", "cache warm-up")
-
-
-def application(kind: str, listener: socket.socket) -> None:
-    """Exits when it runs out of descriptors or, in place of the OOM killer, when its resident memory passes the limit."""
-    resource.setrlimit(resource.RLIMIT_NOFILE, (DESCRIPTORS, DESCRIPTORS))
-    own, random, start, leaked = psutil.Process(), Random(1), time.monotonic(), 0.0
-    room, held = (LIMIT - own.memory_info().rss) / CHUNK, []
-    with listener, suppress(OSError):
-        while own.memory_info().rss < LIMIT:
-            time.sleep(1)
-            age, leaked = time.monotonic() - start, leaked + random.expovariate(LIFE_S)
-            garbage = age % 95 / 95
-            shares = (leaked, 0.85 * leaked + 0.15 * garbage, 0, 0.4 + 0.45 * garbage, 0.88 * (1 - exp(-age / 500)))
-            wanted = int(room * shares[KINDS.index(kind)])
-            del held[wanted:]
-            while len(held) < wanted:
-                held.append(mmap(-1, CHUNK))
-                held[-1].write(b"x" * CHUNK)
-            while kind == "descriptor leak" and own.num_fds() < leaked * DESCRIPTORS:
-                os.open(os.devnull, os.O_RDONLY)
+FAULTS = ("memory", "memory_under_gc", "descriptors", "disk", "queue", "pool", "upstream_pool", "errors", "cpu_throttling", "link_loss")
+HARMLESS = ("gc_sawtooth", "cache_warm_up")
+DURATION_S = 35 * 60
 
 
-def main() -> None:
-    with ExitStack() as stack:
+def _cgroup(stack: ExitStack) -> Path:
+    """A child of this process's CPU cgroup, limited to a tenth of a core. Raises OSError."""
+    rows = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text(encoding="utf-8").splitlines())
+    legacy = next((CGROUPS / "cpu" / path.strip("/") for _, controllers, path in rows if "cpu" in controllers.split(",")), None)
+    group = (legacy or CGROUPS / own_cgroup()) / f"pilotfish-benchmark-{os.getpid()}"
+    group.mkdir()
+    stack.callback(group.rmdir)
+    (group / ("cpu.cfs_quota_us" if legacy else "cpu.max")).write_text("10000")
+    return group
+
+
+def _start(stack: ExitStack, fault: str, speed: float) -> tuple[BaseProcess, AgentProcess]:
+    """Only the memory limit and the upstream pool's size are configured, since neither is limited by default."""
+    cgroup = _cgroup(stack) if fault == "cpu_throttling" else None
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        endpoints = [f"127.0.0.1:{listener.getsockname()[1]}"]
+        insights = {"memory_limit": faulty_app.MEMORY_LIMIT, "interval": 10 / speed}
+        config: dict[str, object] = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": endpoints}, "insights": insights}
+        if fault == "upstream_pool":
+            config["services"] = {"db": {"hosts": ["*"], "endpoints": endpoints, "limits": {"connections_max": faulty_app.POOL_SIZE}}}
+        if fault == "link_loss":
+            run("nft", "add table ip loss; add chain ip loss input { type filter hook input priority 0; }")
+            mesh = stack.push(Mesh("peer", "lossy", cluster={"preset": None}))
+            mesh.start("peer")
+            agent = mesh.start_with("lossy", config | {"listen": {"ingress": f"{mesh.hosts['lossy']}:0"}})
+        else:
+            agent = stack.enter_context(AgentProcess(config))
+        addresses = agent.addresses["ingress"][0], agent.addresses["egress"][0], agent.addresses["admin"]
+        setup = faulty_app.Setup(fault, speed, stack.enter_context(TemporaryDirectory()), cgroup, *addresses)
+        process = multiprocessing.get_context("spawn").Process(target=faulty_app.run, args=(setup, listener), daemon=True)
+        process.start()
+    stack.callback(process.join)
+    stack.callback(process.kill)
+    return process, agent
+
+
+def main(speed: float = 1.0) -> None:
+    """A higher `speed` compresses time, for checking the set-up."""
+    with own_network(), ExitStack() as stack:
         running = {}
-        for kind in KINDS:
-            with socket.create_server(("127.0.0.1", 0)) as listener:
-                process = multiprocessing.get_context("spawn").Process(target=application, args=(kind, listener), daemon=True)
-                process.start()
-                stack.callback(process.kill)
-                config = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [f"127.0.0.1:{listener.getsockname()[1]}"]}}
-            running[kind] = process, stack.enter_context(AgentProcess({**config, "insights": {"memory_limit": LIMIT}}))
-        warned, failed = {}, {}
-        while len(failed) < sum("leak" in kind for kind in KINDS):
+        for fault in (*FAULTS, *HARMLESS):
+            try:
+                running[fault] = _start(stack, fault, speed)
+            except OSError as error:
+                print(f"skipping {fault}: {error}")
+        alarms: dict[str, list[tuple[float, str, float]]] = {fault: [] for fault in running}
+        deadline = time.monotonic() + DURATION_S / speed
+        print("| process | outcome | alarms: signal, predicted and actual minutes left |\n|---|---|---|", flush=True)
+        while running:
             time.sleep(1)
-            for kind, (process, agent) in running.items():
-                if event := agent.event("failure predicted"):
-                    warned.setdefault(kind, (time.monotonic(), event["seconds_left"]))
-                if not process.is_alive():
-                    failed.setdefault(kind, time.monotonic())
-        print("| process | predicted time left | actual | agent CPU seconds |\n|---|---|---|---|")
-        for kind, (_, agent) in running.items():
-            predicted = f"{warned[kind][1] / 60:.1f} min" if kind in warned else "no alarm"
-            actual = (
-                "survived" if kind not in failed else f"{(failed[kind] - warned[kind][0]) / 60:.1f} min" if kind in warned else "failed"
-            )
-            print(f"| {kind} | {predicted} | {actual} | {sum(psutil.Process(agent.pid).cpu_times()[:2]):.1f} |", flush=True)
+            now = time.monotonic()
+            finished = now > deadline or running.keys() <= set(HARMLESS)
+            for fault, (process, agent) in list(running.items()):
+                events = [event for event in agent.events if event.get("event") == "failure predicted"]
+                alarms[fault] += [(now, event["signal"], event["seconds_left"]) for event in events[len(alarms[fault]) :]]
+                if finished or not process.is_alive():
+                    outcome = {None: "survived", 0: "failed"}.get(process.exitcode, "set-up error")
+                    shown = (f"{signal}, {left * speed / 60:.1f}, {(now - at) * speed / 60:.1f}" for at, signal, left in alarms[fault])
+                    print(f"| {fault} | {outcome} | {'; '.join(shown)} |", flush=True)
+                    del running[fault]

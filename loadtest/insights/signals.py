@@ -7,10 +7,9 @@ from math import exp, pi, sin
 from random import Random
 
 HOUR = 360
-FAULTS = ("linear", "leak under GC", "accelerating", "noisy queue", "staircase")
-IRREGULAR_FAULTS = ("random jumps", "rate change", "load-dependent", "slowing", "exponential")
-HARMLESS = ("GC sawtooth", "cache warm-up", "daily peak", "step", "bursts")
-IRREGULAR_HARMLESS = ("log rotation", "wandering", "bounded cache")
+REGULAR_FAULTS = ("linear", "leak under GC", "accelerating", "noisy queue", "staircase")
+FAULTS = (*REGULAR_FAULTS, "random jumps", "rate change", "load-dependent", "slowing", "exponential", "cleanup stops")
+HARMLESS = ("GC sawtooth", "cache warm-up", "daily peak", "step", "bursts", "log rotation", "wandering", "bounded cache")
 
 
 def fault(shape: str, random: Random) -> list[float]:
@@ -32,6 +31,8 @@ def fault(shape: str, random: Random) -> list[float]:
     values = [base]
     while values[-1] < 1:
         growth = (1 - base - tooth) * curve(max(len(values) - onset, 0) / length)
+        if shape == "cleanup stops" and len(values) < onset:
+            growth = 0.4 * (1 - base) * ((len(values) - onset) % (5 * period)) / (5 * period)
         values.append(base + growth + tooth * (len(values) % period) / period + random.gauss(0, noise))
     return values
 
