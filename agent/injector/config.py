@@ -30,6 +30,9 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     injector's agent configuration."""
     secret: Name = ""
     """Secret in the pod's namespace, mounted at ``/etc/pilotfish-secret``, for the agent's keys and certificates."""
+    data_volume: Name = ""
+    """A volume of the pod, such as a StatefulSet's claim, to mount at ``/var/lib/pilotfish`` for replicated state and documents. The agent
+    must be able to write to it, so set the pod's ``fsGroup``. Defaults to a 256 MiB `emptyDir`."""
     outbound_ports: tuple[Ports, ...] = ("80",)
     """Transparent: connections to these ports are redirected. Protocols other than HTTP are relayed."""
     exclude_outbound_ports: tuple[Ports, ...] = ()

@@ -113,7 +113,7 @@ def agent_container(config: InjectorConfig, wanted: SidecarConfig, native: bool,
         "securityContext": _restricted(config.user),
         "volumeMounts": [
             {"name": constants.CONFIG_VOLUME, "mountPath": constants.CONFIG_FOLDER, "readOnly": True},
-            {"name": constants.DATA_VOLUME, "mountPath": constants.DATA_FOLDER},
+            {"name": wanted.data_volume or constants.DATA_VOLUME, "mountPath": constants.DATA_FOLDER},
             *([{"name": constants.SECRET_VOLUME, "mountPath": constants.SECRET_FOLDER, "readOnly": True}] if wanted.secret else []),
         ],
         "startupProbe": _probe("/readyz/outbound", 1, START_S),

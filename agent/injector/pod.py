@@ -71,6 +71,8 @@ def inject(pod: Any, config: InjectorConfig, agent_config: str = PASS_ALL, limit
         if not spec.get("containers"):
             raise BadPod("the pod has no container other than the agent")
     _refuse_conflicts(spec, constants.OWN_PORTS if wanted.config else constants.OWN_PORTS | bound_ports(agent_config))
+    if wanted.data_volume and wanted.data_volume not in (volume["name"] for volume in spec.get("volumes") or ()):
+        raise BadPod(f"annotation {constants.PREFIX}data-volume: found {wanted.data_volume!r}, expected one of the pod's volumes")
     native = _minor(config) >= NATIVE_SINCE if wanted.sidecar == "auto" else wanted.sidecar == "native"
     wanted, warnings = fit(wanted, annotations, spec, limits)
     warnings += _application(spec, config, wanted, native)

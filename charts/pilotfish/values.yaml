@@ -185,15 +185,15 @@ fleet:
   keyring: []
   # Your own Secret with `keyring.json`. It must exist in the release namespace and in every agent namespace.
   existingSecret: ""
-# Scheduled [backups](../../docs/operations/backup.md) of the coordinator and its consensus group.
+# Scheduled [backups](../../docs/operations/backup.md) of the coordinator, and of applications' state and documents.
 backup:
-  # Create the CronJob.
+  # Create the CronJobs.
   enabled: false
-  # Its cron schedule.
+  # Their cron schedule.
   schedule: "7 * * * *"
   # Number of backups to keep.
   keep: 48
-  # The PersistentVolumeClaim that receives the files.
+  # The PersistentVolumeClaim that receives the coordinator's files.
   existingClaim: ""
   # A Secret whose `token` key is an admin token from `coordinator.tokens`.
   tokenSecret: ""
@@ -201,8 +201,12 @@ backup:
   caSecret: ""
   # Resources of the backup container.
   resources: {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"cpu": "1", "memory": "128Mi"}}
+  # Sidecars to back up, each with [its own CronJob](../../docs/operations/backup.md#applications).
+  applications: []
   # Renders a Job that restores this file from the claim. Set it only with `helm template`.
   restoreFile: ""
+  # The entry of `applications` that the Job restores. Empty: the coordinator.
+  restoreApplication: ""
 # Network access to the chart's pods.
 networkPolicy:
   # Create NetworkPolicies.

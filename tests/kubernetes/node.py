@@ -1,4 +1,4 @@
-"""Stands in for the scheduler, kubelet, kube-proxy and cluster DNS.
+"""Stands in for the scheduler, kubelet, kube-proxy, volume provisioner and cluster DNS.
 
 Containers are processes with their own network and mount namespaces. No image is pulled: `pilotfish` and `python` run this checkout.
 Cgroups, NetworkPolicies, liveness probes and read-only root file systems are not enforced.
@@ -83,7 +83,7 @@ class RunningPod(threading.Thread):
         """Like `kubectl exec`. Returns the process."""
         spec = self._containers[container]
         mounts = [(self.folder / name, f"/{name}") for name in ("etc", "run", "var/lib")]
-        mounts += [(self.folder / "volumes" / mount["name"], mount["mountPath"]) for mount in spec.get("volumeMounts", ())]
+        mounts += [(self._mount_source(mount), mount["mountPath"]) for mount in spec.get("volumeMounts", ())]
         assert all(re.match("/(etc|run|var/run|var/lib)(/|$)", target) for _, target in mounts), "would create a folder on the host"
         script = "".join(f"mount -n --bind -o X-mount.mkdir {shlex.join([str(source), target])}\n" for source, target in mounts)
         environ = self._environment(spec)
@@ -92,6 +92,9 @@ class RunningPod(threading.Thread):
         words += [*privileges(self.spec, spec), *program, *(_expand(word, environ) for word in command[1:])]
         with (self.folder / f"{container}.log").open("a") as log:
             return self._spawn(words, **{"env": environ, "cwd": ROOT, "text": True, "stdout": log, "stderr": log, **options})
+
+    def _mount_source(self, mount):
+        return _shared_folder(self.folder / "volumes" / mount["name"] / mount.get("subPath", ""))
 
     def _spawn(self, words, **options):
         process = subprocess.Popen(words, start_new_session=True, **options)
@@ -194,8 +197,11 @@ class RunningPod(threading.Thread):
         (self.folder / "etc/hosts").write_text(f"127.0.0.1 localhost\n{self.ip} {self.metadata['name']} {socket.gethostname()}\n")
         for volume in self.spec.get("volumes", ()):
             folder = self.folder / "volumes" / volume["name"]
-            folder.mkdir()
-            folder.chmod(0o777)
+            if claim := volume.get("persistentVolumeClaim"):
+                path = f"{self._namespace}/persistentvolumeclaims/{claim['claimName']}"
+                uid = self._until(lambda path=path: self.cluster.get(path))["metadata"]["uid"]
+                folder.symlink_to(_shared_folder(self.cluster.folder / "claims" / uid))
+            _shared_folder(folder)
             for source in volume["projected"]["sources"] if "projected" in volume else [volume]:
                 for name, data in self._files(source).items():
                     (folder / name).write_bytes(data)
@@ -214,6 +220,8 @@ class RunningPod(threading.Thread):
         return {item["path"]: self._field(item).encode() for item in source.get("downwardAPI", {}).get("items", ())}
 
     def _field(self, reference):
+        if secret := reference.get("secretKeyRef"):
+            return self._files({"secret": secret})[secret["key"]].decode()
         path, _, key = reference["fieldRef"]["fieldPath"].partition("[")
         section, name = path.split(".")
         value = {"metadata": self.metadata, "spec": {**self.spec, "nodeName": "node"}, "status": {"podIP": self.ip}}[section][name]
@@ -225,6 +233,12 @@ class RunningPod(threading.Thread):
         for one in container.get("env", ()):
             environ[one["name"]] = self._field(one["valueFrom"]) if "valueFrom" in one else _expand(one.get("value", ""), environ)
         return environ
+
+
+def _shared_folder(path):
+    path.mkdir(parents=True, exist_ok=True)
+    path.chmod(0o777)
+    return path
 
 
 def _expand(text, environ):

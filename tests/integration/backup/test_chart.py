@@ -5,6 +5,8 @@ import argparse
 import pytest
 
 from agent.cli.commands import backup
+from agent.injector.config import InjectorConfig
+from agent.injector.pod import BadPod, inject
 from tests.harness.kubernetes.chart import helm, rendered
 
 BACKUP = {"enabled": True, "existingClaim": "backups", "tokenSecret": "token"}
@@ -28,9 +30,29 @@ def test_the_jobs_reach_the_coordinator_and_its_volume():
     assert allowed.items() <= pod["metadata"]["labels"].items()
 
     pod = specs["Job", "pilotfish-restore"]["template"]
-    assert str(arguments(pod).file) == "/backups/x"
+    assert str(arguments(pod).file) == "/var/lib/backups/x"
     coordinator = specs["StatefulSet", "pilotfish-coordinator"]["template"]["spec"]["containers"][0]
     assert all(mount in pod["spec"]["containers"][0]["volumeMounts"] for mount in coordinator["volumeMounts"])
+
+
+def test_an_application_is_restored_with_its_sidecars_files():
+    restore = {"pod": "game-0", "claim": "data-game-0", "config": "game", "secret": "game"}
+    app = {"name": "game", "namespace": "games", "address": "https://game:15025", "existingClaim": "b", "tokenSecret": "t", "keep": 3}
+    values = {"enabled": True, "applications": [{**app, "restore": restore}], "restoreFile": "x", "restoreApplication": "game"}
+    specs = {item["kind"]: item["spec"] for item in rendered({"backup": values}) if item["metadata"].get("namespace") == "games"}
+    save = arguments(specs["CronJob"]["jobTemplate"]["spec"]["template"])
+    assert (save.admin, save.coordinator, save.keep) == ("https://game:15025", None, 3)
+
+    annotations = {f"pilotfish.io/{name}": "game" for name in ("config", "secret", "data-volume")}
+    pod = {"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "app"}]}}
+    with pytest.raises(BadPod, match="expected one of the pod's volumes"):
+        inject(pod, InjectorConfig())
+    pod["spec"]["volumes"] = [{"name": "game"}]
+    (sidecar,), job = inject(pod, InjectorConfig()).pod["spec"]["initContainers"], specs["Job"]["template"]
+    mounts = {mount["mountPath"]: mount["name"] for mount in sidecar["volumeMounts"]}
+    assert mounts["/var/lib/pilotfish"] == "game"
+    assert mounts.keys() <= {mount["mountPath"] for mount in job["spec"]["containers"][0]["volumeMounts"]}
+    assert str(arguments(job).config) == sidecar["command"][-1]
 
 
 @pytest.mark.parametrize("missing", ["existingClaim", "tokenSecret"])

@@ -1,0 +1,73 @@
+{{- /* The pod of a backup or restore Job, which mounts `target.existingClaim`. An application's files are in a directory of their own. */}}
+{{- define "pilotfish.backupPod" -}}
+{{- $mount := dict "name" "backups" "mountPath" "/var/lib/backups" "readOnly" (eq .component "restore") }}
+{{- with .target.name }}{{ $_ := set $mount "subPath" . }}{{ end }}
+{{- $claim := required "backup.existingClaim: expected a PersistentVolumeClaim" .target.existingClaim -}}
+metadata:
+  labels:
+    {{- include "pilotfish.selector" (list .root .component) | nindent 4 }}
+    pilotfish.io/inject: "false"
+spec:
+  restartPolicy: Never
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  {{- include "pilotfish.imagePullSecrets" .root | nindent 2 }}
+  securityContext: {{- include "pilotfish.podSecurity" .root | nindent 4 }}
+  {{- include "pilotfish.scheduling" .scheduling | nindent 2 }}
+  containers:
+    - name: {{ .component }}
+      image: {{ include "pilotfish.image" .root | quote }}
+      {{- with .root.Values.image.pullPolicy }}
+      imagePullPolicy: {{ . }}
+      {{- end }}
+      command: {{- concat (list "pilotfish" "backup") .arguments | toYaml | nindent 8 }}
+      env: {{- toYaml .env | nindent 8 }}
+      resources: {{- toYaml (.resources | default dict) | nindent 8 }}
+      securityContext: {{- include "pilotfish.containerSecurity" .root | nindent 8 }}
+      volumeMounts:
+        - {{ toJson $mount }}
+        {{- range $path, $source := .volumes }}
+        - { name: {{ $source.name }}, mountPath: {{ $path }}{{ if hasPrefix "/etc/" $path }}, readOnly: true{{ end }} }
+        {{- end }}
+  volumes:
+    - { name: backups, persistentVolumeClaim: { claimName: {{ $claim | quote }} } }
+    {{- range .volumes }}
+    - {{ toJson . }}
+    {{- end }}
+{{- end }}
+
+{{- /* A CronJob that saves `target`: an entry of backup.applications, or the coordinator, which has no `name`. */}}
+{{- define "pilotfish.backupCronJob" -}}
+{{- $b := .root.Values.backup }}
+{{- $t := .target }}
+{{- $source := printf "--%s=%s" (empty $t.name | ternary "coordinator" "admin") .address }}
+{{- $arguments := list "save" "/var/lib/backups" (printf "--keep=%d" (coalesce $t.keep $b.keep 48 | int)) $source }}
+{{- $token := dict "name" (required "backup.tokenSecret: expected a Secret with an admin token" $t.tokenSecret) "key" "token" }}
+{{- $env := list (dict "name" (empty $t.name | ternary "PILOTFISH_TOKEN" "PILOTFISH_ACCESS_TOKEN") "valueFrom" (dict "secretKeyRef" $token)) }}
+{{- $volumes := dict }}
+{{- with $t.caSecret }}
+{{- $_ := set $volumes "/etc/pilotfish/ca" (dict "name" "ca" "secret" (dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt")))) }}
+{{- if $t.name }}
+{{- $env = append $env (dict "name" "PILOTFISH_ACCESS_CA" "value" "/etc/pilotfish/ca/ca.crt") }}
+{{- else }}
+{{- $arguments = append $arguments "--authorities=/etc/pilotfish/ca/ca.crt" }}
+{{- end }}
+{{- end }}
+{{- $suffix := compact (list "-backup" $t.name) | join "-" -}}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ include "pilotfish.name" .root | trunc (sub 52 (len $suffix) | int) | trimSuffix "-" }}{{ $suffix }}
+  namespace: {{ $t.namespace | default .root.Release.Namespace | quote }}
+  labels: {{- include "pilotfish.labels" .root | nindent 4 }}
+spec:
+  schedule: {{ coalesce $t.schedule $b.schedule "7 * * * *" | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      activeDeadlineSeconds: 3000
+      {{- $pod := dict "root" .root "component" "backup" "target" $t "scheduling" .scheduling
+        "arguments" $arguments "env" $env "volumes" $volumes "resources" $b.resources }}
+      template: {{- include "pilotfish.backupPod" $pod | nindent 8 }}
+{{- end }}

@@ -1,0 +1,69 @@
+{{- if (.Values.backup).restoreFile }}
+{{- $name := include "pilotfish.name" . }}
+{{- $b := .Values.backup }}
+{{- $c := .Values.coordinator }}
+{{- $pod := dict "root" . "component" "restore" "target" $b "scheduling" $c "resources" $c.resources }}
+{{- $volumes := dict "/var/lib/scratch" (dict "name" "scratch" "emptyDir" dict) }}
+{{- $variables := dict "TMPDIR" "/var/lib/scratch" }}
+{{- $env := list (dict "name" "POD_IP" "valueFrom" (dict "fieldRef" (dict "fieldPath" "status.podIP"))) }}
+{{- $namespace := .Release.Namespace }}
+{{- $config := "/etc/pilotfish/config/coordinator.yaml" }}
+{{- $claim := "" }}
+
+{{- if $b.restoreApplication }}
+{{- /* The Job has the identity and files that the injector gives the pod's sidecar. */}}
+{{- $app := dict }}
+{{- range $b.applications }}{{ if eq .name $b.restoreApplication }}{{ $app = . }}{{ end }}{{ end }}
+{{- $r := required "backup.restoreApplication: expected the name of an entry in backup.applications that has `restore`" $app.restore }}
+{{- $namespace = $app.namespace }}
+{{- $config = "/etc/pilotfish/pilotfish.yaml" }}
+{{- $claim = $r.claim }}
+{{- $_ := set $pod "target" $app }}
+{{- $_ = set $pod "scheduling" $app }}
+{{- with $r.resources }}{{ $_ = set $pod "resources" . }}{{ end }}
+{{- $_ = set $variables "POD_NAME" $r.pod }}
+{{- $_ = set $variables "PILOTFISH_AGENT_ID" (print $r.pod "." $namespace) }}
+{{- with .Values.region }}{{ $_ = set $variables "PILOTFISH_AGENT_REGION" . }}{{ end }}
+{{- $_ = mergeOverwrite $variables ($r.env | default dict) }}
+{{- $_ = set $volumes "/etc/pilotfish" (dict "name" "config" "configMap" (dict "name" $r.config)) }}
+{{- $sources := list }}
+{{- with ternary (include "pilotfish.keysSecret" .) (.Values.injector.defaults).secret $c.enabled }}
+{{- $sources = append $sources (dict "secret" (dict "name" . "optional" true)) }}
+{{- end }}
+{{- with $r.secret }}{{ $sources = append $sources (dict "secret" (dict "name" .)) }}{{ end }}
+{{- with $sources }}{{ $_ = set $volumes "/etc/pilotfish-secret" (dict "name" "secret" "projected" (dict "sources" .)) }}{{ end }}
+
+{{- else }}
+{{- if or (not $c.enabled) (and (eq $c.store.kind "group") (not $c.persistence.enabled)) }}
+{{- fail "backup.restoreFile needs backup.restoreApplication, or coordinator.enabled with coordinator.persistence or etcd" }}
+{{- end }}
+{{- $first := print $name "-coordinator-0" }}
+{{- if $c.persistence.enabled }}{{ $claim = print "data-" $first }}{{ end }}
+{{- $_ := set $variables "POD_NAME" $first }}
+{{- $_ = set $variables "PILOTFISH_AGENT_ID" $first }}
+{{- $_ = set $variables "PILOTFISH_COORDINATOR_ADVERTISE" (printf "%s.%s-coordinator-peers.%s.svc:15040" $first $name $namespace) }}
+{{- $_ = set $volumes "/etc/pilotfish/config" (dict "name" "config" "configMap" (dict "name" (print $name "-coordinator"))) }}
+{{- /* The files that the coordinator's configuration names, by directory. */}}
+{{- $secrets := dict "keys" (include "pilotfish.keysSecret" .) "secret" $c.secretName "tls" $c.tls.secretName "metrics-tls" (include "pilotfish.metricsSecret" .) }}
+{{- range $directory, $secret := $secrets }}
+{{- if $secret }}
+{{- $_ = set $volumes (print "/etc/pilotfish/" $directory) (dict "name" $directory "secret" (dict "secretName" $secret "defaultMode" 0440)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- with $claim }}{{ $_ := set $volumes "/var/lib/pilotfish" (dict "name" "data" "persistentVolumeClaim" (dict "claimName" .)) }}{{ end }}
+{{- range $key, $value := set $variables "POD_NAMESPACE" $namespace }}{{ $env = append $env (dict "name" $key "value" $value) }}{{ end }}
+{{- $_ := set $pod "env" $env }}
+{{- $_ = set $pod "volumes" $volumes }}
+{{- $_ = set $pod "arguments" (list "restore" (print "/var/lib/backups/" $b.restoreFile) "--force" "--config" $config) }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-restore
+  namespace: {{ $namespace | quote }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  backoffLimit: 0
+  template: {{- include "pilotfish.backupPod" $pod | nindent 4 }}
+{{- end }}

@@ -1,0 +1,37 @@
+{{- if (.Values.backup).enabled }}
+{{- $name := include "pilotfish.name" . }}
+{{- $b := .Values.backup }}
+{{- $c := .Values.coordinator }}
+{{- range $b.applications }}
+---
+{{ include "pilotfish.backupCronJob" (dict "root" $ "target" . "address" .address "scheduling" .) }}
+{{- end }}
+{{- if or (not $c.enabled) (eq $c.store.kind "memory") }}
+{{- if not $b.applications }}
+{{- fail "backup.enabled needs backup.applications, or coordinator.enabled with coordinator.store.kind group or etcd" }}
+{{- end }}
+{{- else }}
+{{- $scheme := or $c.tls.secretName (dig "coordinator" "tls" false ($c.config | default dict)) | empty | ternary "http" "https" }}
+{{- $address := printf "%s://%s-coordinator.%s.svc:15040" $scheme $name .Release.Namespace }}
+---
+{{ include "pilotfish.backupCronJob" (dict "root" . "target" $b "address" $address "scheduling" (omit $c "affinity")) }}
+{{- if .Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $name }}-backup
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "pilotfish.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "pilotfish.selector" (list . "coordinator") | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{- include "pilotfish.selector" (list . "backup") | nindent 14 }}
+      ports: [{ port: 15040, protocol: TCP }]
+{{- end }}
+{{- end }}
+{{- end }}
