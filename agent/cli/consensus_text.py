@@ -7,7 +7,7 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from agent.cli.cluster_text import plain
+from agent.cli.cluster_text import columns, plain
 
 ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "client": "bright_black", "absent": "yellow"}
 
@@ -64,9 +64,7 @@ def regions(found: dict[str, Any]) -> RenderableType:
     table = Table(box=None, show_header=False, pad_edge=False)
     for name, value in lines:
         table.add_row(Text(name, style="bold"), Text(plain(value)))
-    rows = Table(box=None, pad_edge=False, header_style="bold")
-    for name in ("region", "role", "seen", "connected", "match"):
-        rows.add_column(name, overflow="fold")
+    rows = columns("region", "role", "seen", "connected", "match")
     for row in sorted(found["regions"], key=lambda row: (row["role"] == "absent", row["region"])):
         rows.add_row(
             Text(plain(row["region"])),
@@ -154,9 +152,7 @@ def ordered_mode(found: dict[str, Any]) -> str:
 
 def members(rows: list[dict[str, Any]]) -> RenderableType:
     """A line a member."""
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for name in ("agent", "role", "becomes", "there", "zone", "region", "priority", "address", "log", "match"):
-        table.add_column(name, overflow="fold")
+    table = columns("agent", "role", "becomes", "there", "zone", "region", "priority", "address", "log", "match")
     for row in sorted(rows, key=lambda row: (row["role"] not in ("leader", "voter"), row["role"] != "learner", row["name"])):
         table.add_row(
             Text(plain(row["name"])),

@@ -1,12 +1,11 @@
 """Computes a policy's ETag, so a conditional update cannot overwrite a concurrent change."""
 
 import hashlib
-from typing import Any
 
 import msgspec
 
 
-def edition(policy: Any) -> str:
+def edition(policy: object) -> str:
     """For `If-Match`, from the policy or from its JSON as it was read."""
     plain = msgspec.json.encode(msgspec.to_builtins(policy), order="deterministic")
     return f'"{hashlib.sha256(plain).hexdigest()}"'

@@ -38,3 +38,13 @@ class Histogram:
             so_far += count
             found.append((bound, so_far))
         return found
+
+
+def quantile_ms(bounds_s: tuple[float, ...], buckets: list[int], share: float) -> float | None:
+    """Return the upper bound of the quantile's bucket. None if there are no samples, or it is above the last bound."""
+    wanted, seen = share * sum(buckets), 0
+    for bound, count in zip(bounds_s, buckets, strict=False):
+        seen += count
+        if seen and seen >= wanted:
+            return round(bound * 1000, 3)
+    return None

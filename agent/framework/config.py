@@ -1,6 +1,6 @@
 """The whole configuration: the root struct of the YAML file."""
 
-from typing import Any, Literal
+from typing import Literal
 
 from msgspec import Struct
 
@@ -15,13 +15,12 @@ from agent.core.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimi
 from agent.core.identity.config import IdentityConfig
 from agent.core.objects.config import ObjectsConfig
 from agent.core.routing.config import Service
-from agent.core.units import Duration, Positive
 from agent.database.config import DatabaseConfig
 from agent.documents.config import DocumentsConfig
 from agent.framework.access_config import AccessConfig
 from agent.injector.config import InjectorConfig
 from agent.network.config import NetworkConfig
-from agent.proxy.config import AccessLog, Announcement, Egress, Listen
+from agent.proxy.config import AccessLog, Announcement, Egress, Listen, PluginConfig
 from agent.rooms.config import RoomsConfig
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.otlp.config import TracingConfig
@@ -43,23 +42,6 @@ class Log(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     level: Literal["debug", "info", "warning", "error"] = "info"
     format: Literal["json", "text"] = "json"
     access: AccessLog = AccessLog()
-
-
-class PluginConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One plugin to load."""
-
-    name: str
-    """Entry point in the group ``pilotfish.plugins``, or a name for the plugin at `path`."""
-    path: str = ""
-    """Python file or package directory, optionally followed by ``:Class``. Relative to the configuration file's directory."""
-    config: dict[str, Any] = {}
-    """Checked against the plugin's own typed configuration."""
-    required: bool = False
-    """If true, a plugin fault fails the request. Otherwise the fault is counted and the request continues."""
-    budget: Duration = 0.005
-    """Time limit per hook call. Exceeding it counts as a fault."""
-    faults_max: Positive = 10
-    """Number of faults that disables the plugin. Every 100 calls without a fault cancel one."""
 
 
 class Settings(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -1,11 +1,11 @@
 """Data path settings: listeners, and the handling of requests that match no service."""
 
-from typing import Literal
+from typing import Any, Literal
 
 from msgspec import Struct
 
 from agent.core.routing.config import HealthCheck, TrafficPolicy
-from agent.core.units import Address, Positive, Share
+from agent.core.units import Address, Duration, Positive, Share
 
 
 class ListenerTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -82,3 +82,20 @@ class Announcement(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Up to 16 tags, visible to operators and plugins."""
     health: HealthCheck = HealthCheck()
     """Health check; a TCP check if neither ``path`` nor ``tcp`` is set. The service is announced after the first success."""
+
+
+class PluginConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """One plugin to load."""
+
+    name: str
+    """Entry point in the group ``pilotfish.plugins``, or a name for the plugin at `path`."""
+    path: str = ""
+    """Python file or package directory, optionally followed by ``:Class``. Relative to the configuration file's directory."""
+    config: dict[str, Any] = {}
+    """Checked against the plugin's own typed configuration."""
+    required: bool = False
+    """If true, a plugin fault fails the request. Otherwise the fault is counted and the request continues."""
+    budget: Duration = 0.005
+    """Time limit per hook call. Exceeding it counts as a fault."""
+    faults_max: Positive = 10
+    """Number of faults that disables the plugin. Every 100 calls without a fault cancel one."""

@@ -14,6 +14,7 @@ from agent.proxy.cache.cache_writer import CacheWriter, keeper_of
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.interfaces import ExchangeWaiter
 from agent.proxy.listener_context import Plan
+from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.reply import Downstream, NullTransport, Reply
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord
@@ -60,8 +61,8 @@ class Exchange(Reply):
         self.record: RequestRecord | None = None
         """Records decisions for diagnostics. None if recording is disabled."""
         self.why = False
-        self.body_copy: Any = None
-        """Buffers the request body for plugins (`agent.proxy.plugins.changes`)."""
+        self.body_copy: BodyCopy | None = None
+        """Buffers the request body for plugins."""
         self.next_waiter: ExchangeWaiter | None = None
         """Notified when this exchange ends or, with `at_head`, when its response starts."""
         self.counted = False

@@ -64,6 +64,20 @@ class ExchangeWaiter(Protocol):
     def released(self) -> None: ...
 
 
+class ShardRequest(Protocol):
+    """A request on its way to a shard's owner."""
+
+    def on_new_map(self, position: int, /) -> None: ...
+
+
+class ShardTicket(Protocol):
+    """A local request for an exclusive slot, which must fail if the slot moves away."""
+
+    slot: int
+
+    def cut(self, reason: str, /) -> None: ...
+
+
 class FillLease(Protocol):
     """The duty to load a response for other agents."""
 

@@ -5,7 +5,7 @@ memoizes on the head.
 """
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from agent.core.cache.rules import may_lookup, primary_key, site_told
 from agent.core.http import fields as f
@@ -22,6 +22,7 @@ from agent.proxy.callers import caller_of, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, Plan
+from agent.proxy.plugins.changes import BodyCopy
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.reply import Downstream
 from agent.proxy.shards.ownership import refused
@@ -101,7 +102,7 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
     if target is None or policy is None:
         return plan
     cache = policy.cache
-    if cache.enabled and not head.has_body and may_lookup(head, cache):
+    if cache.enabled and not head.has_body and may_lookup(head):
         plan.cacheable = True
         plan.key = primary_key(target.service + target.key_space, head, cache)
         plan.plain = (
@@ -211,7 +212,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
         _LOOKUP.run(exchange, policy)
         return
     if policy.cache.enabled:
-        if not head.has_body and may_lookup(head, policy.cache):
+        if not head.has_body and may_lookup(head):
             # A split or plugin changed the service or key, so the head's shared plan does not apply.
             request_plan = Plan(target, policy)
             request_plan.cacheable = True
@@ -295,7 +296,7 @@ def _plugins_answered(exchange: Exchange) -> bool:
     return exchange.over
 
 
-def _copy_body(exchange: Exchange, copy: Any) -> None:
+def _copy_body(exchange: Exchange, copy: BodyCopy) -> None:
     for piece in exchange.held_body:
         copy.add(piece)
     if exchange.connection.body_complete:

@@ -17,7 +17,6 @@ class SimFolder:
         self.steps = 0
         self.fails_after: int | None = None
         """After so many more operations of the disk, the next raises PowerLoss."""
-        self.syncs = 0
 
     def names(self) -> list[str]:
         return self.disk.names()
@@ -49,7 +48,6 @@ class SimFolder:
             self.took_s += disk.remove(op.name)
 
     def _sync(self, name: str) -> None:
-        self.syncs += 1
         self.took_s += self.disk.fsync(name)
 
     def _step(self) -> None:

@@ -6,7 +6,7 @@ Clients retry until they get a response, and an operator proposes the next epoch
 
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 from msgspec import Struct
@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from agent.core.modes import messages as wire
 from agent.core.modes.cores import Keys, context_of, maker
-from agent.core.modes.epoch import BYZANTINE, FAST, KEY_BYTES, Epoch, EpochState, Tuning, encode_epoch
+from agent.core.modes.epoch import BYZANTINE, FAST, KEY_BYTES, Epoch, Tuning, encode_epoch
 from agent.core.modes.epochs import Epochs
 from agent.core.modes.messages import EpochMessage
 from agent.core.pbft.config import PbftConfig
+from agent.core.pbft.messages import Message as PbftMessage
 from agent.core.raft.config import RaftConfig
 from agent.core.replica import io
 from agent.core.replica.log import COMMAND, EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
@@ -97,7 +98,6 @@ class Group:
         """Commands that were answered by the fast path: all of them must come to stand in the log."""
         self.by_ticket: dict[tuple[int, int], ClientRequest] = {}
         self.ticket = 0
-        self.epochs_seen = [EpochState(members=self.members)]
         self.liars: dict[int, Adversary] = {}
         self.nodes = {me: Node(engine, me, self.make, self.send, beginning, data) for me in ids}
         for node in self.nodes.values():
@@ -113,8 +113,10 @@ class Group:
 
     # -- the network
 
-    def send(self, source: int, to: int, message: Any) -> None:
+    def send(self, source: int, to: int, message: object) -> None:
+        assert isinstance(message, wire.Message)
         if self.plan.liar and source == 1 and isinstance(message, EpochMessage) and message.mode == BYZANTINE:
+            assert isinstance(message.message, PbftMessage)
             for delay, target, said in self._liar(message.epoch).says(to, message.message):
                 self._carry(source, target, EpochMessage(message.epoch, BYZANTINE, said), delay)
         else:
@@ -127,7 +129,7 @@ class Group:
             self.liars[epoch] = LIARS[self.plan.liar](1, self.members.voters, context, signers, Random(self.engine.random.random()))
         return self.liars[epoch]
 
-    def _carry(self, source: int, to: int, message: Any, delay_s: float) -> None:
+    def _carry(self, source: int, to: int, message: wire.Message, delay_s: float) -> None:
         if to in self.nodes and to != source:
             data = wire.encode(message)
             for latency_s in self.network.delays(source, to):
@@ -136,13 +138,14 @@ class Group:
     def _arrive(self, source: int, to: int, data: bytes) -> None:
         message = wire.decode(data)
         if to == 1 and isinstance(message, EpochMessage) and message.epoch in self.liars:
+            assert isinstance(message.message, PbftMessage)
             self.liars[message.epoch].hears(message.message)
         self.engine.mark(to)
         self.nodes[to].feed(io.Receive(source, message))
 
     # -- what is promised
 
-    def on_entry(self, node: Node, entry: Entry) -> None:
+    def on_entry(self, node: Node[Epochs], entry: Entry) -> None:
         if node.me not in self.correct:
             return
         known = self.decided.get(entry.index)
@@ -168,7 +171,7 @@ class Group:
             raise Violation(f"exactly once: {entry.data!r} at {self.where[entry.data]} and {entry.index}")
         self.where[entry.data] = entry.index
 
-    def on_answer(self, node: Node, effect: io.Effect) -> None:
+    def on_answer(self, node: Node[Epochs], effect: io.Effect) -> None:
         if isinstance(effect, io.Proposed):
             asked = self.by_ticket.get((node.me, effect.ticket))
             if asked is not None:

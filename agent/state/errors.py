@@ -63,7 +63,7 @@ _OUTCOMES: Final[dict[str, tuple[int, str]]] = {
 }
 
 
-def of_outcome(outcome: Outcome, key: bytes = b"") -> ApiError:
+def of_outcome(outcome: Outcome) -> ApiError:
     """What a command's outcome says that is no success."""
     code = outcome.error
     status, detail = _OUTCOMES.get(code, (500, f"unexpected outcome {code}"))

@@ -205,7 +205,7 @@ def observe(api: StateContext, call: Call) -> None:
 def _observe(api: StateContext, call: Call) -> None:
     name = call.plan.name
     waits = api.waits
-    told: list[Any] = [None]
+    told: list[dict[str, Any] | None] = [None]
     streams: list[EventStream] = []
 
     def look(machine: Machine) -> bool:

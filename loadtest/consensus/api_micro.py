@@ -6,8 +6,6 @@ The least of many rounds counts, so that it can be told on a machine that has ot
 import asyncio
 import gc
 import json
-import subprocess
-import sys
 from time import process_time
 from typing import Any, Final
 
@@ -17,7 +15,7 @@ from agent.runtime.api import connection as connections
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
 from agent.state.api import StateApi
-from loadtest.harness.builds import ROOT, build
+from loadtest.harness.builds import run_in_both
 from tests.harness.state.single_node import AloneService
 
 CONNECTIONS: Final = 64
@@ -83,16 +81,7 @@ def inside() -> None:
 def main() -> int:
     """``python -m loadtest api``: both builds."""
     print(f"{'µs a request':<16}{'put':>8}{'get':>8}")
-    for compiled in (False, True):
-        try:
-            folder = build(compiled)
-        except RuntimeError as error:
-            print(f"no compiled build: {error}", file=sys.stderr)
-            continue
-        script = f"import sys; sys.path.append({str(ROOT)!r}); from loadtest.consensus import api_micro; api_micro.inside()"
-        run = subprocess.run([sys.executable, "-c", script], cwd=folder, capture_output=True, text=True, check=True)
-        answer = json.loads(run.stdout)
-        assert answer["file"].startswith(str(folder)), answer["file"]
+    for build, answer in run_in_both("loadtest.consensus.api_micro"):
         put, get = answer["us"]
-        print(f"{'compiled' if compiled else 'interpreted':<16}{put:8.1f}{get:8.1f}")
+        print(f"{build:<16}{put:8.1f}{get:8.1f}")
     return 0

@@ -4,8 +4,6 @@ Messages are handed over as they are (`core`), or through the wire's codec (`cod
 """
 
 import json
-import subprocess
-import sys
 from collections import deque
 from random import Random
 from time import perf_counter
@@ -15,7 +13,7 @@ from agent.core.raft.config import RaftConfig
 from agent.core.raft.core import Raft
 from agent.core.replica import io
 from agent.core.replica.log import Members, Peer, Recovered, SnapshotMeta
-from loadtest.harness.builds import ROOT, build
+from loadtest.harness.builds import run_in_both
 
 BATCHES = (1, 8, 32, 64, 256)
 COMMANDS = 64_000
@@ -109,18 +107,9 @@ def rows() -> list[tuple[float, float, float]]:
 def main() -> int:
     """``python -m loadtest raft``: both builds."""
     print(f"{'µs a command':<24}" + "".join(f"{name:>12}" for name in ("leader", "follower", "codec")))
-    for compiled in (False, True):
-        try:
-            folder = build(compiled)
-        except RuntimeError as error:
-            print(f"no compiled build: {error}", file=sys.stderr)
-            continue
-        script = f"import sys; sys.path.append({str(ROOT)!r}); from loadtest.consensus import raft_micro; raft_micro.inside()"
-        run = subprocess.run([sys.executable, "-c", script], cwd=folder, capture_output=True, text=True, check=True)
-        answer = json.loads(run.stdout)
-        assert answer["file"].startswith(str(folder)), answer["file"]
+    for build, answer in run_in_both("loadtest.consensus.raft_micro"):
         for batch, row in zip(BATCHES, answer["rows"], strict=True):
-            name = f"{'compiled' if compiled else 'interpreted'}, batch of {batch}"
+            name = f"{build}, batch of {batch}"
             print(f"{name:<24}" + "".join(f"{value:12.2f}" for value in row))
     return 0
 

@@ -6,8 +6,6 @@ grows with their number. Below it: what shards cost (`loadtest.coordinator.place
 """
 
 import json
-import subprocess
-import sys
 from time import perf_counter
 from typing import Any
 
@@ -16,7 +14,7 @@ from agent.core.routing.cluster import Cluster
 from agent.core.routing.config import Balance, Service
 from agent.core.routing.endpoint import OK, EndpointSpec, hash_of
 from loadtest.coordinator import placement
-from loadtest.harness.builds import ROOT, build
+from loadtest.harness.builds import run_in_both
 
 POLICIES = ("p2c_ewma", "least_request", "round_robin", "random", "ring_hash", "maglev")
 COUNTS = (2, 10, 1000)
@@ -68,18 +66,9 @@ def table() -> str:
     """Both builds side by side, as text."""
     found: dict[str, dict[str, list[float]]] = {}
     shards = []
-    for compiled in (False, True):
-        try:
-            folder = build(compiled)
-        except RuntimeError as error:
-            print(f"no compiled build: {error}", file=sys.stderr)
-            continue
-        script = f"import sys; sys.path.append({str(ROOT)!r}); from loadtest.proxy import micro; micro.inside()"
-        run = subprocess.run([sys.executable, "-c", script], cwd=folder, capture_output=True, text=True, check=True)
-        answer = json.loads(run.stdout)
-        assert answer["file"].startswith(str(folder)), answer["file"]
-        found["compiled" if compiled else "interpreted"] = answer["rows"]
-        shards.append(placement.table(answer["shards"], "compiled" if compiled else "interpreted"))
+    for build, answer in run_in_both("loadtest.proxy.micro"):
+        found[build] = answer["rows"]
+        shards.append(placement.table(answer["shards"], build))
     lines = ["µs a decision (choose, announce, tell the outcome)", ""]
     lines.append(f"{'policy':<20}" + "".join(f"{kind} at {count}".rjust(20) for kind in found for count in COUNTS))
     for name in next(iter(found.values())):

@@ -153,6 +153,8 @@ def complaint(old: dict[str, Any], new: dict[str, Any]) -> str:
 
 
 PASSED = {
+    "agent.core.clocks.dotted.DottedSet": "no build stored or sent it",
+    "agent.core.clocks.dotted.Entry": "no build stored or sent it",
     "agent.cluster.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
 }
 """Where each reads the other all the same, and why."""

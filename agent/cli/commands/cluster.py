@@ -12,6 +12,7 @@ from typing import Final
 
 from agent.cli import cluster_text as text
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.argument_types import whole_number
 
 STATES: Final = ("alive", "suspect", "dead", "left")
 
@@ -39,16 +40,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     remove.add_argument("member", help="member's agent ID")
     ping = commands.add_parser("ping", parents=[common], help="probe a member")
     ping.add_argument("member", help="member's agent ID")
-    ping.add_argument("--count", type=_count, default=1, help="number of probes")
+    ping.add_argument("--count", type=whole_number, default=1, help="number of probes")
     events = commands.add_parser("events", parents=[common], help="stream membership events until Ctrl-C")
-    events.add_argument("--recent", type=_count, default=0, help="number of past events to print first (default: 0)")
-    events.add_argument("--count", type=_count, default=0, help="exit after this many events (default: no limit)")
-
-
-def _count(word: str) -> int:
-    if not (word.isascii() and word.isdigit() and len(word) < 10):
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected a whole number")
-    return int(word)
+    events.add_argument("--recent", type=whole_number, default=0, help="number of past events to print first (default: 0)")
+    events.add_argument("--count", type=whole_number, default=0, help="exit after this many events (default: no limit)")
 
 
 def run(args: argparse.Namespace) -> int:

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.admin_client import Admin, AdminError
+from agent.cli.argument_types import duration
 from agent.cli.commands.status import lines, table
 from agent.cli.local.children import end_children, hold_address, start_child
 from agent.cli.local.traffic import Traffic
-from agent.core.units import quantity
 
 DEFAULTS = ("127.0.0.1:15001", "127.0.0.1:15020")
 RATE_MAX = 1000
@@ -29,19 +29,12 @@ INSTANCES = (("swift", 0.002, 0.0), ("steady", 0.004, 0.0), ("slow", 0.08, 0.0),
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--for", dest="seconds", type=_seconds, default=0.0, help="stop after this duration, such as 10s (default: run until Ctrl-C)"
+        "--for", dest="seconds", type=duration, default=0.0, help="stop after this duration, such as 10s (default: run until Ctrl-C)"
     )
     parser.add_argument("--rate", type=_rate, default=20.0, help="requests per second")
     parser.add_argument("--svg", type=Path, help="save the final status view to this SVG file")
     parser.add_argument("--proxy", default=DEFAULTS[0], help="egress listener, as host:port")
     parser.add_argument("--admin", default=DEFAULTS[1], help="admin listener, as host:port")
-
-
-def _seconds(word: str) -> float:
-    seconds = quantity(word, "duration")
-    if seconds is None or seconds < 0:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected a duration, such as 10s")
-    return float(seconds)
 
 
 def _rate(word: str) -> float:

@@ -9,7 +9,7 @@ import time
 from typing import Final
 
 from agent.cli.admin_client import Admin, AdminError
-from agent.core.units import quantity
+from agent.cli.argument_types import duration
 
 ADMIN: Final = "127.0.0.1:15020"
 POLL_S: Final = 0.1
@@ -31,10 +31,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     redirect.add_argument("--print", action="store_true", help="print the rules without applying them")
     wait = commands.add_parser("await", aliases=["wait"], help="wait until the agent is ready")
     wait.set_defaults(command="await")
-    wait.add_argument("--timeout", type=_seconds, default=60.0, help="maximum time to wait (default: 60s)")
+    wait.add_argument("--timeout", type=duration, default=60.0, help="maximum time to wait (default: 60s)")
     leave = commands.add_parser("leave", help="announce the agent's shutdown while it keeps serving traffic")
     leave.add_argument(
-        "--after-others", type=_seconds, default=0.0, help="maximum time to wait for the pod's other containers to exit (default: 0s)"
+        "--after-others", type=duration, default=0.0, help="maximum time to wait for the pod's other containers to exit (default: 0s)"
     )
     for one in (wait, leave):
         one.add_argument("--admin", default=os.environ.get("PILOTFISH_LISTEN_ADMIN", ADMIN), help="the agent's admin address")
@@ -42,13 +42,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _list(word: str) -> tuple[str, ...]:
     return tuple(part.strip() for part in word.split(",") if part.strip())
-
-
-def _seconds(word: str) -> float:
-    found = quantity(word, "duration")
-    if found is None or found < 0:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected a duration, such as 20s")
-    return found
 
 
 def run(args: argparse.Namespace) -> int:

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 DIALLED_MAX: Final = 3
 """Agents of a region that connections are kept to."""
-UNREACHABLE_S: Final = 0.25
-"""Of a region it is told no more often than this that it cannot be reached."""
 Regions = Mapping[str, Mapping[str, RegionEndpoint]]
 
 

@@ -5,6 +5,7 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from agent.coordinator.record import AgentRecord
+from agent.core.histogram import quantile_ms
 
 WINDOW_S: Final = 30.0
 """Latencies are those of about so long."""
@@ -28,19 +29,11 @@ class Latencies:
         window = [max(new - old, 0) for new, old in zip(sums, past[0][1], strict=True)] if past else []
         if not past or now - past[-1][0] >= APART_S:
             past.append((now, sums))
-        return self._quantile(window, 0.5), self._quantile(window, 0.99)
+        return quantile_ms(self._bounds_s, window, 0.5), quantile_ms(self._bounds_s, window, 0.99)
 
     def keep(self, services: Collection[str]) -> None:
         """Forget all others."""
         self._past = {name: past for name, past in self._past.items() if name in services}
-
-    def _quantile(self, window: list[int], share: float) -> float | None:
-        total, seen = sum(window), 0
-        for place, count in enumerate(window):
-            seen += count
-            if total and seen >= share * total:
-                return round(self._bounds_s[place] * 1000, 3) if place < len(self._bounds_s) else None
-        return None
 
 
 def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) -> list[Row]:

@@ -1,13 +1,13 @@
 """API endpoints for shard sets: status, plan previews and manual overrides."""
 
-from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from aiohttp import web
 from msgspec import Struct
 
-from agent.coordinator.access_control import Role, caller
+from agent.coordinator.access_control import caller
 from agent.coordinator.api.body import check_edition, read_body
 from agent.coordinator.part import Route
 from agent.coordinator.shards.controller import ShardController
@@ -50,33 +50,28 @@ class ShardRoutes:
     def routes(self) -> Iterable[Route]:
         """All of them."""
 
-        def one(
-            method: Any, path: str, role: Role, handler: Callable[[web.Request], Awaitable[web.Response]], told: dict[str, Any]
-        ) -> Route:
-            return Route(method, path, role, handler, told)
-
         key = {"key": "also return this key's slot and owner"}
         wrong = {400: "ApiError", 404: "ApiError"}
         return (
-            one("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
-            one(
+            Route("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
+            Route(
                 "GET",
                 "/v1/shards/{set}",
                 "viewer",
                 self.show,
                 operation("Get a shard set", {200: "ShardSet", 404: "ApiError"}, key, path=_SET),
             ),
-            one(
+            Route(
                 "GET",
                 "/v1/shards/{set}/plan",
                 "viewer",
                 self.plan,
                 operation("Pending shard moves", {200: "ShardPlan", **wrong}, path=_SET),
             ),
-            one(
+            Route(
                 "POST", "/v1/shards/{set}/plan", "operator", self.apply, operation("Apply the plan", {200: "ShardPlan", **wrong}, path=_SET)
             ),
-            one(
+            Route(
                 "PUT",
                 "/v1/shards/{set}/policy",
                 "operator",
@@ -85,21 +80,21 @@ class ShardRoutes:
                     "Set the placement policy", {200: "ShardPolicy", 400: "ApiError", 412: "ApiError"}, body="ShardPolicy", path=_SET
                 ),
             ),
-            one(
+            Route(
                 "POST",
                 "/v1/shards/{set}/move",
                 "operator",
                 self.move,
                 operation("Move slots to an agent", {200: "ShardPlan", **wrong}, body="ShardMove", path=_SET),
             ),
-            one(
+            Route(
                 "POST",
                 "/v1/shards/{set}/forgive",
                 "operator",
                 self.forgive,
                 operation("Release slots that were quarantined for crashing their owners", {200: "ShardSet", 404: "ApiError"}, path=_SET),
             ),
-            one(
+            Route(
                 "PUT",
                 "/v1/shard-owners/{agent}",
                 "operator",

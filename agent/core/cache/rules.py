@@ -100,7 +100,7 @@ def key_of(service: str, authority: bytes, target: bytes, policy: CachePolicy) -
     return service.encode("utf-8") + b" " + authority + target
 
 
-def may_lookup(head: RequestHead, policy: CachePolicy) -> bool:
+def may_lookup(head: RequestHead) -> bool:
     """Return whether the request may use the cache: a GET or HEAD without a body, an upgrade or fields listed in Connection.
 
     Such fields are not forwarded, so the response would otherwise be stored as the variant for a field that the upstream never saw.
@@ -108,7 +108,7 @@ def may_lookup(head: RequestHead, policy: CachePolicy) -> bool:
     return (head.method == b"GET" or head.method == b"HEAD") and not head.has_body and not head.upgrade and not head.named_by_connection()
 
 
-def evaluate(entry: Entry, head: RequestHead, now: float, policy: CachePolicy) -> Verdict:
+def evaluate(entry: Entry, head: RequestHead, now: float) -> Verdict:
     """Decide whether the entry can satisfy the request at wall time `now`."""
     if head.flags & f.CACHE_CONTROL:
         return _by_request(entry, parse_cache_control(head.get(b"cache-control") or b""), now)

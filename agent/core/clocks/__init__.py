@@ -1,4 +1,4 @@
-"""Logical time: a hybrid logical clock, version vectors, dotted version vector sets and their pruning.
+"""Logical time: a hybrid logical clock and version vectors.
 
 Callers pass in the wall time.
 """

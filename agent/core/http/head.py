@@ -28,7 +28,6 @@ KEEP_ALIVE_ONLY: Final = frozenset({b"keep-alive"})
 """The options that most clients send; compared by identity."""
 _CONNECTION_OR_HOP: Final = f.CONNECTION | f.HOP
 _LENGTH_OR_CODING: Final = f.CONTENT_LENGTH | f.TRANSFER_ENCODING
-NON_REPEATABLE_METHODS: Final = frozenset({b"POST", b"PATCH", b"CONNECT"})
 
 
 class Head:

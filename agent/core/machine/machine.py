@@ -5,7 +5,7 @@ The same entries produce byte-identical state on any host, hash seed or clock. C
 """
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from agent.core.machine.barriers import BARRIERS_PART, Barriers
 from agent.core.machine.bounds import BOUNDS, Bounds
@@ -33,6 +33,9 @@ def built_in() -> Registry:
     return Registry(BUILT_IN)
 
 
+PartT = TypeVar("PartT", bound=Part)
+
+
 class Machine:
     """The replicated state. `registry` and the initial `limits` must be identical on all members."""
 
@@ -54,19 +57,19 @@ class Machine:
             part = self.parts[name]
             for command in kind.commands:
                 self._apply[command.structure] = getattr(part, command.apply.__name__)
-        self.bounds: Bounds = self._part("bounds", Bounds)
-        self.kv: Store = self._part("kv", Store)
-        self.leases: Leases = self._part("leases", Leases)
-        self.locks: Locks = self._part("locks", Locks)
-        self.elections: Elections = self._part("elections", Elections)
-        self.counters: Counters = self._part("counters", Counters)
-        self.barriers: Barriers = self._part("barriers", Barriers)
-        self.sessions: Sessions = self._part("sessions", Sessions)
-        self.once: IdempotencyTable = self._part("once", IdempotencyTable)
+        self.bounds = self._part("bounds", Bounds)
+        self.kv = self._part("kv", Store)
+        self.leases = self._part("leases", Leases)
+        self.locks = self._part("locks", Locks)
+        self.elections = self._part("elections", Elections)
+        self.counters = self._part("counters", Counters)
+        self.barriers = self._part("barriers", Barriers)
+        self.sessions = self._part("sessions", Sessions)
+        self.once = self._part("once", IdempotencyTable)
         self.leases.holders = [part for part in self.parts.values() if part is not self.leases]
         self.once.execute = self._execute
 
-    def _part(self, name: str, kind: type[Any]) -> Any:
+    def _part(self, name: str, kind: type[PartT]) -> PartT:
         part = self.parts[name]
         assert isinstance(part, kind)
         return part
@@ -140,10 +143,6 @@ class Machine:
         return digest_of(self.snapshot())
 
     # -- applying entries
-
-    def apply_all(self, entries: Iterable[Entry]) -> list[Outcome | None]:
-        """Apply entries in order and return their outcomes, with None for non-command entries. Raises UnknownCommand."""
-        return [self.apply(entry) for entry in entries]
 
     def apply(self, entry: Entry) -> Outcome | None:
         """Apply the next entry. Raises UnknownCommand, after which this member must stop."""

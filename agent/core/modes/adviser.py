@@ -11,7 +11,7 @@ import msgspec
 
 from agent.core.modes.controller import GroupStats
 from agent.core.modes.epoch import FAST, ORDERED, Tuning
-from agent.core.modes.forest import Forest, problem_with
+from agent.core.modes.forest import Forest, parse_forest
 
 FEATURES: Final = ("log_rtt", "loss", "conflicts", "fast", "log_timeout")
 TIMEOUTS_MS: Final = (150, 300, 600, 1200)
@@ -21,10 +21,6 @@ GAIN: Final = 0.1
 """Minimum predicted fractional latency reduction that justifies an election and a snapshot."""
 AGREE_WINDOWS: Final = 3
 REST_WINDOWS: Final = 30
-
-
-class ModelError(Exception):
-    """The data is not a valid tuning model."""
 
 
 class Advice(msgspec.Struct, frozen=True):
@@ -37,16 +33,7 @@ class Advice(msgspec.Struct, frozen=True):
 
 def parse(data: bytes) -> Forest:
     """Raises ModelError."""
-    try:
-        forest = msgspec.json.decode(data, type=Forest)
-    except msgspec.DecodeError as error:
-        raise ModelError(str(error)) from None
-    problem = problem_with(forest)
-    if not problem and forest.features != len(FEATURES):
-        problem = f"{forest.features} features, expected {len(FEATURES)}: {', '.join(FEATURES)}"
-    if problem:
-        raise ModelError(problem)
-    return forest
+    return parse_forest(data, FEATURES)
 
 
 def row(rtt_s: float, loss: float, conflicts: float, mode: int, election_ms: int) -> tuple[float, ...]:

@@ -1,5 +1,6 @@
 """Evaluates boosted trees from flat arrays, as LightGBM does, so only training (`agent.ml`) needs LightGBM."""
 
+import msgspec
 from msgspec import Struct
 
 
@@ -49,3 +50,21 @@ def problem_with(forest: Forest) -> str:
     if any(not -leaves <= root < nodes for root in forest.roots):
         return "a root outside"
     return ""
+
+
+class ModelError(Exception):
+    """The data is not a valid tuning model."""
+
+
+def parse_forest(data: bytes, features: tuple[str, ...]) -> Forest:
+    """Raises ModelError."""
+    try:
+        forest = msgspec.json.decode(data, type=Forest)
+    except msgspec.DecodeError as error:
+        raise ModelError(str(error)) from None
+    problem = problem_with(forest)
+    if not problem and forest.features != len(features):
+        problem = f"{forest.features} features, expected {len(features)}: {', '.join(features)}"
+    if problem:
+        raise ModelError(problem)
+    return forest

@@ -22,7 +22,8 @@ class EpochMessage(Struct, frozen=True, gc=False):
 
     epoch: int
     mode: int
-    message: Any
+    message: object
+    """Opaque to the epoch layer, like `io.Send.message`."""
 
 
 class EpochEnded(Struct, frozen=True, array_like=True, tag=1):

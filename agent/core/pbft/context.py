@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -82,7 +82,7 @@ class PbftContext:
         self.dirty = True
         self.held.append((self.number + 1, to, message))
 
-    def blame(self, member: int, kind: str, first: Any = None, second: Any = None) -> None:
+    def blame(self, member: int, kind: str, first: Message | Signed | None = None, second: Message | Signed | None = None) -> None:
         self.suspicions.note(Evidence(member, kind, first, second))
 
     def equivocation(self, first: Proposal, second: Proposal) -> bool:

@@ -1,9 +1,11 @@
 """Counts misbehaviour by member and kind, and keeps recent evidence for the mode controller."""
 
 from collections import Counter, deque
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
+
+from agent.core.pbft.messages import Message, Signed
 
 KINDS: Final = {
     "signature": "a signature that is not the sender's, or not what was signed",
@@ -27,8 +29,8 @@ class Evidence(Struct, frozen=True):
 
     member: int
     kind: str
-    first: Any = None
-    second: Any = None
+    first: Message | Signed | None = None
+    second: Message | Signed | None = None
 
 
 class Suspicions:

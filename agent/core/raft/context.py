@@ -34,19 +34,10 @@ class Counters:
     def __init__(self) -> None:
         self.elections = 0
         """Elections started by this replica, excluding pre-votes."""
-        self.wins = 0
-        self.transfers = 0
-        self.snapshots_sent = 0
-        self.snapshots_received = 0
-        self.rejected_appends = 0
         self.ignored = 0
         """Stale or irrelevant messages."""
         self.reads = 0
-        self.lease_reads = 0
         self.fast_decided = 0
-        self.fast_ordered = 0
-        """Fast path submissions that completed through the ordered path instead."""
-        self.fast_lost = 0
         self.fast_records = 0
         """Fast path commands received as leader."""
         self.fast_refused = 0

@@ -33,7 +33,6 @@ class Follower:
         if prev < context.commit:
             self._overlap(message)
         elif (prev > log.last) or log.term(prev) != message.prev_term:
-            context.counters.rejected_appends += 1
             index, term = log.conflict(min(prev, log.last), message.prev_term)
             context.send(sender, AppendReply(context.term, prev, False, index, term))
             return
@@ -139,7 +138,6 @@ class Follower:
             if context.leader:
                 context.send(context.leader, SnapshotReply(context.term, meta.index, 0))
             return
-        context.counters.snapshots_received += 1
         context.log.restore(meta)
         context.commit = context.delivered = context.applied = meta.index
         context.hard_dirty = True

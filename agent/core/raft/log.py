@@ -13,7 +13,6 @@ import msgspec
 
 from agent.core.replica.log import MEMBERS, Entry, Members, Recovered, SnapshotMeta
 
-members_encoder = msgspec.msgpack.Encoder()
 members_decoder = msgspec.msgpack.Decoder(Members)
 
 FREED_MAX: Final = 512

@@ -49,7 +49,6 @@ class Reads:
             self._early.append(requester)
         elif confirmed or lease:
             self._context.counters.reads += confirmed
-            self._context.counters.lease_reads += lease
             self.waiting += 1
             self._settle(requester, self._index)
         else:

@@ -133,7 +133,6 @@ class Replication:
         """Offer a snapshot, but only to a follower that has responded in this term."""
         if progress.heard:
             progress.become_snapshot(self._context.log.snapshot)
-            self._context.counters.snapshots_sent += 1
             self._offer(member, progress)
 
     def _offer(self, member: int, progress: Progress) -> None:

@@ -159,7 +159,6 @@ class Elections:
             if context.role == PRECANDIDATE:
                 self._become_candidate()
             elif context.me in self._votes:
-                context.counters.wins += 1
                 self._held[context.me] = context.witness.all()
                 self.won(self._held)
 
@@ -208,7 +207,6 @@ class Elections:
         """Campaign immediately for a leadership transfer (3.10)."""
         context = self._context
         if self.may_stand and context.role == FOLLOWER and sender == context.leader:
-            context.counters.transfers += 1
             self.stand(True)
 
 

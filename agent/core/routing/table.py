@@ -12,7 +12,7 @@ from agent.core.cache.config import CachePolicy
 from agent.core.http.edits import HeaderEdits
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
-from agent.core.routing.config import HeaderRules, Redirect, Route, Service
+from agent.core.routing.config import HeaderRules, RateLimit, Redirect, Route, Service
 from agent.core.routing.effective import EffectiveSettings, Scope
 from agent.core.routing.fault import FaultRule
 from agent.core.routing.match import Matcher, host_of, plain_path
@@ -281,7 +281,7 @@ def _hash_conflicts(hash_on: str, path: str) -> list[tuple[str, str]]:
     return [(path, f"found {hash_on!r}, expected header:NAME, cookie:NAME, path or client")]
 
 
-def _limit_conflicts(limits: Any, path: str) -> list[tuple[str, str]]:
+def _limit_conflicts(limits: tuple[RateLimit, ...], path: str) -> list[tuple[str, str]]:
     found = []
     for index, limit in enumerate(limits):
         if limit.key and limit.key.partition(":")[0] not in ("header", "client", "path"):

@@ -28,14 +28,12 @@ class Counters:
         "ignored",
         "lag_s",
         "lags",
-        "nacks_missed",
         "probes",
         "probes_failed",
         "probes_indirect",
         "probes_stream",
         "refutations",
         "suspicions",
-        "unknown_members",
     )
 
     def __init__(self) -> None:
@@ -45,7 +43,6 @@ class Counters:
         self.probes_stream = 0
         """Probes that succeeded only over the stream."""
         self.probes_failed = 0
-        self.nacks_missed = 0
         self.suspicions = 0
         self.refutations = 0
         """Accusations that this member refuted."""
@@ -54,8 +51,6 @@ class Counters:
         """Total pause time excluded from timers."""
         self.ignored = 0
         """Messages addressed to another member, of an unsupported protocol, or over a limit."""
-        self.unknown_members = 0
-        """Messages about members that we do not know."""
 
 
 class SwimContext:

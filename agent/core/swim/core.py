@@ -296,7 +296,6 @@ class Swim:
         context = self._context
         member: Member | None = context.members.by_name.get(send.node)
         if member is None:
-            context.counters.unknown_members += 1
             return
         message = User(send.payload)
         if send.reliable or size_of(message) + PACKED_BYTES > self._config.packet_bytes:

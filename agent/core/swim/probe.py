@@ -132,7 +132,6 @@ class Prober:
         missed = probe.nacks_due - probe.nacks
         if probe.nacks_due:
             # Missing nacks suggest that the problem is local (Lifeguard).
-            context.counters.nacks_missed += missed
             context.awareness.apply(missed)
         else:
             context.awareness.apply(1)

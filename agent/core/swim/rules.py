@@ -121,7 +121,6 @@ class Rules:
         context = self._context
         member = context.members.by_name.get(suspect.node)
         if member is None:
-            context.counters.unknown_members += 1
             return
         node = member.node
         if suspect.incarnation < node.incarnation or suspect.incarnation > INCARNATION_MAX:
@@ -172,7 +171,6 @@ class Rules:
         context = self._context
         member = context.members.by_name.get(dead.node)
         if member is None:
-            context.counters.unknown_members += 1
             return
         node = member.node
         if dead.incarnation < node.incarnation:

@@ -10,7 +10,7 @@ or rejected. All functions are pure.
 
 import struct
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
@@ -103,23 +103,6 @@ def pack_parts(parts: Sequence[bytes]) -> bytes:
 def pack(messages: Sequence[Message]) -> bytes:
     """One frame of messages; more than one make a compound."""
     return pack_parts([encode(message) for message in messages])
-
-
-def pack_within(parts: Iterable[bytes], budget: int) -> list[bytes]:
-    """Pack the parts, in order, into frames of at most `budget` bytes. An oversized part gets its own frame."""
-    frames: list[bytes] = []
-    batch: list[bytes] = []
-    size = COMPOUND_BYTES
-    for part in parts:
-        cost = PART_BYTES + len(part)
-        if batch and (size + cost > budget or len(batch) == PARTS_MAX):
-            frames.append(pack_parts(batch))
-            batch, size = [], COMPOUND_BYTES
-        batch.append(part)
-        size += cost
-    if batch:
-        frames.append(pack_parts(batch))
-    return frames
 
 
 def with_crc(frame: bytes) -> bytes:

@@ -1,7 +1,6 @@
 """The embedded engine: one SQLite file in WAL mode, with online backup and restore."""
 
 import fcntl
-import os
 import sqlite3
 import tempfile
 from contextlib import closing, suppress
@@ -9,6 +8,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from agent.documents.storage.database import FORMAT, SCHEMA, Database, Row, StorageError
+from agent.runtime.atomic_file import sync_directory
 
 FILE_NAME: Final = "documents.sqlite"
 SETTINGS: Final = """
@@ -123,8 +123,4 @@ def _copy(source: Path, target: Path) -> None:
         except sqlite3.Error as error:
             raise StorageError(f"cannot copy the document store {source}: {error}") from None
         partial.replace(target)
-    descriptor = os.open(target.parent, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    sync_directory(target.parent)

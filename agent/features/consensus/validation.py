@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from agent.cluster.consensus.validate import problems as consensus_problems
-from agent.core.modes.adviser import ModelError
 from agent.core.modes.adviser import parse as parse_adviser
+from agent.core.modes.forest import ModelError
 from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 

@@ -5,6 +5,7 @@ from time import monotonic, perf_counter
 from typing import Final
 
 from agent.core.control.sections import CacheReport, Configuration, ReplicaReport, ServiceReport, State, Vitals
+from agent.core.histogram import quantile_ms
 from agent.core.routing.cluster import Cluster
 from agent.features.control.spec import CONTROL
 from agent.framework.config import Settings
@@ -123,8 +124,8 @@ def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, c
     return ServiceReport(
         requests_per_s=_rounded((now.requests - before.requests) / passed_s),
         errors_per_s=_rounded((now.errors - before.errors) / passed_s),
-        p50_ms=_quantile_ms(window, 0.5),
-        p99_ms=_quantile_ms(window, 0.99),
+        p50_ms=quantile_ms(LATENCY_BOUNDS_S, window, 0.5),
+        p99_ms=quantile_ms(LATENCY_BOUNDS_S, window, 0.99),
         hit_ratio=round((now.answered - before.answered) / asked, 3) if asked else None,
         in_flight=counters.in_flight if counters is not None else 0,
         queue=sum(map(waiting, cluster.endpoints)),
@@ -142,13 +143,3 @@ def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, c
 def _rounded(value: float) -> float:
     """To three digits."""
     return float(f"{value:.3g}")
-
-
-def _quantile_ms(window: list[int], share: float) -> float | None:
-    total = sum(window)
-    seen = 0
-    for place, count in enumerate(window):
-        seen += count
-        if total and seen >= share * total:
-            return round(LATENCY_BOUNDS_S[place] * 1000.0, 3) if place < len(LATENCY_BOUNDS_S) else None
-    return None

@@ -46,7 +46,8 @@ class PrefetchApi(AdminApi):
         return answer
 
     async def model(self, request: web.Request) -> web.StreamResponse:
-        from agent.core.prefetch.model import ModelError, parse
+        from agent.core.modes.forest import ModelError
+        from agent.core.prefetch.model import parse
 
         service = request.query.get("service", "")
         prefetcher = self.agent.get(PREFETCHER)

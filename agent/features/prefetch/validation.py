@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from agent.core.prefetch.model import ModelError, parse
+from agent.core.modes.forest import ModelError
+from agent.core.prefetch.model import parse
 from agent.features.prefetch.spec import policies
 from agent.framework.config import Settings
 

@@ -87,7 +87,7 @@ class Fill(Flight):
         mismatched = []
         for reader in readers:
             other_variant = bool(entry.vary) and variant_of(entry.vary, reader.head) != entry.variant
-            if other_variant or evaluate(entry, reader.head, now, self.policy.cache).kind != HIT:
+            if other_variant or evaluate(entry, reader.head, now).kind != HIT:
                 mismatched.append(reader)
             else:
                 reader.source = None

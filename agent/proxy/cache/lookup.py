@@ -84,7 +84,7 @@ class Lookup(WaiterDispatcher):
         """Answer from a stored response if it may be done without asking. flight: empty for a part, which is not validated in
         the background."""
         path = exchange.path
-        verdict = evaluate(entry, exchange.head, now, policy.cache)
+        verdict = evaluate(entry, exchange.head, now)
         if exchange.record is not None:
             note_look(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, entry.fresh_until - now)
         if verdict.kind != HIT and (verdict.kind != HIT_STALE or not flight):

@@ -1,11 +1,12 @@
 """Validates and merges the changes that plugins make to a request."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Final, Protocol
 
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import RequestHead
-from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges
+from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, RequestView
+from agent.proxy.plugins.record import LoadedPlugin
 
 _REQUEST_RESERVED: Final = frozenset(name.encode("ascii") for name in REQUEST_RESERVED)
 _RESPONSE_RESERVED: Final = frozenset(name.encode("ascii") for name in RESPONSE_RESERVED)
@@ -74,9 +75,9 @@ class Decision:
         self.service = ""
         self.cache_suffix = b""
         self.body_bytes_max = 0
-        self.wants: list[tuple[Any, int]] = []
+        self.wants: list[tuple[LoadedPlugin, int]] = []
         """Plugins that requested the body, each with its size limit."""
-        self.view: Any = None
+        self.view: RequestView | None = None
 
     def take_answer(self, answer: Answer) -> None:
         """Record a plugin's response. Raises ValueError or TypeError if it is invalid."""
@@ -89,7 +90,7 @@ class Decision:
         self.reason = str(answer.reason)
         self.answer = (status, fields, body)
 
-    def take_changes(self, entry: Any, changes: RequestChanges, services: Mapping[str, object]) -> bool:
+    def take_changes(self, entry: LoadedPlugin, changes: RequestChanges, services: Mapping[str, object]) -> bool:
         """Merge a plugin's changes and return whether headers changed. On ValueError or TypeError, nothing is applied."""
         fields = request_fields(changes.set_headers)
         removed = names(changes.remove_headers)
@@ -121,12 +122,20 @@ COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
 """Limit on all in-flight body copies together, because per-request limits do not bound the total."""
 
 
+class BodyReceiver(Protocol):
+    """Delivers complete request bodies to plugins, and holds the total size of all copies."""
+
+    copied: int
+
+    def request_body(self, entry: LoadedPlugin, view: RequestView, body: bytes | None, /) -> None: ...
+
+
 class BodyCopy:
     """Buffers a streaming request body for plugins, up to the largest requested limit and within the shared budget."""
 
     __slots__ = ("_held", "_host", "_most", "_no_room", "_pieces", "_size", "_view", "_wants")
 
-    def __init__(self, host: Any, view: Any, wants: list[tuple[Any, int]]) -> None:
+    def __init__(self, host: BodyReceiver, view: RequestView, wants: list[tuple[LoadedPlugin, int]]) -> None:
         self._host = host
         self._view = view
         self._wants = wants

@@ -14,6 +14,7 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.routing import endpoint as outcome
 from agent.hooks import HOOKS, Answer, CacheStoreView, RequestChanges, RequestView, ResponseChanges, ResponseView, UpstreamResult
+from agent.proxy.config import PluginConfig
 from agent.proxy.plugins.changes import BodyCopy, Decision, names, response_fields
 from agent.proxy.plugins.loader import PluginError, build_plugin
 from agent.proxy.plugins.record import Backlog, LoadedPlugin
@@ -52,7 +53,7 @@ class PluginHost:
         self._log = log
         self.info = info or log
 
-    def load(self, configs: tuple[Any, ...]) -> None:
+    def load(self, configs: tuple[PluginConfig, ...]) -> None:
         """Build every configured plugin. Raises `PluginError` with all that is wrong."""
         loaded: list[LoadedPlugin] = []
         problems: list[PluginError] = []
@@ -121,7 +122,7 @@ class PluginHost:
 
     # -- one call, one fault
 
-    def call(self, entry: LoadedPlugin, hook: Any, *args: Any) -> Any:
+    def call(self, entry: LoadedPlugin, hook: Callable[..., object], *args: object) -> object:
         """One call of one hook: counted, timed, and isolated. Raises `RequiredPluginFault`."""
         started = perf_counter()
         entry.calls += 1
@@ -199,6 +200,7 @@ class PluginHost:
 
     def copy_of_body(self, decision: Decision) -> BodyCopy:
         """Where to put the body that plugins asked for."""
+        assert decision.view is not None
         return BodyCopy(self, decision.view, decision.wants)
 
     def request_body(self, entry: LoadedPlugin, view: RequestView, body: bytes | None) -> None:
@@ -248,7 +250,7 @@ class PluginHost:
         for entry in self.tick_hooks:
             self._isolated(entry, entry.plugin.on_tick, now)
 
-    def _isolated(self, entry: LoadedPlugin, hook: Any, *args: Any) -> None:
+    def _isolated(self, entry: LoadedPlugin, hook: Callable[..., object], *args: object) -> None:
         """A call behind which there is no request to fail: the fault of a required plugin is counted, and that is all."""
         try:
             self.call(entry, hook, *args)

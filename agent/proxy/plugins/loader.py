@@ -13,6 +13,7 @@ import msgspec
 
 from agent.core.units import with_numbers
 from agent.hooks import HOOKS, Plugin
+from agent.proxy.config import PluginConfig
 
 GROUP: Final = "pilotfish.plugins"
 BUNDLED: Final = "plugins"
@@ -118,7 +119,7 @@ def _class_of(module: ModuleType, wanted: str, at: str) -> type[Plugin]:
     raise PluginError(at, f"{module.__file__} has no subclass of agent.hooks.Plugin")
 
 
-def _checked(found: Any, called: str, at: str) -> type[Plugin]:
+def _checked(found: object, called: str, at: str) -> type[Plugin]:
     if not (isinstance(found, type) and issubclass(found, Plugin) and found is not Plugin):
         raise PluginError(at, f"{called} is not a subclass of agent.hooks.Plugin")
     for hook in HOOKS:
@@ -127,7 +128,7 @@ def _checked(found: Any, called: str, at: str) -> type[Plugin]:
     return found
 
 
-def build_plugin(config: Any, at: str) -> Plugin:
+def build_plugin(config: PluginConfig, at: str) -> Plugin:
     """Validate a plugin's configuration and instantiate it. Raises `PluginError`."""
     cls = find_plugin_class(config.name, config.path, at)
     try:

@@ -9,7 +9,7 @@ Agents exchange shard information in the `X-Pilotfish-Shard` header:
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
@@ -18,6 +18,7 @@ from agent.core.placement.table import Shard, SlotTable
 from agent.core.routing.cluster import Cluster
 from agent.core.routing.endpoint import Endpoint
 from agent.core.routing.keys import KeySource
+from agent.proxy.interfaces import ShardRequest, ShardTicket
 
 FIELD: Final = b"X-Pilotfish-Shard"
 WAITING_MAX: Final = 1024
@@ -48,10 +49,10 @@ class ShardSet:
         """Returns the monotonic time until which this agent may serve exclusive slices."""
         self.meet: Callable[[str], None] | None = None
         """Registers an owner's address that no map has listed yet."""
-        self.flying: dict[Any, None] = {}
+        self.flying: dict[ShardRequest, None] = {}
         """Requests being forwarded to an owner, in arrival order (`agent.proxy.shards.forward`)."""
         self.waiting = 0
-        self.tickets: dict[Any, None] = {}
+        self.tickets: dict[ShardTicket, None] = {}
         """In-flight local requests for exclusive slices (`agent.proxy.shards.ownership`)."""
         self.counts: dict[int, int] = {}
         """Requests by slot since the counts were last collected."""
@@ -95,7 +96,7 @@ class ShardSet:
         table = self.table
         found: set[int] = set()
         for ticket in self.tickets:
-            slot: int = ticket.slot
+            slot = ticket.slot
             if table is None or not table.of_slot[slot].mine or table.of_slot[slot].leaving:
                 found.add(slot)
         return sorted(found)

@@ -106,7 +106,7 @@ def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
 def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number: int, now: float, hedge: bool) -> None:
     """Record an attempt's endpoint and the candidates that it was compared with."""
     if record.tried_at > 0.0 or record.in_full:
-        compared: Any = cluster.explain(now) if record.in_full else cluster.compared()
+        compared: object = cluster.explain(now) if record.in_full else cluster.compared()
         record.note("try", number, endpoint.address, hedge, compared)
         return
     record.tried_at = now

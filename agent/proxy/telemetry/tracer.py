@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Callable
 from math import log1p
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
@@ -24,7 +24,7 @@ _DIGITS: Final[list[bytes]] = [b"%03x" % number for number in range(4096)]
 class Tracer:
     """Shared by all connections. `offer` receives each traced request's record and must not block."""
 
-    def __init__(self, sample: float, errors: bool, offer: Callable[[Any], None]) -> None:
+    def __init__(self, sample: float, errors: bool, offer: Callable[[RequestRecord], None]) -> None:
         self.sample = sample
         self.errors = errors
         self.offer = offer

@@ -13,6 +13,7 @@ from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.connection import AttemptHandler, Multiplexer, PinnedConnections, UpstreamConnection
+from agent.proxy.upstream.pool import Pool
 
 
 class AttemptOwner:
@@ -110,7 +111,8 @@ class Attempt(AttemptHandler):
             if connection.user is self:
                 connection.close()
         else:
-            pool: Any = self.endpoint.pool
+            pool = self.endpoint.pool
+            assert isinstance(pool, Pool)
             pool.forget(self)
             if self.multiplexer is not None:
                 self.multiplexer.forget(self)

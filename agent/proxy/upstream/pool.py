@@ -72,8 +72,6 @@ class Pool(ConnectionHome):
         self.kept_s = 0.0
         """The endpoint's last observed idle timeout, or 0 if it is longer than ours."""
         self.waiting: deque[AttemptHandler] = deque()
-        self.connects = 0
-        self.connect_failures = 0
         self.overflows = 0
         self.closed = False
         self.veto: Callable[[UpstreamConnection], str] | None = None
@@ -215,11 +213,9 @@ class Pool(ConnectionHome):
         if connection is None or detail:
             if self.name is not None:
                 self.name.expire()  # the name may have moved
-            self.connect_failures += 1
             user.on_unreachable(code, detail)
             self._dial_next()
             return
-        self.connects += 1
         self.open.add(connection)
         user.on_connected(connection)
         self._dial_next()

@@ -11,7 +11,6 @@ CLIENT: Final = 3
 """Kinds of a span."""
 ERROR: Final = 2
 """The status of one that failed."""
-SAMPLED: Final = 1
 REMOTE_KNOWN: Final = 0x100
 REMOTE: Final = 0x200
 """Bits of `flags`: the trace's own, whether it is known where the parent is, and that it is in another process."""

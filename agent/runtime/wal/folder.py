@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.core.wal.disk import LOCK, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write
+from agent.runtime.atomic_file import sync_directory
 
 DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
 """One system call writes and makes durable (Linux 4.7), and one is what a thread wants: after each, it must get the interpreter's lock
@@ -120,11 +121,7 @@ def make_folder(path: Path) -> None:
     missing = [folder for folder in (path, *path.parents) if not folder.is_dir()]
     for folder in reversed(missing):
         folder.mkdir(mode=0o700, exist_ok=True)
-        above = os.open(folder.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(above)
-        finally:
-            os.close(above)
+        sync_directory(folder.parent)
 
 
 def lock(path: Path) -> int:

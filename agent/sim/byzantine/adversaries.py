@@ -6,7 +6,7 @@ break cryptography (Castro and Liskov, section 2).
 
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -15,7 +15,8 @@ from agent.core.pbft.context import Sign
 from agent.core.pbft.messages import NULL
 from agent.core.pbft.wire import batch_digest, statement
 
-Out = list[tuple[float, int, Any]]
+SignedT = TypeVar("SignedT", bound=m.Signed)
+Out = list[tuple[float, int, m.Message]]
 """After how many seconds, to whom, what."""
 
 
@@ -28,20 +29,20 @@ class Adversary:
         self.context = context
         self.signers = signers
         self.random = random
-        self.heard: list[Any] = []
+        self.heard: list[m.Message] = []
 
-    def signed(self, message: Any, who: int = 0) -> Any:
+    def signed(self, message: SignedT, who: int = 0) -> SignedT:
         return replace(message, sig=self.signers[who or self.me](statement(self.context, message.said())))
 
     def side(self, member: int) -> int:
         return self.members.index(member) % 2
 
-    def hears(self, message: Any) -> None:
+    def hears(self, message: m.Message) -> None:
         self.heard.append(message)
         if len(self.heard) > 2000:
             del self.heard[:1000]
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         return [(0.0, to, message)]
 
     def bursts(self) -> Out:
@@ -52,29 +53,29 @@ class Adversary:
 class Silent(Adversary):
     """Says nothing at all: crashed, as far as others can tell."""
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         return []
 
 
 class SilentPrimary(Adversary):
     """Silent as a primary only: takes requests and orders none, but votes in everything else."""
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         return [] if isinstance(message, m.PrePrepare | m.NewView) else [(0.0, to, message)]
 
 
 class Late(Adversary):
     """Everything comes half a second to four seconds late."""
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         return [(self.random.uniform(0.5, 4.0), to, message)]
 
 
 class Equivocator(Adversary):
     """As a primary it proposes two batches for one place, one to each side; it votes for whatever the other side wants to hear."""
 
-    def __init__(self, *args: Any) -> None:
-        super().__init__(*args)
+    def __init__(self, me: int, members: tuple[int, ...], context: bytes, signers: dict[int, Sign], random: Random) -> None:
+        super().__init__(me, members, context, signers, random)
         self.twins: dict[tuple[int, int], m.PrePrepare] = {}
 
     def twin(self, message: m.PrePrepare) -> m.PrePrepare:
@@ -92,7 +93,7 @@ class Equivocator(Adversary):
         own = self.signed(m.Request(self.me, 1 << 40 | self.random.getrandbits(30), 0, (b"liar's twin",)))
         return (known[-1],) if known else (own,)
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         if isinstance(message, m.PrePrepare) and self.side(to):
             return [(0.0, to, self.twin(message))]
         if isinstance(message, m.Prepare | m.Commit) and self.side(to):
@@ -106,7 +107,7 @@ class Equivocator(Adversary):
 class Colluder(Equivocator):
     """An equivocator whose accomplices (those whose keys it has) vote with it, on both sides."""
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         out = super().says(to, message)
         for delay, target, said in list(out):
             if isinstance(said, m.PrePrepare):
@@ -121,7 +122,7 @@ class Colluder(Equivocator):
 class Impersonator(Equivocator):
     """An equivocator that votes in everybody's name on each side, with signatures that it cannot make."""
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         out = super().says(to, message)
         for delay, target, said in list(out):
             if isinstance(said, m.PrePrepare):
@@ -135,7 +136,7 @@ class Impersonator(Equivocator):
 class WrongDigests(Adversary):
     """Votes and checkpoints for what nobody proposed; batches, entries and snapshots that are not what was asked for."""
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         junk = self.random.randbytes(32)
         if isinstance(message, m.Prepare | m.Commit) and self.random.random() < 0.7:
             message = self.signed(replace(message, digest=junk))
@@ -162,7 +163,7 @@ class Forger(Adversary):
         backups = [one for one in self.members if one != self.members[view % len(self.members)]]
         return m.Prepared(view, seq, digest, self.random.randbytes(16), tuple((one, self.random.randbytes(16)) for one in backups))
 
-    def says(self, to: int, message: Any) -> Out:
+    def says(self, to: int, message: m.Message) -> Out:
         if isinstance(message, m.ViewChange) and message.sender == self.me:
             message = self.signed(replace(message, prepared=self.forged(message)))
         elif isinstance(message, m.NewView):
@@ -215,7 +216,7 @@ class Flooder(Adversary):
             seq = self.random.choice((65, 1000, 1 << 40)) + self.random.randrange(1000)
             digest = self.random.randbytes(32)
             number = self.random.getrandbits(50)
-            message: Any = self.random.choice(
+            message: m.Commit | m.Prepare | m.Checkpoint | m.Request | m.SnapshotAttestation | m.ReadAnswer = self.random.choice(
                 (
                     m.Commit(self.random.randrange(9), seq, digest, self.me),
                     m.Prepare(0, seq, digest, self.me, b""),

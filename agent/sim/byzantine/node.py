@@ -3,16 +3,18 @@
 from collections.abc import Callable
 from hashlib import sha256
 from math import inf
-from typing import Any
+from typing import Generic, TypeVar
 
 import msgspec
 
+from agent.core.modes.epochs import Epochs
+from agent.core.pbft.core import Pbft
 from agent.core.replica import io
 from agent.core.replica.log import Entry, HardState, Recovered, SnapshotMeta
 from agent.sim.engine import Engine
 
 FSYNC_S = 0.001
-Make = Callable[[int, Recovered], Any]
+CoreT = TypeVar("CoreT", bound=Pbft | Epochs)
 SendTo = Callable[[int, int, object], None]
 
 
@@ -68,10 +70,18 @@ class Machine:
 BEGINNING = Machine(msgspec.msgpack.encode((0, b""))).to_bytes()
 
 
-class Node:
+class Node(Generic[CoreT]):
     """`on_entry(node, entry)`, `on_answer(node, effect)`: what the oracle hears."""
 
-    def __init__(self, engine: Engine, me: int, make: Make, send: SendTo, snapshot: SnapshotMeta, data: bytes = BEGINNING) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        me: int,
+        make: Callable[[int, Recovered], CoreT],
+        send: SendTo,
+        snapshot: SnapshotMeta,
+        data: bytes = BEGINNING,
+    ) -> None:
         self.engine = engine
         self.me = me
         self.up = True
@@ -79,8 +89,8 @@ class Node:
         self.send_to = send
         self.disk = Disk(snapshot, data)
         self.machine = Machine(data, snapshot.term)
-        self.on_entry: Callable[[Node, Entry], None] = lambda node, entry: None
-        self.on_answer: Callable[[Node, io.Effect], None] = lambda node, effect: None
+        self.on_entry: Callable[[Node[CoreT], Entry], None] = lambda node, entry: None
+        self.on_answer: Callable[[Node[CoreT], io.Effect], None] = lambda node, effect: None
         self.life = 0
         self.fsync_s = FSYNC_S
         self.disk_busy_until = 0.0
@@ -89,7 +99,7 @@ class Node:
         self.snapshot_every = 0
         """After so many entries the host takes a snapshot by itself; 0: when it is asked to."""
         self.last_snapshot = 0
-        self.core: Any = make(me, self.disk.recovered()[0])
+        self.core = make(me, self.disk.recovered()[0])
         self.schedule()
 
     # -- driving

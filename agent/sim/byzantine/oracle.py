@@ -4,7 +4,7 @@ from msgspec import Struct
 
 from agent.core.replica import io
 from agent.core.replica.log import COMMAND, Entry
-from agent.sim.byzantine.node import Node
+from agent.sim.byzantine.node import CoreT, Node
 
 LIARS_OWN = b"liar's "
 """Commands that a liar proposes under its own name: it is a member and may."""
@@ -33,16 +33,15 @@ class Oracle:
         self.acknowledged = 0
         self.answered = 0
         self.refused = 0
-        self.reads_answered = 0
 
-    def asked(self, node: Node, ticket: int, data: bytes) -> None:
+    def asked(self, node: Node[CoreT], ticket: int, data: bytes) -> None:
         self.submitted.add(data)
         self.tickets[node.me, ticket] = ClientRequest(data, node.engine.now)
 
-    def read(self, node: Node, ticket: int) -> None:
+    def read(self, node: Node[CoreT], ticket: int) -> None:
         self.reads[node.me, ticket] = self.acknowledged
 
-    def on_entry(self, node: Node, entry: Entry) -> None:
+    def on_entry(self, node: Node[CoreT], entry: Entry) -> None:
         if node.me not in self.correct:
             return
         known = self.decided.get(entry.index)
@@ -58,7 +57,7 @@ class Oracle:
                 raise Violation(f"exactly once: {entry.data!r} at {self.where[entry.data]} and {entry.index}")
             self.where[entry.data] = entry.index
 
-    def on_answer(self, node: Node, effect: io.Effect) -> None:
+    def on_answer(self, node: Node[CoreT], effect: io.Effect) -> None:
         if node.me not in self.correct:
             return
         if isinstance(effect, io.Proposed):
@@ -76,7 +75,6 @@ class Oracle:
         elif isinstance(effect, io.ReadReady):
             least = self.reads.pop((node.me, effect.ticket), None)
             if least is not None:
-                self.reads_answered += 1
                 if effect.index < least:
                     raise Violation(f"linearizability: a read at {effect.index}, and {least} was acknowledged before it was asked")
 

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 from random import Random
-from typing import Any
 
 from msgspec import Struct
 
 from agent.core.pbft.config import PbftConfig
 from agent.core.pbft.core import Pbft
+from agent.core.pbft.messages import Message
 from agent.core.pbft.wire import WireError, decode, encode
 from agent.core.replica import io
 from agent.core.replica.log import Members, Peer, Recovered, SnapshotMeta
@@ -81,12 +81,13 @@ class Swarm:
 
     # -- the network
 
-    def send(self, source: int, to: int, message: Any) -> None:
+    def send(self, source: int, to: int, message: object) -> None:
+        assert isinstance(message, Message)
         liar = self.liars.get(source)
         for delay, target, said in [(0.0, to, message)] if liar is None else liar.says(to, message):
             self._carry(source, target, said, delay)
 
-    def _carry(self, source: int, to: int, message: Any, delay_s: float) -> None:
+    def _carry(self, source: int, to: int, message: Message, delay_s: float) -> None:
         if to == source or to not in self.nodes:
             return
         data = encode(message)
@@ -137,7 +138,7 @@ class Swarm:
         for me in self.correct:
             self._crash(self.nodes[me])
 
-    def _crash(self, node: Node) -> None:
+    def _crash(self, node: Node[Pbft]) -> None:
         if node.up:
             node.crash()
             # What it had asked died with it: nobody waits for the answer.

@@ -29,7 +29,6 @@ class RegionReplica:
         self.term = term
         self.ticket = 0
         self.tickets: dict[int, Callable[[Response], None]] = {}
-        self.offering = False
         self.wake_at = inf
         self.lead_since = 0.0
         self.lead_time_ms = 0

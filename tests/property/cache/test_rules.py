@@ -79,7 +79,7 @@ def test_fresh_is_what_the_text_says(
     is_age = current_age(age or 0, T0 + date, received - delay, received, now)
     assert entry is not None, "there is a validator"
     assert age_seconds(entry, now) == int(is_age)
-    assert (evaluate(entry, request(), now, POLICY).kind == HIT) == (expected > is_age)
+    assert (evaluate(entry, request(), now).kind == HIT) == (expected > is_age)
 
 
 WISHES = ["no-cache", "max-age", "min-fresh", "max-stale", "max-stale="]
@@ -102,7 +102,7 @@ def test_what_a_request_wishes(max_age: int, later: int, more: str, wishes: dict
     for name, value in wishes.items():
         said.append(name if name in ("no-cache", "max-stale") else f"{name.rstrip('=')}={value}")
     ask = request(f"Cache-Control: {', '.join(said)}") if said else request()
-    kind = evaluate(entry, ask, T0 + later, POLICY).kind
+    kind = evaluate(entry, ask, T0 + later).kind
     left = max_age - later
     stale_ok = "revalidate" not in more or "while" in more
     within = "max-stale" in wishes or -left <= wishes.get("max-stale=", -1)
@@ -174,7 +174,7 @@ class CacheMachine(RuleBasedStateMachine):
         key = b"web " + ask.authority + ask.target
         slot = self.store.find(key)
         entry = slot.variants.get(variant_of(slot.vary, ask)) if slot is not None else None
-        if entry is not None and evaluate(entry, ask, self.now, POLICY).kind == HIT:
+        if entry is not None and evaluate(entry, ask, self.now).kind == HIT:
             self.store.on_hit(entry)
             return b"".join(entry.body)
         tag = revalidation_fields(entry)[0].value if entry is not None else None

@@ -13,7 +13,7 @@ from agent.core.swim.keyring import KeyRing
 from agent.core.swim.messages import Error, Message, NodeState, PushPull
 from agent.core.swim.sizes import size_of
 from agent.core.swim.stream import NODES_A_SLICE, StreamReader, encode_stream
-from agent.core.swim.wire import decode_packet, encode, encoded_size, pack, pack_parts, pack_within, packed_size
+from agent.core.swim.wire import decode_packet, encoded_size, pack, pack_parts, packed_size
 from tests.property.cluster.swim_messages import packet_messages, stream_messages
 
 
@@ -68,15 +68,6 @@ def test_a_large_state_is_read_in_slices(count: int, envelope: Envelope, step: i
             got = reader.feed(b"")
     assert got == message
     assert slices or step < len(data) or count <= NODES_A_SLICE
-
-
-@given(st.lists(packet_messages, max_size=40), st.integers(60, 1400))
-def test_packing_within_a_budget_loses_nothing_and_keeps_the_order(messages: list[Message], budget: int) -> None:
-    parts = [encode(message) for message in messages]
-    frames = pack_within(parts, budget)
-    assert [message for frame in frames for message in decode_packet(frame)] == messages
-    for frame in frames:
-        assert len(frame) <= budget or len(decode_packet(frame)) == 1
 
 
 @given(st.binary(max_size=3000) | st.binary(max_size=8).map(lambda seed: seed * 2000))

@@ -124,7 +124,8 @@ def test_octets_that_are_no_command_are_malformed_and_change_nothing(noise: byte
 @given(st.lists(STEPS, max_size=12), st.data())
 def test_a_damaged_snapshot_is_refused_or_read_and_never_half_taken(steps: list[Any], data: st.DataObject) -> None:
     machine = Machine()
-    machine.apply_all(entries_of(steps))
+    for entry in entries_of(steps):
+        machine.apply(entry)
     whole = bytearray(b"".join(machine.snapshot()))
     at = data.draw(st.integers(0, len(whole) - 1))
     damaged = bytes(whole[:at]) + data.draw(st.binary(max_size=3)) + bytes(whole[at + data.draw(st.integers(0, 3)) :])
@@ -141,7 +142,7 @@ def test_a_damaged_snapshot_is_refused_or_read_and_never_half_taken(steps: list[
 
 def test_entries_that_are_not_the_machines_only_count() -> None:
     machine = Machine()
-    assert machine.apply_all([Entry(1, 1, NOOP, b""), Entry(1, 2, MEMBERS, b"\x01")]) == [None, None]
+    assert [machine.apply(Entry(1, 1, NOOP, b"")), machine.apply(Entry(1, 2, MEMBERS, b"\x01"))] == [None, None]
     assert machine.index == 2
 
 

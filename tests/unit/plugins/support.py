@@ -5,9 +5,9 @@ from typing import Any
 import msgspec
 
 from agent.core.http.head import parse_request_head
-from agent.framework.config import PluginConfig
 from agent.hooks import Plugin, RequestView
 from agent.hooks.testing import Recorder
+from agent.proxy.config import PluginConfig
 from agent.proxy.plugins.loader import build_plugin
 
 __all__ = ["Recorder", "made", "view"]

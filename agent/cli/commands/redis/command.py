@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from agent.core.units import quantity
+from agent.cli.argument_types import non_negative, whole_number
 
 CRITICAL_EXIT: Final = 3
 """Beside 0 (well), 1 (warnings, or it failed) and 2 (wrong use)."""
@@ -51,7 +51,7 @@ def _where() -> argparse.ArgumentParser:
     parser.add_argument("--tls-server-name", default="", help="name to verify in server certificates (default: the host)")
     parser.add_argument("--timeout", type=_seconds, default=2.0, help="timeout per command (default: 2s)")
     parser.add_argument("--interval", type=_seconds, default=1.0, help="time between the two samples used to compute rates (default: 1s)")
-    parser.add_argument("--scan-keys", type=_count, default=1000, help="keys to sample on each primary when looking for big keys")
+    parser.add_argument("--scan-keys", type=whole_number, default=1000, help="keys to sample on each primary when looking for big keys")
     parser.add_argument(
         "--hot",
         action="append",
@@ -71,14 +71,14 @@ def _plan() -> argparse.ArgumentParser:
     parser.add_argument(
         "--weight", action="append", default=[], metavar="NODE=N", help="relative weight of a primary; repeatable (default: 1 each)"
     )
-    parser.add_argument("--slots-max", type=_count, default=16384, help="maximum number of slots to move")
+    parser.add_argument("--slots-max", type=whole_number, default=16384, help="maximum number of slots to move")
     parser.add_argument("--bytes-max", type=_size, help="maximum data to move, such as 1GiB (default: no limit)")
     return parser
 
 
 def _pace() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(add_help=False)
-    parser.add_argument("--keys-per-s", type=_count, default=10_000, help="maximum keys moved per second; 0 for no limit")
+    parser.add_argument("--keys-per-s", type=whole_number, default=10_000, help="maximum keys moved per second; 0 for no limit")
     parser.add_argument(
         "--bytes-per-s", type=_size, default=50 * 1024 * 1024, help="maximum data moved per second; 0 for no limit (default: 50MiB)"
     )
@@ -100,29 +100,16 @@ def _pace() -> argparse.ArgumentParser:
     return parser
 
 
-def _count(word: str) -> int:
-    if not (word.isascii() and word.isdigit() and len(word) < 12):
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected a whole number")
-    return int(word)
-
-
-def _of(word: str, unit: str, expected: str) -> float:
-    found = quantity(word, unit)
-    if found is None or found < 0:
-        raise argparse.ArgumentTypeError(f"found {word!r}, expected {expected}")
-    return found
-
-
 def _seconds(word: str) -> float:
-    return _of(word, "duration", "a duration, such as 20ms or 2s")
+    return non_negative(word, "duration", "a duration, such as 20ms or 2s")
 
 
 def _size(word: str) -> int:
-    return int(_of(word, "size", "a size, such as 64MiB"))
+    return int(non_negative(word, "size", "a size, such as 64MiB"))
 
 
 def _share(word: str) -> float:
-    return _of(word, "share", "a fraction, such as 0.1 or 10%")
+    return non_negative(word, "share", "a fraction, such as 0.1 or 10%")
 
 
 def run(args: argparse.Namespace) -> int:

@@ -7,7 +7,7 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from agent.cli.cluster_text import ago, plain
+from agent.cli.cluster_text import ago, columns, plain
 from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Finding
 from agent.core.rediscluster.load import weights
 from agent.core.rediscluster.plan import Plan
@@ -23,13 +23,6 @@ SEVERITIES: Final = {CRITICAL: "bold red", WARNING: "yellow", INFO: "bright_blac
 STATES: Final = {"up": "green", "suspected": "yellow", "unreachable": "red", "failed": "red"}
 SHOWN: Final = 10
 """Hot slots, big keys and moves that are shown; all are in the JSON."""
-
-
-def _table(*columns: str, right: tuple[str, ...] = ()) -> Table:
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for name in columns:
-        table.add_column(name, justify="right" if name in right else "left", overflow="fold")
-    return table
 
 
 def look_json(seen: Look) -> dict[str, Any]:
@@ -53,7 +46,7 @@ def status(seen: Look) -> RenderableType:
     if seen.topology is not None:
         parts += _slots(seen)
     if seen.big:
-        table = _table("big key", "kind", "size", "elements", "slot", right=("size", "elements", "slot"))
+        table = columns("big key", "kind", "size", "elements", "slot", right=("size", "elements", "slot"))
         for key in seen.big[:SHOWN]:
             table.add_row(Text(plain(key.key)), key.kind, size(key.bytes), str(key.elements), str(key.slot))
         parts += [Text(""), table]
@@ -104,7 +97,7 @@ def _nodes(rows: list[Row], mode: str) -> Table:
     ]
     if mode != CLUSTER:
         names.remove("slots")
-    table = _table(*names, right=("slots", "keys", "ops/s", "hits", "cpu", "ping ms", "clients", "lag", "saved"))
+    table = columns(*names, right=("slots", "keys", "ops/s", "hits", "cpu", "ping ms", "clients", "lag", "saved"))
     for row in rows:
         state = Text(row.state, style=STATES.get(row.state, ""))
         cells: list[str | Text] = [plain(row.address), row.role, state, plain(row.primary) or "-"]
@@ -123,7 +116,7 @@ def _nodes(rows: list[Row], mode: str) -> Table:
 
 
 def _sentinels(seen: Look) -> Table:
-    table = _table("sentinel", "names", "flags", "others", "quorum", right=("others",))
+    table = columns("sentinel", "names", "flags", "others", "quorum", right=("others",))
     for view in seen.sentinels:
         if view.error:
             table.add_row(view.address, Text(plain(view.error), style="red"))
@@ -138,7 +131,7 @@ def _slots(seen: Look) -> list[RenderableType]:
     if not seen.loads:
         return []
     ops = any(load.ops for load in seen.loads.values())
-    table = _table("heaviest slot", "on", "keys", "about", "ops/s", "load", right=("heaviest slot", "keys", "about", "ops/s", "load"))
+    table = columns("heaviest slot", "on", "keys", "about", "ops/s", "load", right=("heaviest slot", "keys", "about", "ops/s", "load"))
     for slot, share in _heaviest(seen)[: SHOWN // 2]:
         load = seen.loads[slot]
         where = seen.topology.name(seen.topology.owners[slot])
@@ -185,10 +178,10 @@ def plan_json(made: Plan) -> dict[str, Any]:
 def plan(made: Plan, hint: bool = False) -> RenderableType:
     """Why, what moves, and how the nodes stand before and after."""
     parts: list[RenderableType] = [Text(plain(line)) for line in made.reasons]
-    columns = ("node", "slots", "keys", "about", "ops/s", "load", "fair", "off by")
+    titles = ("node", "slots", "keys", "about", "ops/s", "load", "fair", "off by")
     after = {node.id: node for node in made.after}
     names = {node.id: node.name for node in made.before}
-    table = _table(*columns, right=columns[1:])
+    table = columns(*titles, right=titles[1:])
     ops = any(node.ops for node in made.before)
     for node in made.before:
         then = after[node.id]

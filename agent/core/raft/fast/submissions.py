@@ -155,7 +155,6 @@ class Submissions:
         """Fall back to the ordered path, where the command is decided on commit."""
         self._forget(number, submission)
         context = self._context
-        context.counters.fast_ordered += 1
         if submission.index > context.delivered:
             context.out.append(Proposed(submission.ticket, submission.index, submission.term))
         else:
@@ -168,7 +167,6 @@ class Submissions:
             if number is not None:
                 submission = self._open[number]
                 self._forget(number, submission)
-                self._context.counters.fast_ordered += 1
                 self._context.out.append(Proposed(submission.ticket, entry.index, entry.term))
 
     def _forget(self, number: int, submission: Submission) -> None:
@@ -183,7 +181,6 @@ class Submissions:
             self._end_ordered(number, submission)
         else:
             self._forget(number, submission)
-            self._context.counters.fast_lost += 1
             self._context.out.append(FastUndecided(submission.ticket))
 
     def on_leader_changed(self) -> None:
