@@ -31,7 +31,7 @@ _BOUNDS = (*map(str, LATENCY_BOUNDS_S), "+Inf")
 
 
 class AgentCollector(Collector):
-    """One agent's figures as they are now."""
+    """Collects one agent's current metrics."""
 
     def __init__(self, agent: AgentContext, features: FeatureSet) -> None:
         self.agent = agent
@@ -165,7 +165,7 @@ def render(agent: AgentContext, features: FeatureSet, accept: str) -> tuple[byte
 
 
 def with_exemplars(buckets: list[Any], exemplars: dict[int, tuple[bytes, bytes, float, float]]) -> None:
-    """Add to buckets (bound, count) the latest request with spans in each. exemplars: by the bucket's index, as `Tracer` keeps them."""
+    """Attach exemplars to (bound, count) buckets. `exemplars` is keyed by bucket index, as in `Tracer`."""
     offset_s = time() - perf_counter()
     for index, (trace_id, span_id, value, when) in exemplars.items():
         labels = {"trace_id": trace_id.decode(), "span_id": span_id.decode()}

@@ -30,7 +30,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def _no_bad_requests(record: logging.LogRecord) -> bool:
-    """Whoever sends what is no HTTP is answered 400; aiohttp would log a traceback each time, in lines that are no JSON."""
+    """Suppress the non-JSON traceback that aiohttp logs for each malformed request. The client still gets a 400."""
     return record.exc_info is None or not isinstance(record.exc_info[1], HttpProcessingError)
 
 
@@ -84,14 +84,14 @@ class AdminServer:
         return app
 
     def _add_health_routes(self, router: web.UrlDispatcher) -> None:
-        """What others than the operator may ask as well (`listen.health`): it changes nothing."""
+        """Add the read-only routes that `listen.health` also serves."""
         router.add_get("/healthz", self.healthz)
         router.add_get("/readyz", self.readyz)
         router.add_get("/readyz/outbound", self.readyz_outbound)
         router.add_get("/metrics", self.metrics)
 
     async def start(self, address: str, health: Iterable[str] = ()) -> None:
-        """Listen for operators at `address`, and at each of `health` for those who only watch."""
+        """Serve the admin API at `address`, and only the read-only health routes at each of `health`."""
         for spec in self.features.specs:
             if spec.admin:
                 self.api(spec)
@@ -106,7 +106,7 @@ class AdminServer:
             self.health_addresses = await self._serve(watched, health)
 
     async def _serve(self, app: web.Application, addresses: Iterable[str], tls: SSLContext | None = None) -> list[str]:
-        """Where it listens, with the ports that the kernel chose where 0 was asked for."""
+        """Listen on the addresses and return them with any kernel-assigned ports."""
         logging.getLogger("aiohttp.server").addFilter(_no_bad_requests)
         runner = make_runner(app, handle_signals=False)
         self._runners.append(runner)
@@ -249,7 +249,7 @@ class AdminServer:
 
 @web.middleware
 async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Unknown paths, wrong methods and bodies that are too large are told as everything else is."""
+    """Return errors, including unknown paths, wrong methods and oversized bodies, in the API's JSON format."""
     try:
         return await handler(request)
     except RequestError as error:
@@ -266,15 +266,15 @@ async def _check_host(request: web.Request, handler: Handler) -> web.StreamRespo
     return await handler(request)
 
 
-def _format_address(place: Any) -> str:
-    """A socket's name as a configuration would have it."""
-    if isinstance(place, str):
-        return f"unix:{place}"
-    return f"[{place[0]}]:{place[1]}" if ":" in place[0] else f"{place[0]}:{place[1]}"
+def _format_address(address: Any) -> str:
+    """Format a socket address in configuration syntax."""
+    if isinstance(address, str):
+        return f"unix:{address}"
+    return f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
 
 
 def _local_address(request: web.Request) -> str:
-    """Where the connection arrived; empty for a Unix socket, which no browser opens."""
+    """Return the connection's local IP address, or an empty string for a Unix socket, which browsers cannot open."""
     name = request.transport.get_extra_info("sockname") if request.transport is not None else ""
     return str(name[0]) if isinstance(name, tuple) else ""
 
@@ -301,17 +301,17 @@ def _totals(counters: "ServiceCounters") -> dict[str, Any]:
         if series is not None and series.count:
             outcomes[OUTCOMES[index // CLASSES]] = outcomes.get(OUTCOMES[index // CLASSES], 0) + series.count
             classes[f"{index % CLASSES}xx"] = classes.get(f"{index % CLASSES}xx", 0) + series.count
-            for place, count in enumerate(series.buckets):
-                buckets[place] += count
+            for bucket, count in enumerate(series.buckets):
+                buckets[bucket] += count
     total = sum(buckets)
     quantiles: dict[str, float | None] = {}
     for share in (0.5, 0.99):
         seen = 0
-        for place, count in enumerate(buckets):
+        for bucket, count in enumerate(buckets):
             seen += count
             if total and seen >= share * total:
                 # None: more than the last bound
-                quantiles[f"p{int(share * 100)}_ms_at_most"] = LATENCY_BOUNDS_S[place] * 1000 if place < len(LATENCY_BOUNDS_S) else None
+                quantiles[f"p{int(share * 100)}_ms_at_most"] = LATENCY_BOUNDS_S[bucket] * 1000 if bucket < len(LATENCY_BOUNDS_S) else None
                 break
     return {
         "requests": total,

@@ -52,7 +52,7 @@ OVERRIDES = {
     "PILOTFISH_LOG_LEVEL": ("log", "level"),
     **{name: target for spec in FEATURES for name, target in spec.env.items()},
 }
-"""What differs from pod to pod; everything else belongs in the file."""
+"""Environment overrides for per-pod values. Everything else belongs in the file."""
 POLICY_OVERRIDES = {"PILOTFISH_PASSTHROUGH_POLICY": ("egress", "passthrough"), "PILOTFISH_INGRESS_POLICY": ("application",)}
 """Comma-separated ``block.field=value`` entries that override single fields of these sections."""
 OPTIONAL = frozenset(section for spec in FEATURES for section, _ in spec.env.values())
@@ -67,15 +67,15 @@ OTHER_VARIABLES = frozenset(
         *("PILOTFISH_COORDINATOR", "PILOTFISH_TOKEN"),
     }
 )
-"""The second row is for the applications in the same pod (`agent.client`), the third for commands that ask the coordinator."""
+"""Known variables that are not overrides, including those for the SDK and for coordinator commands."""
 _SERVICE_LINK = re.compile(
     r"PILOTFISH_(?:.+_)?(?:SERVICE_HOST|SERVICE_PORT(?:_.+)?|PORT(?:_[0-9]+_(?:TCP|UDP|SCTP)(?:_(?:ADDR|PORT|PROTO))?)?)"
 )
-"""What Kubernetes puts into every container's environment for a Service called pilotfish or pilotfish-…: not meant for the agent."""
+"""Variables that Kubernetes injects for a Service named pilotfish or pilotfish-…, which the agent ignores."""
 
 
 class ConfigError(Exception):
-    """A configuration that cannot be used; `problems` holds all that is wrong with it."""
+    """An invalid configuration. `problems` lists every error."""
 
     def __init__(self, source: str, problems: list[Problem]) -> None:
         super().__init__("\n".join(f"{source}: {problem}" for problem in problems))
@@ -98,7 +98,7 @@ class LoadedSettings(msgspec.Struct, frozen=True):
 
 
 def add_config(parser: argparse.ArgumentParser) -> None:
-    """The option that names the file."""
+    """Add the `--config` option."""
     parser.add_argument(
         "--config", type=Path, default=os.environ.get("PILOTFISH_CONFIG"), help="the YAML file (default: $PILOTFISH_CONFIG)"
     )
@@ -129,7 +129,7 @@ def read(path: Path, environ: Mapping[str, str]) -> LoadedSettings:
     except UnicodeDecodeError as error:
         raise ConfigError(source, [Problem("", f"is not UTF-8: byte {error.start}")]) from error
     loaded = _parse(text, environ, source, container_limit())
-    return msgspec.structs.replace(loaded, settings=_settled(loaded.settings, path.parent))
+    return msgspec.structs.replace(loaded, settings=_finalize(loaded.settings, path.parent))
 
 
 def decode(data: bytes) -> str:
@@ -137,9 +137,8 @@ def decode(data: bytes) -> str:
     return data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
 
 
-def _settled(settings: Settings, directory: Path) -> Settings:
-    """With paths of plugins that start at the file's directory made whole, and no egress listener where a coordinator has nothing to
-    send."""
+def _finalize(settings: Settings, directory: Path) -> Settings:
+    """Resolve relative plugin paths against `directory`, and disable egress on a coordinator that has nothing to proxy."""
     replace = msgspec.structs.replace
     if settings.coordinator is not None and not settings.services and settings.egress.unmatched == "reject":
         settings = replace(settings, listen=replace(settings.listen, egress=None))
@@ -210,7 +209,7 @@ def _parse(text: str, environ: Mapping[str, str], source: str, memory_limit: int
     try:
         settings = msgspec.convert(document, Settings)
     except msgspec.ValidationError as error:
-        if not problems:  # a rule of a type that the walk does not know
+        if not problems:  # a type constraint that the walker does not check
             message, _, where = str(error).partition(" - at `$")
             problems.append(Problem(where.rstrip("`").lstrip("."), message))
     else:
@@ -240,7 +239,7 @@ def _explained(walker: Walker, text: str) -> list[Problem]:
 
 
 def _section(path: str) -> str:
-    """What is judged as one: where a part of it could not be read, contradictions in it may only seem to be ones."""
+    """Return a path's validation unit. If part of a unit is unreadable, its cross-field errors may be spurious."""
     parts = path.split(".")
     if parts[0] in ("application", "listen"):
         return "listen"
@@ -248,20 +247,20 @@ def _section(path: str) -> str:
 
 
 def _line(lines: Mapping[str, int], path: str) -> int:
-    """The line of a path, or of the nearest that is in the file and holds it."""
+    """Return the line of a path, or of its nearest ancestor in the file."""
     while path and path not in lines:
         path = path[: max(path.rfind("."), path.rfind("["), 0)]
     return lines.get(path, 0) if path else 0
 
 
 def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, str]) -> dict[str, str]:
-    """Put the environment's values into the document. The result tells which path came from which variable."""
+    """Apply environment overrides to the document, and return the variable that set each path."""
     origins = {}
     for name, text in sorted(environ.items()):
         if not name.startswith("PILOTFISH_") or name in OTHER_VARIABLES or _SERVICE_LINK.fullmatch(name):
             continue
         if not text and name in OVERRIDES:
-            continue  # as Kubernetes gives a label that a pod does not have
+            continue  # Kubernetes passes a missing pod label as an empty value
         if name == "PILOTFISH_IDENTITY":
             _override_identity(walker, document, text)
             continue
@@ -329,12 +328,12 @@ def _override_policy(walker: Walker, document: dict[str, Any], name: str, text: 
 
 
 def _struct_of(kind: Any) -> Any:
-    """A section's type; of one that may be absent, the type that it has where it is there."""
+    """Return a section's type, unwrapping an optional one."""
     return next((part for part in typing.get_args(kind) if part is not type(None)), kind)
 
 
 def compare(old: Settings, new: Settings) -> tuple[list[str], list[str]]:
-    """What changed, and what of it needs a restart: two lists of paths."""
+    """Return the changed paths, and those of them that need a restart."""
     changed: list[str] = []
     refused: list[str] = []
     for section in Settings.__struct_fields__:
@@ -363,7 +362,7 @@ _HEADER_RULES = frozenset({"request_headers", "response_headers", "headers"})
 
 
 def redacted(settings: Settings) -> dict[str, Any]:
-    """The running configuration for people: secrets of plugins and in header rules are not shown."""
+    """Return the running configuration for display, with secrets masked, including those in plugins and header rules."""
     services = {name: with_effective_routes(service) for name, service in settings.services.items()}
     application = with_effective_routes(settings.application) if settings.application is not None else None
     settings = msgspec.structs.replace(settings, services=services, application=application)
@@ -380,7 +379,7 @@ def redacted(settings: Settings) -> dict[str, Any]:
 
 
 def _without_passwords(value: Any) -> Any:
-    """Of URLs."""
+    """Mask the passwords in URLs, recursively."""
     if isinstance(value, dict):
         return {key: _without_passwords(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -406,7 +405,7 @@ def _hide_headers(service: dict[str, Any]) -> None:
 
 
 def _hide(value: Any, secret: bool = False) -> Any:
-    """secret: it stands, at whatever depth, under the name of one. There may be names that are no secrets beside them, as of headers."""
+    """Mask values nested at any depth under a secret-looking key. Keys, such as header names, stay visible."""
     if isinstance(value, dict):
         return {key: _hide(item, secret or _SECRET.search(str(key)) is not None) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -415,7 +414,7 @@ def _hide(value: Any, secret: bool = False) -> Any:
 
 
 def fingerprint(settings: Settings) -> str:
-    """The same for agents that are configured the same, whoever and wherever they are: without what differs from pod to pod."""
+    """Hash the configuration without per-pod values, so that identically configured agents get the same result."""
     plain: dict[str, Any] = redacted(settings)
     del plain["announce"]
     for section, field in OVERRIDES.values():

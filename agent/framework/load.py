@@ -14,15 +14,15 @@ from agent.proxy.upstream.pool import Pool
 from agent.runtime.resource_usage import ResourceUsage
 
 WINDOW: Final = 10
-"""Latencies are those of so many of the latest readings, one a second."""
+"""Number of one-second readings over which latencies are computed."""
 SERVICES_MAX: Final = 32
 SAMPLES_MIN: Final = 20
 REPORT_S: Final = 30.0
-"""An application's report counts for so long."""
+"""Default lifetime of an application's report."""
 
 
 class AppReport:
-    """What the application says of itself (`POST /load`): each None where it does not say."""
+    """The application's self-reported load (`POST /load`). Omitted values are None."""
 
     def __init__(
         self, ai: float | None, in_flight: int | None, queue: int | None, metrics: Mapping[str, float], ttl_s: float = REPORT_S
@@ -36,7 +36,7 @@ class AppReport:
 
 
 class LatencyWindow:
-    """Latencies of one service within the window, from the counters of all time."""
+    """A service's recent latencies, derived from its cumulative counters."""
 
     def __init__(self) -> None:
         self._readings: deque[list[int]] = deque(maxlen=WINDOW + 1)
@@ -50,7 +50,7 @@ class LatencyWindow:
         self._readings.append(buckets)
 
     def latency(self) -> tuple[Latency | None, int]:
-        """None with too few requests; and how many there were."""
+        """Return the latency summary (None with too few requests) and the request count."""
         newest, oldest = self._readings[-1], self._readings[0]
         window = [new - old for new, old in zip(newest, oldest, strict=True)]
         total = sum(window)
@@ -69,7 +69,7 @@ def _quantile(window: list[int], wanted: float) -> float:
 
 
 class LoadMeter:
-    """Takes a reading when it is asked, which is to be about each second."""
+    """Samples load on each `read`, which should be called about once a second."""
 
     def __init__(self) -> None:
         self.vitals = ResourceUsage()
@@ -77,7 +77,7 @@ class LoadMeter:
         self._recent: dict[str, LatencyWindow] = {}
 
     def read(self, path: DataPath, application: Cluster | None, loop_lag_s: float) -> Load:
-        """As measured; membership's damper decides what of it is worth telling."""
+        """Return the raw measurements. The membership layer's damper decides which changes to gossip."""
         cpu, memory = self.vitals.read()
         app = self.app if self.app is not None and self.app.until > perf_counter() else None
         in_flight = queue = 0

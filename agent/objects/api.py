@@ -23,11 +23,11 @@ from agent.runtime.api.router import ALL, ONE
 from agent.runtime.api.server import ApiServer
 
 WORKS_MAX: Final = 4_096
-"""Requests that wait for a tier or for another's load."""
+"""Maximum requests waiting for a tier or for another caller's load."""
 HOT_MAX: Final = 512
 KINDS: Final = {0: wire.OCTETS, JSON: wire.JSON, MSGPACK: b"application/msgpack"}
 SAMPLE_MASK: Final = 63
-"""Of reads that L1 serves, one in 64 is measured."""
+"""The latency of one in 64 L1 hits is measured."""
 L1_LINE: Final = b"Pilotfish-Cache: l1\r\n"
 REFUSALS: Final = {
     "unknown_namespace": (404, NO),
@@ -41,16 +41,16 @@ _BATCH: Final = msgspec.json.Decoder(BatchBody)
 
 
 class ObjectsApi:
-    """Registers itself at the server."""
+    """Registers the object routes with the API server."""
 
     def __init__(self, service: ObjectService, server: ApiServer) -> None:
         self.service = service
         self.server = server
         self.loop = asyncio.get_running_loop()
         self.hits = 0
-        """Answered from the agent's memory without a wait."""
+        """Reads served synchronously from L1."""
         self.works: set[asyncio.Task[None]] = set()
-        """Requests that wait."""
+        """Tasks of requests that could not complete synchronously."""
         self.repeats = IdempotencyCache()
         for method, handler in (("GET", get), ("PUT", put), ("DELETE", delete), ("POST", batch)):
             server.router.add(method, "objects", ONE, handler, self, whole_path=True)
@@ -59,15 +59,18 @@ class ObjectsApi:
         server.documents.append(_part)
         server.on_stop.append(self._stop)
 
-    # -- work that waits
+    # -- asynchronous requests
 
     def begin(self, call: Call, work: Coroutine[Any, Any, None], waits: bool = False, repeat: IdempotentRequest | None = None) -> None:
-        """Answer the call by that work, which may raise ApiError and Refused. waits: for somebody else; a client that goes away ends it.
-        repeat: of the request, where it may come again."""
+        """Handle a call in a task. `work` may raise ApiError or Refused.
+
+        `waits` marks work that waits for another caller and is cancelled if the client disconnects. `repeat` is the request's idempotency
+        record, if any.
+        """
         if len(self.works) >= WORKS_MAX:
             work.close()
             raise ApiError(429, "busy", f"{WORKS_MAX} requests are already waiting for tiers or loads: try again later", NO)
-        task = self.loop.create_task(self._do(call, work))
+        task = self.loop.create_task(self._run(call, work))
         self.works.add(task)
         task.add_done_callback(self.works.discard)
         if repeat is not None:
@@ -75,15 +78,15 @@ class ObjectsApi:
         if waits:
             call.on_gone = lambda: _cancel(task)
 
-    async def _do(self, call: Call, work: Coroutine[Any, Any, None]) -> None:
-        # No limit of its own: tiers and leases have theirs.
+    async def _run(self, call: Call, work: Coroutine[Any, Any, None]) -> None:
+        # No timeout is needed: tiers and leases have their own.
         try:
             await work
         except ApiError as error:
             call.fail(error)
         except Refused as refused:
             call.fail(_error(refused))
-        except Exception as error:  # our own fault: who asked must not wait for ever, nor those behind it on the connection
+        except Exception as error:  # an internal error must not hang this request or those pipelined behind it
             self.loop.call_exception_handler({"message": "a request of objects failed", "exception": error})
             call.fail(ApiError(500, "fault", f"internal error, see the agent's log: {type(error).__name__}", UNKNOWN))
 
@@ -91,10 +94,10 @@ class ObjectsApi:
         for task in list(self.works):
             task.cancel()
 
-    # -- answers
+    # -- responses
 
     def answer(self, call: Call, asked: RequestOptions, answer: ReadResult) -> None:
-        """A read's."""
+        """Send the response to a read."""
         record = answer.record
         if not answer.found or record is None or (asked.fresh and answer.layer == "stale"):
             self.miss(call, answer)
@@ -166,8 +169,7 @@ class ObjectsApi:
         call.answer(document, fields=fields)
 
     def repeated(self, call: Call, repeat: IdempotentRequest | None, handler: "Callable[[ObjectsApi, Call], None]") -> bool:
-        """Whether the same request came before and is answered as that one was, at once or when that is done. Where it failed, this one is
-        to be tried."""
+        """Return whether this is a retry that gets the original's response, now or when that finishes. A failed original is run again."""
         if repeat is None:
             return False
         if repeat.document is not None:
@@ -187,15 +189,15 @@ class ObjectsApi:
 
 def get(api: ObjectsApi, call: Call) -> None:
     plan = call.plan
-    asked = plan.memo
+    options = plan.memo
     try:
-        if asked is None:
-            asked = parse_get(api.service, plan)
-            if not asked.key:
+        if options is None:
+            options = parse_get(api.service, plan)
+            if not options.key:
                 raise bad("path", plan.name.decode("latin-1")[:80], "/v1/objects/<namespace>/<key>")
-            plan.memo = asked
-        if asked.plain:
-            item = api.service.peek(asked.part, asked.key, asked.seen)
+            plan.memo = options
+        if options.plain:
+            item = api.service.peek(options.part, options.key, options.seen)
             if item is not None and not item.record.absent:
                 api.hits += 1
                 if api.hits & SAMPLE_MASK:
@@ -208,40 +210,40 @@ def get(api: ObjectsApi, call: Call) -> None:
             if item is not None:
                 api.miss(call, ReadResult(L1, item.record, item))
                 return
-            if not api.service.tiers(asked.part) and api.service.version_oracle is None:
-                api.answer(call, asked, api.service.get_here(asked.part, asked.key, asked.seen))
+            if not api.service.tiers(options.part) and api.service.version_oracle is None:
+                api.answer(call, options, api.service.get_here(options.part, options.key, options.seen))
                 return
     except Refused as refused:
         raise _error(refused) from None
-    api.begin(call, _get(api, call, asked), asked.leases)
+    api.begin(call, _get(api, call, options), options.leases)
 
 
-async def _get(api: ObjectsApi, call: Call, asked: RequestOptions) -> None:
+async def _get(api: ObjectsApi, call: Call, options: RequestOptions) -> None:
     service = api.service
-    if not asked.leases:
-        api.answer(call, asked, await service.get(asked.part, asked.key, asked.seen))
+    if not options.leases:
+        api.answer(call, options, await service.get(options.part, options.key, options.seen))
         return
-    answer = await service.get_or_lease(asked.part, asked.key, asked.lease_s, asked.wait_s, refresh=asked.refresh)
-    if answer.token and call.connection.gone:
-        await service.release(asked.part, asked.key, answer.token)
+    result = await service.get_or_lease(options.part, options.key, options.lease_s, options.wait_s, refresh=options.refresh)
+    if result.token and call.connection.gone:
+        await service.release(options.part, options.key, result.token)
         return
-    if asked.seen is not None and answer.found and not as_new(answer.record, asked.seen):
-        token = answer.token
-        answer = await service.get(asked.part, asked.key, asked.seen)
-        answer.token = token
-    api.answer(call, asked, answer)
+    if options.seen is not None and result.found and not as_new(result.record, options.seen):
+        token = result.token
+        result = await service.get(options.part, options.key, options.seen)
+        result.token = token
+    api.answer(call, options, result)
 
 
 def put(api: ObjectsApi, call: Call) -> None:
     try:
-        asked = _with_key(api, call)
+        options = _with_key(api, call)
         repeat = api.repeats.of(call)
         if api.repeated(call, repeat, put):
             return
         put_request = parse_put(call, api.service.config.value_bytes_max)
         if repeat is not None:
             put_request.tried = repeat.tried
-        outcome = api.service.put_now(asked.part, asked.key, put_request)
+        outcome = api.service.put_now(options.part, options.key, put_request)
     except Refused as refused:
         raise _error(refused) from None
     if outcome is not None:
@@ -249,22 +251,22 @@ def put(api: ObjectsApi, call: Call) -> None:
         return
 
     async def work() -> None:
-        api.wrote(call, await api.service.put(asked.part, asked.key, put_request), repeat)
+        api.wrote(call, await api.service.put(options.part, options.key, put_request), repeat)
 
     api.begin(call, work(), repeat=repeat)
 
 
 def delete(api: ObjectsApi, call: Call) -> None:
-    """One object; those with a tag; a whole namespace; or the right to load an object, given up."""
+    """Delete an object, purge a tag or namespace, or release a fill lease."""
     plan = call.plan
     try:
-        asked = parse_path(api.service, plan.name)
+        options = parse_path(api.service, plan.name)
         repeat = api.repeats.of(call)
         if api.repeated(call, repeat, delete):
             return
     except Refused as refused:
         raise _error(refused) from None
-    part, key = asked.part, asked.key
+    part, key = options.part, options.key
     token = token_of(plan)
     if plan.sender.conditional:
         raise bad("If-Match", "it on a DELETE", "it on a PUT: a deletion has no conditions")
@@ -292,12 +294,12 @@ def batch(api: ObjectsApi, call: Call) -> None:
     body.check()
     service = api.service
     try:
-        asked = parse_path(service, call.plan.name)
+        options = parse_path(service, call.plan.name)
     except Refused as refused:
         raise _error(refused) from None
-    if asked.key:
+    if options.key:
         raise bad("path", call.plan.name.decode("latin-1")[:80], "/v1/objects/<namespace>")
-    part = asked.part
+    part = options.part
     gets = [key_of(item) for item in body.get]
     puts = [(item.to_bytes(), item.put_request(service.config.value_bytes_max)) for item in body.put]
     deletes = [key_of(item) for item in body.delete]
@@ -306,7 +308,7 @@ def batch(api: ObjectsApi, call: Call) -> None:
         if gets:
             found = await service.get_many(part, gets)
             now_ms = round(service.wall_s() * 1000)
-            size = sum(len(answer.record.payload) for answer in found.values() if answer.record is not None)
+            size = sum(len(result.record.payload) for result in found.values() if result.record is not None)
             if size > BATCH_BYTES_MAX:
                 raise ApiError(
                     413, "too_large", f"{size} bytes of values; at most {BATCH_BYTES_MAX} per batch: request fewer at a time", NO
@@ -329,22 +331,22 @@ def _result(outcome: WriteResult | BaseException) -> dict[str, Any]:
 
 
 def hot(api: ObjectsApi, call: Call) -> None:
-    """Which objects are asked for most; asks nobody."""
+    """List the most requested objects from local state."""
     limit = call.plan.number("limit", 20, HOT_MAX)
     hottest = api.service.hot
     call.answer(hottest(limit) if hottest is not None else {"rate": 0.0, "hot": 0, "objects": [], "keys": {}})
 
 
 def status(api: ObjectsApi, call: Call) -> None:
-    """What this agent holds; asks nobody."""
+    """Report this agent's cache status from local state."""
     call.answer(api.service.status())
 
 
 def _with_key(api: ObjectsApi, call: Call) -> RequestOptions:
-    asked = parse_path(api.service, call.plan.name)
-    if not asked.key:
+    options = parse_path(api.service, call.plan.name)
+    if not options.key:
         raise bad("path", call.plan.name.decode("latin-1")[:80], "/v1/objects/<namespace>/<key>")
-    return asked
+    return options
 
 
 def _error(refused: Refused) -> ApiError:
@@ -356,7 +358,7 @@ def _error(refused: Refused) -> ApiError:
 
 
 def _head(record: Record) -> bytes:
-    """The lines of an answer that are the same each time."""
+    """Serialize the response headers that are constant for a record."""
     text = versions.text(record.version).encode("ascii")
     kind = KINDS[record.flags & (JSON | MSGPACK)]
     return b'Content-Type: %b\r\nContent-Length: %d\r\nCache-Control: no-store\r\nETag: "%b"\r\nPilotfish-Version: %b\r\n' % (

@@ -18,7 +18,7 @@ from agent.runtime.api.plan import duration
 
 BATCH_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Of the values that one batch is answered with."""
+"""Maximum total value bytes in a batch response."""
 KINDS: Final = {"octets": 0, "json": JSON, "msgpack": MSGPACK}
 _encoder: Final = msgspec.json.Encoder()
 
@@ -68,7 +68,7 @@ class PutBody(KeyBody, kw_only=True):
 
 
 class BatchBody(Body):
-    """One of them."""
+    """A batch request. Exactly one field must be set."""
 
     get: tuple[str | KeyBody, ...] = ()
     put: tuple[PutBody, ...] = ()
@@ -87,12 +87,12 @@ def key_of(item: str | KeyBody) -> bytes:
     return checked_key(item.encode()) if isinstance(item, str) else item.to_bytes()
 
 
-def answer_json(key: bytes, answer: ReadResult, now_ms: int) -> dict[str, Any]:
-    """Of one that was asked for; `value` where it was found."""
+def answer_json(key: bytes, result: ReadResult, now_ms: int) -> dict[str, Any]:
+    """Format one read result, with `value` if it was found."""
     document: dict[str, Any] = octets_json("key", key)
-    record = answer.record
-    document["cache"] = answer.layer
-    document["found"] = answer.found
+    record = result.record
+    document["cache"] = result.layer
+    document["found"] = result.found
     if record is not None:
         document["version"] = versions.text(record.version)
         document["age_s"] = max(now_ms - record.created_ms, 0) / 1000
@@ -101,8 +101,8 @@ def answer_json(key: bytes, answer: ReadResult, now_ms: int) -> dict[str, Any]:
         else:
             document["kind"] = kind_of(record.flags)
             document.update(octets_json("value", record.payload))
-    if answer.degraded:
-        document["degraded"] = answer.degraded
+    if result.degraded:
+        document["degraded"] = result.degraded
     return document
 
 

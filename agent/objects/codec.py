@@ -6,13 +6,13 @@ if TYPE_CHECKING:
     from zstandard import ZstdCompressor, ZstdDecompressor
 
 LEVEL: Final = 3
-"""zstd's own default: 300 MB/s and more, at ratios that levels twice as slow hardly better on text."""
+"""zstd's default: at least 300 MB/s. Levels that are twice as slow barely improve the ratio on text."""
 
 
 class Zstd:
     def __init__(self, bytes_max: int) -> None:
         self._max = bytes_max
-        """Of a value; octets that claim to be more are not opened."""
+        """Maximum decompressed size. Frames that declare more are rejected."""
         self._compressor: ZstdCompressor | None = None
         self._decompressor: ZstdDecompressor | None = None
 
@@ -25,7 +25,7 @@ class Zstd:
         return made
 
     def decompress(self, data: bytes) -> bytes:
-        """Raises ValueError where they are not zstd's, or more than a value may be."""
+        """Raises ValueError if the data is not valid zstd or exceeds the size limit."""
         import zstandard
 
         if self._decompressor is None:

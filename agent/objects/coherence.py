@@ -28,17 +28,17 @@ from agent.runtime.redis.interfaces import Key, Tier
 from agent.runtime.redis.tracking import Tracker
 
 FLOOR_MS: Final = 10_000
-"""A floor stands for so long in L2: longer than a copy of an older value from L3 can still be on its way there."""
+"""TTL of a version floor in L2. It must outlast any in-flight promotion of an older value from L3."""
 GOSSIP: Final = "gossip"
 TRACKING: Final = "tracking"
 STREAM: Final = "stream"
 
 Tell = Callable[[str, bytes, bytes], None]
-"""Issues an invalidation to all agents: kind, host, value. ValueError: no packet holds it."""
+"""Gossips an invalidation (kind, host, value). Raises ValueError if it does not fit in a packet."""
 
 
 class Watch:
-    """A tier that tells of changes. name and key: between keys and the names of their records there."""
+    """A tier with client tracking. `name` and `key` convert between object keys and Redis key names."""
 
     def __init__(self, tier: str, tracker: Tracker, name: Callable[[Key], bytes], key: Callable[[bytes], Key | None]) -> None:
         self.tier = tier
@@ -48,7 +48,7 @@ class Watch:
 
 
 class Coherence:
-    """Of one agent; sets itself up as the service's hooks. `tell`: None without a cluster. `watches`: nearest tier first."""
+    """Installs the coherence hooks on an object service. `tell` is None without a cluster. `watches` is ordered nearest first."""
 
     def __init__(self, service: ObjectService, tell: Tell | None) -> None:
         self.service = service
@@ -67,25 +67,25 @@ class Coherence:
         service.reader.doubted = self.doubted
 
     def watch(self, watches: list[Watch]) -> None:
-        """These tiers tell of changes: what is read from them may be kept."""
+        """Register the tiers with client tracking, whose values may be cached in L1."""
         self.watches = watches
         self.service.warrants = self
 
     def start(self) -> None:
-        """The tiers have started."""
+        """Start the stream consumer. Call this after the tiers have started."""
         if self.listener is not None:
             self.listener.start()
 
     def shared(self, part: Namespace) -> bool:
-        """Whether other regions' writes to it concern this region."""
+        """Return whether other regions' writes to the namespace must invalidate this region's copies."""
         policy = part.policy
         return policy.coherence != "ttl" and policy.affinity != LOCAL and any(tier.name == L3 for tier in self.service.tiers(part))
 
     def doubted(self, part: Namespace) -> bool:
-        """Whether other regions may have replaced what the region's tier has, unheard."""
+        """Return whether the regional tier may have missed other regions' invalidations."""
         return self.listener is not None and not self.listener.trusted and self.shared(part)
 
-    # -- warrants
+    # -- read tracking
 
     def begin(self, key: Key) -> PendingRead:
         part = self.service.open(key.namespace)
@@ -97,22 +97,22 @@ class Coherence:
 
     def end(self, mark: PendingRead) -> TrackingToken | None:
         watch, shared = self._marks.pop(mark)
-        seal = watch.tracker.end(mark)
-        if seal is not None:
-            seal.shared = shared
-        return seal
+        token = watch.tracker.end(mark)
+        if token is not None:
+            token.shared = shared
+        return token
 
-    def trusts(self, seal: TrackingToken) -> bool:
-        if seal.shared and self.listener is not None and not self.listener.trusted:
+    def trusts(self, token: TrackingToken) -> bool:
+        if token.shared and self.listener is not None and not self.listener.trusted:
             return False
-        return self.watches[0].tracker.trusts(seal)
+        return self.watches[0].tracker.trusts(token)
 
     @property
     def horizon(self) -> float:
         return self.watches[0].tracker.guards.horizon
 
     def changed(self, watch: Watch, names: Sequence[bytes]) -> None:
-        """A tier says that these changed; not by whom."""
+        """Handle a tier's tracking invalidation, which does not identify the writer."""
         for name in names:
             key = watch.key(name)
             if key is not None:
@@ -122,29 +122,29 @@ class Coherence:
     # -- this agent's writes
 
     def on_written(self, namespace: str, key: bytes, version: Version, affinity: str) -> Awaitable[None] | None:
-        """What is to be waited for before the write is acknowledged."""
+        """Publish a write. Returns an awaitable if the acknowledgement must wait for it."""
         part = self.service.open(namespace)
         if part.policy.coherence == "ttl":
             return None
-        word = Invalidation(namespace, key, version)
+        message = Invalidation(namespace, key, version)
         if self._tell is not None:
             self._outbox.put(namespace, key, version, self._loop.time())
             self._flush_soon()
         waits: list[Awaitable[None]] = []
         if self.speaker is not None and self.shared(part) and affinity != LOCAL:
-            waits.append(self.speaker.say(word))
+            waits.append(self.speaker.say(message))
             self.stats.told(STREAM)
         if part.policy.coherence == "linearizable" and self.service.version_oracle is not None:
             waits.append(self.service.version_oracle.raise_to(namespace, key, version))
         return _all(waits) if waits else None
 
     def on_purged(self, namespace: str, tag: str, stamp: int) -> Awaitable[None] | None:
-        """The same of a purge, which every agent hears of, whatever the mode."""
-        word = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
-        self._say(word)
+        """Like `on_written`, for a purge. Purges are gossiped in every coherence mode."""
+        message = Invalidation(namespace, b"", None, stamp, tag.encode("latin-1"))
+        self._gossip(message)
         if self.speaker is not None and self.shared(self.service.open(namespace)):
             self.stats.told(STREAM)
-            return self.speaker.say(word)
+            return self.speaker.say(message)
         return None
 
     def _flush_soon(self) -> None:
@@ -154,49 +154,49 @@ class Coherence:
     def _flush(self) -> None:
         self._timer = None
         for written in self._outbox.due(self._loop.time()):
-            self._say(Invalidation(written.namespace, written.key, written.version))
+            self._gossip(Invalidation(written.namespace, written.key, written.version))
         if len(self._outbox):
             self._timer = self._loop.call_later(max(self._outbox.wait_s(self._loop.time()), 0.005), self._flush)
 
-    def _say(self, word: Invalidation) -> None:
+    def _gossip(self, message: Invalidation) -> None:
         if self._tell is None:
             return
         try:
-            self._tell(*invalidation.say(word))
-        except ValueError:  # a key or tag that no packet holds
-            self._tell(*invalidation.say(Invalidation(word.namespace, b"", None)))
+            self._tell(*invalidation.say(message))
+        except ValueError:  # the key or tag does not fit in a packet
+            self._tell(*invalidation.say(Invalidation(message.namespace, b"", None)))
         self.stats.told(GOSSIP)
 
-    # -- others' writes
+    # -- other agents' writes
 
     def heard(self, kind: str, host: bytes, value: bytes) -> None:
-        """Another agent said so by gossip."""
+        """Apply an invalidation received by gossip."""
         try:
-            word = invalidation.hear(kind, host, value)
+            message = invalidation.hear(kind, host, value)
         except VersionError:
             self.stats.malformed += 1
             return
         self.stats.heard(GOSSIP)
-        if word.version is not None:
-            self.stats.lag(GOSSIP, self._age_s(word.version))
-            with contextlib.suppress(ClockTooFarAheadError):  # what is written here from now on ranks above, as it comes after
-                self.service.writer.clock.receive(word.version.newest, int(self.service.wall_s() * 1000))
-            self.service.invalidate(word.namespace, word.key, word.version)
+        if message.version is not None:
+            self.stats.lag(GOSSIP, self._age_s(message.version))
+            with contextlib.suppress(ClockTooFarAheadError):  # later local writes must rank above this one
+                self.service.writer.clock.receive(message.version.newest, int(self.service.wall_s() * 1000))
+            self.service.invalidate(message.namespace, message.key, message.version)
             return
-        part = self.service.store.parts.get(word.namespace)
+        part = self.service.store.parts.get(message.namespace)
         if part is None:
             return
-        if word.stamp:
-            self.service.purged(part, word.tag, word.stamp)
+        if message.stamp:
+            self.service.purged(part, message.tag, message.stamp)
         else:
-            self._doubt([part], self._loop.time())
+            self._mark_stale([part], self._loop.time())
 
     def missed(self, older_than: float) -> None:
-        """What others said by gossip until then (`time.perf_counter`) may have been missed."""
-        self._doubt(self.service.store.parts.values(), older_than - perf_counter() + self._loop.time())
+        """Handle gossip that may have been missed before `older_than` (`time.perf_counter`)."""
+        self._mark_stale(self.service.store.parts.values(), older_than - perf_counter() + self._loop.time())
 
-    def _doubt(self, parts: Iterable[Namespace], older_than: float) -> None:
-        """What gossip alone keeps in step is to be validated; where a tier tells of changes, nothing was missed."""
+    def _mark_stale(self, parts: Iterable[Namespace], older_than: float) -> None:
+        """Mark objects that rely only on gossip for revalidation. Tracked namespaces have missed nothing."""
         for part in parts:
             if part.policy.coherence not in ("ttl", "linearizable") and not part.guarded:
                 for item in part.items.values():
@@ -205,23 +205,23 @@ class Coherence:
                         self.stats.doubted += 1
 
     async def carry_out(self, tier: Tier, found: Sequence[Invalidation]) -> None:
-        """Other regions wrote these: what the region's tier has of them goes. Raises TierError."""
+        """Apply other regions' invalidations to the regional tier. Raises TierError."""
         now_ms = round(self.service.wall_s() * 1000)
         work: list[Awaitable[object]] = []
-        for word in found:
-            if word.version is not None:
-                self.stats.lag(STREAM, self._age_s(word.version))
-                floor = records.encode(records.floor(word.version, now_ms, FLOOR_MS))
-                work.append(tier.delete(Key(word.namespace, word.key), floor, FLOOR_MS))
-            elif word.stamp:
-                work.append(raise_clock(tier, word.namespace, word.tag.decode("latin-1"), word.stamp))
+        for message in found:
+            if message.version is not None:
+                self.stats.lag(STREAM, self._age_s(message.version))
+                floor = records.encode(records.floor(message.version, now_ms, FLOOR_MS))
+                work.append(tier.delete(Key(message.namespace, message.key), floor, FLOOR_MS))
+            elif message.stamp:
+                work.append(raise_clock(tier, message.namespace, message.tag.decode("latin-1"), message.stamp))
             self.stats.heard(STREAM)
         for answer in await asyncio.gather(*work, return_exceptions=True):
             if isinstance(answer, BaseException):
                 raise answer
 
     def swept(self, namespace: str) -> bool:
-        """Whether other regions share a namespace, one that no request here has named yet too."""
+        """Return whether a namespace is shared with other regions, even if this agent has not opened it."""
         part = self.service.store.parts.get(namespace)
         if part is not None:
             return self.shared(part)
@@ -229,7 +229,7 @@ class Coherence:
         return policy.coherence != "ttl" and policy.affinity != LOCAL and L3 in policy.tiers
 
     def _age_s(self, version: Version) -> float:
-        """How long ago a write was stamped, by our wall clock against its writer's."""
+        """Return a write's age, comparing the local wall clock with the writer's."""
         return max(self.service.wall_s() - physical_ms(version.newest) / 1000.0, 0.0)
 
     async def close(self) -> None:

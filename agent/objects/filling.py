@@ -20,8 +20,7 @@ from agent.runtime.redis.interfaces import TOKEN_MAX, Key, TierError
 
 POLL_S: Final = 0.01
 POLL_S_MAX: Final = 0.1
-"""How often the tier is asked whether another agent's load has come: at first, and at most after a while. A write that is told of by
-invalidation is looked for at once."""
+"""Maximum interval for polling the tier for another agent's load, starting from POLL_S. An invalidation triggers an immediate poll."""
 
 
 class Filler:
@@ -46,7 +45,7 @@ class Filler:
         self.waiting = 0
 
     def wake(self, part: Namespace, key: bytes) -> None:
-        """There may be a value of the key now, or its lease is free."""
+        """Wake the key's waiters, because it may have a value or its lease is free."""
         waiters = self._waiters.get(name_of(part.name, key))
         if waiters:
             for waiter in list(waiters):
@@ -54,9 +53,10 @@ class Filler:
                     waiter.set_result(None)
 
     async def get_or_lease(self, part: Namespace, key: bytes, lease_s: float, wait_s: float, *, refresh: bool = False) -> ReadResult:
-        """What there is; or the right to load it (`ReadResult.token`); or, when the wait is over, how long another still may (`left_ms`).
+        """Return the object, a fill lease (`ReadResult.token`) or, after waiting, the other holder's remaining time (`left_ms`).
 
-        What is stale is answered at once; with a token, where nobody is loading it anew. refresh: also what is fresh is to be loaded."""
+        A stale object is returned immediately, with a token unless it is already being refreshed. `refresh` reloads a fresh object too.
+        """
         token = random.randint(1, TOKEN_MAX)
         try:
             return await self._get_or_lease(part, key, token, lease_s, wait_s, refresh)
@@ -69,27 +69,27 @@ class Filler:
         began = self.loop.time()
         waited = False
         while True:
-            answer = None if refresh else self._peek(part, key)
-            if answer is not None:
+            result = None if refresh else self._peek(part, key)
+            if result is not None:
                 if waited:
-                    self._free(part, key, token)  # it came from elsewhere: there is nothing to load
-                return answer
+                    self._free(part, key, token)  # the value arrived, so there is nothing to load
+                return result
             left_s = self.leases.take(name, token, self.loop.time(), lease_s)
             mine = left_s == 0.0
             if mine:
-                answer, left_s = await self._ask(part, key, token, lease_s, refresh)
+                result, left_s = await self._ask(part, key, token, lease_s, refresh)
                 if left_s == 0.0:
-                    return answer
+                    return result
             else:
-                answer = self._stale(part, key)
+                result = self._stale(part, key)
             passed_s = self.loop.time() - began
-            if (answer is not None and answer.record is not None) or passed_s >= wait_s or self.waiting >= self._waiters_max:
+            if (result is not None and result.record is not None) or passed_s >= wait_s or self.waiting >= self._waiters_max:
                 if mine:
                     self._free(part, key, token)
                 self.stats.waits_over += waited
-                answer = answer or ReadResult(MISS)
-                answer.left_ms = max(round(left_s * 1000), 1)
-                return answer
+                result = result or ReadResult(MISS)
+                result.left_ms = max(round(left_s * 1000), 1)
+                return result
             if not waited:
                 waited = True
                 self.stats.waits += 1
@@ -98,33 +98,33 @@ class Filler:
             await self._wait(name, min(left_s, wait_s - passed_s))
 
     async def _ask(self, part: Namespace, key: bytes, token: int, lease_s: float, refresh: bool) -> tuple[ReadResult, float]:
-        """Ask the tiers for it, or for the right to load it. The second: for how many seconds another has that; 0.0: it is settled."""
+        """Request the object or its fill lease from the tiers. Also returns the seconds left on another holder's lease, or 0.0."""
         behind = self._stale(part, key)
         seen = behind.record.version if behind is not None and behind.record is not None else None
         lease = Lease(token, round(lease_s * 1000), seen)
-        answer = await self.reader.look(part, key, lease)
-        if lease.asked and not lease.held and not lease.home and not lease.left_ms and (answer.layer in (MISS, STALE) or refresh):
-            # It has a record, of which we did not know: one that is stale, or purged, or is to be loaded anew all the same.
+        result = await self.reader.look(part, key, lease)
+        if lease.asked and not lease.held and not lease.home and not lease.left_ms and (result.layer in (MISS, STALE) or refresh):
+            # The tier has a record that we had not seen and that is stale, purged or due for a forced refresh.
             lease.seen, lease.asked = lease.behind, False
-            answer = await self.reader.look(part, key, lease)
+            result = await self.reader.look(part, key, lease)
         if lease.left_ms:
-            return answer, lease.left_ms / 1000
-        granted = lease.held or lease.home or not lease.asked  # where nobody can be asked, each agent lets one of its requests load
-        if not granted or (answer.layer not in (MISS, STALE) and not refresh):
+            return result, lease.left_ms / 1000
+        granted = lease.held or lease.home or not lease.asked  # if no tier is reachable, each agent lets one request load
+        if not granted or (result.layer not in (MISS, STALE) and not refresh):
             if lease.home and self.peers is not None:
                 self.peers.gave_up(part.name, key)
-            if lease.held and answer.layer != L3:  # what L3 had is put in the lease's place
-                with contextlib.suppress(TierError):  # the tier has lost what a peer still has, and gave leave to load it
+            if lease.held and result.layer != L3:  # an L3 hit uses the lease for its promotion
+                with contextlib.suppress(TierError):  # the tier granted a lease, but a peer still had the object
                     await self.reader.tiers(part)[0].release(Key(part.name, key), token)
             self._free(part, key, token)
-            return answer, 0.0
-        if answer.record is None:
-            answer = self._stale(part, key) or answer  # not `behind`: the lookup may have discovered a deletion
+            return result, 0.0
+        if result.record is None:
+            result = self._stale(part, key) or result  # not `behind`: the lookup may have discovered a deletion
         own = self.leases.get(name_of(part.name, key), token, self.loop.time())
         if own is not None:
             own.behind, own.shared = lease.behind, lease.held
-        answer.token = token
-        return answer, 0.0
+        result.token = token
+        return result, 0.0
 
     def _stale(self, part: Namespace, key: bytes) -> ReadResult | None:
         item = part.items.get(key)
@@ -137,11 +137,11 @@ class Filler:
             self.wake(part, key)
 
     async def release(self, part: Namespace, key: bytes, token: int) -> bool:
-        """Who has the lease cannot load: the next who asks gets it, at once."""
+        """Release an unused lease so that the next caller gets it immediately."""
         name = name_of(part.name, key)
         held = self.leases.give_up(name, token)
         for tier in self.reader.tiers(part)[:1]:
-            with contextlib.suppress(TierError):  # it ends by itself
+            with contextlib.suppress(TierError):  # the lease expires anyway
                 held = await tier.release(Key(part.name, key), token) or held
         if self.peers is not None:
             held = self.peers.gave_up(part.name, key) or held
@@ -152,7 +152,7 @@ class Filler:
         waiter: asyncio.Future[None] = self.loop.create_future()
         self._waiters.setdefault(name, set()).add(waiter)
         self.waiting += 1
-        timer = self.loop.call_later(max(seconds, 0.001), _over, waiter)
+        timer = self.loop.call_later(max(seconds, 0.001), _on_timeout, waiter)
         try:
             await waiter
         finally:
@@ -164,6 +164,6 @@ class Filler:
                 del self._waiters[name]
 
 
-def _over(waiter: "asyncio.Future[None]") -> None:
+def _on_timeout(waiter: "asyncio.Future[None]") -> None:
     if not waiter.done():
         waiter.set_result(None)

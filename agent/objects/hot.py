@@ -20,27 +20,27 @@ from agent.objects.service import ObjectService
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
 SAMPLE: Final = 8
-"""One read in so many is counted…"""
+"""One read in this many is counted."""
 SAMPLE_GAP_MAX: Final = 2 * SAMPLE - 1
-"""…at gaps drawn anew each time, so that what comes in turns is not missed."""
+"""Sampling gaps are random, so that periodic access patterns are not missed."""
 HALF_LIFE_S: Final = 10.0
 KEYS_HELD: Final = 512
 TOLD_MAX: Final = 24
-"""Keys that the others are told of…"""
+"""Maximum keys gossiped to other agents."""
 TOLD_BYTES_MAX: Final = 900
-"""…within a packet of gossip, so that a key longer than this is hot for its own agent alone."""
+"""Byte budget that fits a gossip packet. A longer key can only be hot locally."""
 TOLD_SHARE: Final = 0.05
-"""A key that is asked for less often than this share of `rate` here is not told: twenty agents that have that much make it hot."""
+"""Keys below this fraction of `rate` are not gossiped. Twenty agents at this level make a key hot."""
 BEYOND: Final = frozenset((L2, L3, MISS))
-"""Reads that these end were the nearest tier's as well."""
+"""Reads that end at these layers have queried the nearest tier."""
 UNDER_WAY_MAX: Final = 16
 TICK_S: Final = 0.25
 PULL_WITHIN_S: Final = 0.5
-"""A key that became hot is fetched within this, at a moment drawn by each agent."""
+"""Each agent fetches a newly hot key after a random delay of up to this."""
 
 
 class HotObjects:
-    """share: a random number from 0 to 1. clock: monotonic seconds; the loop's where there is none."""
+    """Tracks and refreshes hot objects. `share` returns a random number in [0, 1]. `clock` defaults to the loop's."""
 
     def __init__(
         self, service: ObjectService, config: HotConfig, share: Callable[[], float], clock: Callable[[], float] | None = None
@@ -48,18 +48,18 @@ class HotObjects:
         self.service = service
         self.config = config
         self.fleet: list[FleetKey] = []
-        """What all agents say together, this one included, the hottest first."""
+        """The merged reports of all agents including this one, hottest first."""
         self.set = HotSet(config.rate, config.keys)
         self._share = share
-        self._mine = share()
-        """Which copy of each key is this agent's."""
+        self._copy_selector = share()
+        """Selects the copy of each key that this agent uses."""
         self._loop = service.loop
         self._clock = clock or service.loop.time
         self._table = SpaceSaving(KEYS_HELD, HALF_LIFE_S, self._clock())
-        self._asked = SpaceSaving(KEYS_HELD, HALF_LIFE_S, self._clock())
-        """What the nearest tier was asked for."""
+        self._tier_reads = SpaceSaving(KEYS_HELD, HALF_LIFE_S, self._clock())
+        """Request rates to the nearest tier."""
         self.tier_name: Callable[[str, bytes], bytes] | None = None
-        """What that tier calls an object, where it is Redis."""
+        """Returns an object's key name in that tier, if it is Redis."""
         self._gap = 1
         self._due: dict[bytes, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -81,38 +81,38 @@ class HotObjects:
     # -- counting
 
     def observe(self, namespace: str, key: bytes, layer: str) -> None:
-        """It was read, and this served."""
+        """Record a read and the layer that served it."""
         if layer in BEYOND:
-            self._asked.add(name_of(namespace, key), self._clock())
+            self._tier_reads.add(name_of(namespace, key), self._clock())
         self._gap -= 1
         if self._gap <= 0:
             self._gap = 1 + int(self._share() * SAMPLE_GAP_MAX)
             self._table.add(name_of(namespace, key), self._clock(), SAMPLE)
 
     def told(self) -> dict[bytes, float]:
-        """What the others are to be told: keys and rates, few enough for a packet."""
+        """Return the keys and rates to gossip, limited to one packet."""
         found: dict[bytes, float] = {}
         left = TOLD_BYTES_MAX
-        for one in self._table.top(TOLD_MAX, self._clock(), self.config.rate * TOLD_SHARE):
-            left -= len(one.key) + 12
+        for entry in self._table.top(TOLD_MAX, self._clock(), self.config.rate * TOLD_SHARE):
+            left -= len(entry.key) + 12
             if left >= 0:
-                found[one.key] = float(f"{one.rate - one.error:.3g}")
+                found[entry.key] = float(f"{entry.rate - entry.error:.3g}")
         return {key: rate for key, rate in found.items() if rate > 0.0}
 
     def hear(self, reports: Iterable[Mapping[bytes, float]]) -> None:
-        """What the other agents say, all of them."""
+        """Replace the reports of all other agents."""
         self._others = list(reports)
 
-    # -- treating
+    # -- refreshing
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._tick)
         self.look()
 
     def look(self) -> None:
-        """See what is hot, and begin what is due."""
+        """Update the hot set and start the refreshes that are due."""
         now = self._clock()
-        own = {one.key: one.rate for one in self._table.top(KEYS_HELD, now, self.config.rate * TOLD_SHARE)}
+        own = {entry.key: entry.rate for entry in self._table.top(KEYS_HELD, now, self.config.rate * TOLD_SHARE)}
         self.fleet = merged([own, *self._others])
         came, went = self.set.update(self.fleet)
         self.service.stats.hot = len(self.set.keys)
@@ -125,17 +125,17 @@ class HotObjects:
                 if len(self._tasks) >= UNDER_WAY_MAX:
                     break
                 self._due[name] = now + self.config.renew * (0.75 + 0.5 * self._share())
-                self._treat(name, now)
+                self._refresh_if_needed(name, now)
 
-    def _treat(self, name: bytes, now: float) -> None:
+    def _refresh_if_needed(self, name: bytes, now: float) -> None:
         space, _, key = name.partition(b"\0")
         part = self.service.store.parts.get(space.decode("utf-8", "replace"))
         if part is None or part.policy.coherence == "linearizable":
-            return  # nobody reads it here; or each read asks in any case
+            return  # not used here, or every read is remote anyway
         item = part.items.get(key)
         warrants = self.service.warrants
         if item is not None and part.guarded and item.seal is not None and warrants is not None and warrants.trusts(item.seal):
-            return  # it is told of each change
+            return  # client tracking keeps it current
         if item is not None and now - item.asked_at < self.config.renew / 2:
             return
         task = self._loop.create_task(self._renew(part, key, item is None))
@@ -143,25 +143,25 @@ class HotObjects:
         task.add_done_callback(self._tasks.discard)
 
     async def _renew(self, part: Namespace, key: bytes, missing: bool) -> None:
-        copy = spread(key, self.config.copies, self._mine) if part.policy.coherence == "ttl" else key
+        copy = spread(key, self.config.copies, self._copy_selector) if part.policy.coherence == "ttl" else key
         tiers = self.service.tiers(part)
         if not tiers:
             return
         if copy != key and await self._from_copy(part, key, copy, tiers[0]):
             self.service.stats.hot_fetches["copied"] += 1
             return
-        answer = await self.service.reader.look(part, key)
-        self.service.stats.hot_fetches["failed" if answer.record is None else "pulled" if missing else "renewed"] += 1
+        result = await self.service.reader.look(part, key)
+        self.service.stats.hot_fetches["failed" if result.record is None else "pulled" if missing else "renewed"] += 1
         peers = self.service.peers
-        if peers is not None and answer.layer == L1 and answer.record is not None and not self.service.stores(part):
-            peers.wrote(part, key, answer.record, False)  # its home, where the others look, has none or an older one
-        if copy != key and answer.found and answer.item is not None and answer.item.layer == tiers[0].name:
-            data = records.encode(answer.item.record)
-            with contextlib.suppress(TierError):  # a copy that is not there costs the key one more read
+        if peers is not None and result.layer == L1 and result.record is not None and not self.service.stores(part):
+            peers.wrote(part, key, result.record, False)  # the key's owner has no copy or an older one
+        if copy != key and result.found and result.item is not None and result.item.layer == tiers[0].name:
+            data = records.encode(result.item.record)
+            with contextlib.suppress(TierError):  # a missing copy only costs one more read of the original
                 await tiers[0].put(Key(part.name, copy), data, max(round(self.config.renew * 1000), 1))
 
     async def _from_copy(self, part: Namespace, key: bytes, copy: bytes, tier: Tier) -> bool:
-        """Whether a copy of the key in the tier had something. It is no older than the time between two renewals, and dated so."""
+        """Try to load the object from a replica key. The copy may be one refresh interval old, and is dated accordingly."""
         store, reader = self.service.store, self.service.reader
         epoch = store.epoch
         asked_at = self._clock() - self.config.renew
@@ -180,36 +180,36 @@ class HotObjects:
             return False
         return store.put(item)
 
-    # -- for people
+    # -- inspection
 
     def shown(self, limit: int) -> dict[str, Any]:
-        """What is asked for most, in the fleet and here; and, as `pilotfish redis plan --hot` takes it, what this agent asks Redis for."""
+        """Return the hottest objects, and this agent's Redis request rates in the format of `pilotfish redis plan --hot`."""
         now = self._clock()
         keys = {}
         if self.tier_name is not None:
-            for one in self._asked.top(limit, now):
-                space, _, key = one.key.partition(b"\0")
+            for entry in self._tier_reads.top(limit, now):
+                space, _, key = entry.key.partition(b"\0")
                 name = self.tier_name(space.decode("utf-8", "replace"), key)
-                with contextlib.suppress(UnicodeDecodeError):  # a name that no JSON can hold
-                    keys[name.decode()] = round(one.rate - one.error, 1)
+                with contextlib.suppress(UnicodeDecodeError):  # not representable in JSON
+                    keys[name.decode()] = round(entry.rate - entry.error, 1)
         return {"rate": self.config.rate, "hot": len(self.set.keys), "objects": self.listing(limit), "keys": keys}
 
     def listing(self, limit: int) -> list[dict[str, Any]]:
-        """The keys that are asked for most, in the fleet and here."""
+        """Return the most requested keys with their fleet-wide and local rates."""
         now = self._clock()
         rows = []
-        for one in self.fleet[:limit]:
-            space, _, key = one.key.partition(b"\0")
+        for entry in self.fleet[:limit]:
+            space, _, key = entry.key.partition(b"\0")
             name = space.decode("utf-8", "replace")
             part = self.service.store.parts.get(name)
             rows.append(
                 {
                     "namespace": name,
                     "key": key.decode("utf-8", "backslashreplace"),
-                    "rate": round(one.rate, 1),
-                    "here": round(self._table.rate(one.key, now), 1),
-                    "agents": one.agents,
-                    "hot": one.key in self.set,
+                    "rate": round(entry.rate, 1),
+                    "here": round(self._table.rate(entry.key, now), 1),
+                    "agents": entry.agents,
+                    "hot": entry.key in self.set,
                     "held": part is not None and key in part.items,
                 }
             )

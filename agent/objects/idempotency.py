@@ -10,12 +10,12 @@ from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
 
 REPEATS_MAX: Final = 4_096
-"""Idempotency keys that are remembered, each with its answer."""
+"""Maximum idempotency keys retained with their responses."""
 TRIED_MAX: Final = 64
 
 
 class IdempotentRequest:
-    """A request, and what it was answered with."""
+    """A request's digest and stored response."""
 
     __slots__ = ("digest", "document", "fields", "tried", "until", "work")
 
@@ -23,11 +23,11 @@ class IdempotentRequest:
         self.digest = digest
         self.until = until
         self.document: Any = None
-        """None: it is under way (`work`), or it failed."""
+        """None while the request is in flight (`work`) or if it failed."""
         self.fields = b""
         self.work: asyncio.Task[None] | None = None
         self.tried: deque[Version] = deque(maxlen=TRIED_MAX)
-        """Versions that it has tried to write: see `Wish.tried`."""
+        """Versions that it attempted to write (see `PutRequest.tried`)."""
 
 
 class IdempotencyCache:
@@ -35,7 +35,7 @@ class IdempotencyCache:
         self._known: OrderedDict[str, IdempotentRequest] = OrderedDict()
 
     def of(self, call: Call) -> IdempotentRequest | None:
-        """What is known of the request: None where it has no key. Raises ApiError (422) where its key came with another."""
+        """Return the request's record, or None without a key. Raises ApiError (422) if the key was used for a different request."""
         plan = call.plan
         sender = plan.sender
         if not sender.idempotency:

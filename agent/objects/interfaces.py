@@ -18,47 +18,47 @@ MISS: Final = "miss"
 LAYERS: Final = (L1, PEER, L2, L3, STALE, MISS)
 
 Observer = Callable[[str, bytes, str, int, int], None]
-"""Told of each read: namespace, key, the layer that served (`LAYERS`), octets of the value, ms that it took to load."""
+"""Called for each read with the namespace, key, serving layer (`LAYERS`), value size and load time in ms."""
 HotListing = Callable[[int], dict[str, Any]]
-"""The objects that the fleet asks for most, so many at most, for people (`hot.HotObjects.shown`)."""
+"""Lists the fleet's most requested objects, up to a limit (see `agent.objects.hot`)."""
 Written = Callable[[str, bytes, Version, str], "Awaitable[None] | None"]
-"""Told of each write once the tiers have it: namespace, key, version, affinity. What it returns is waited for before the answer."""
+"""Called with the namespace, key, version and affinity once the tiers have a write. Its result is awaited before responding."""
 Purged = Callable[[str, str, int], "Awaitable[None] | None"]
-"""Told of each purge: namespace, tag (empty: all of it), stamp."""
+"""Called for each purge with the namespace, tag (empty for the whole namespace) and stamp."""
 
 
 class ReadTracker(Protocol):
-    """Who says whether what is held here is still what the tier has."""
+    """Determines whether an L1 copy still matches the tier."""
 
     def begin(self, key: Key) -> PendingRead:
-        """Before a tier is read."""
+        """Call before reading from a tier."""
 
     def end(self, mark: PendingRead) -> TrackingToken | None:
-        """After it, whatever came of it. None: it must not be trusted later."""
+        """Call after the read, even if it failed. Returns None if the value must not be trusted later."""
 
     def trusts(self, seal: TrackingToken) -> bool: ...
 
     @property
     def horizon(self) -> float:
-        """Seconds: how far behind what is trusted may be."""
+        """The maximum staleness of a trusted value, in seconds."""
         ...
 
 
 class VersionOracle(Protocol):
-    """Of keys in linearizable namespaces: the highest rank that was acknowledged. All may raise Refused."""
+    """Stores the highest acknowledged version of each linearizable key. All methods may raise Refused."""
 
     async def floor(self, namespace: str, key: bytes) -> Version | None:
-        """No read that begins now may return less. None: nothing was ever acknowledged."""
+        """Return the minimum version that a read starting now may return, or None if no write was acknowledged."""
 
     async def raise_to(self, namespace: str, key: bytes, version: Version) -> None:
-        """No read that begins after this may return less than that."""
+        """Raise the floor, so that no later read returns a lower version."""
 
     async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version) -> bool:
-        """`raise_to`, if the floor is still that one. False: it is not, and nothing has changed."""
+        """Compare and set the floor. Returns False, changing nothing, if it no longer equals `floor`."""
 
 
 class Refused(Exception):
-    """What was asked cannot be done. `code`: one of the API's (`api.py`)."""
+    """An object operation failed. `code` is an API error code (`api.py`)."""
 
     def __init__(self, code: str, detail: str, current: Record | None = None) -> None:
         super().__init__(detail)
@@ -68,7 +68,7 @@ class Refused(Exception):
 
 
 class ReadResult:
-    """Of a read. record: None, a living one, or a negative one (somebody found that there is none)."""
+    """A read's result. `record` is None, a live record, or a negative one that caches a not-found result."""
 
     __slots__ = ("degraded", "item", "layer", "left_ms", "record", "token")
 
@@ -76,13 +76,13 @@ class ReadResult:
         self.layer = layer
         self.record = record
         self.item = item
-        """Of the agent's memory, where it is there."""
+        """The L1 item, if there is one."""
         self.degraded = degraded
-        """The tiers that could not be asked, and why: `l2 timeout`."""
+        """The unavailable tiers and their reasons, such as `l2 timeout`."""
         self.token = 0
-        """Where it is not 0: the caller is to load it, and to put it with this."""
+        """If nonzero, the caller must load the object and put it with this fill token."""
         self.left_ms = 0
-        """Another is loading it, and has so long."""
+        """The remaining time of another caller's fill lease."""
 
     @property
     def found(self) -> bool:
@@ -90,7 +90,7 @@ class ReadResult:
 
 
 class WriteResult:
-    """Of a write. stored: the layers that have it."""
+    """A write's result. `stored` lists the layers that have it."""
 
     __slots__ = ("degraded", "stored", "version")
 

@@ -1,10 +1,9 @@
 """Linearizable reads, and compare-and-set for linearizable namespaces that have no tier.
 
-A write puts its value into the tiers and then raises the key's floor, in the consensus group, to its version; only then is it
-acknowledged. A read learns the floor (a linearizable read of the group) and returns a value of just that version, wherever it finds one.
-One that it finds above the floor is of a write that is not acknowledged (yet): it raises the floor itself before it returns it, so that no
-later read returns less (the write-back of Attiya, Bar-Noy and Dolev, Sharing memory robustly in message-passing systems, 1995). Below the
-floor is a miss. So is everything while the group cannot be asked.
+A write stores its value in the tiers, raises the key's version floor in the consensus group, and is then acknowledged. A read fetches the
+floor linearizably and returns a value of that version from any layer. A higher version belongs to an unacknowledged write, so the read
+first raises the floor to stop later reads from returning an older value (the write-back of Attiya, Bar-Noy and Dolev, Sharing memory
+robustly in message-passing systems, 1995). A lower version is a miss, as is every read while the group is unavailable.
 """
 
 import asyncio
@@ -19,9 +18,9 @@ from agent.objects.put_request import PutRequest
 from agent.objects.writing import Writer, check
 
 TRIES_MAX: Final = 12
-"""To compare and set; each further one needs another writer's success meanwhile."""
+"""Maximum compare-and-set attempts. Each retry implies that another writer succeeded."""
 ON_ITS_WAY_MS: Final = 1000
-"""Within which a value that was acknowledged gets from who wrote it to where others find it, or never does."""
+"""Time for an acknowledged value to become visible to other agents. After that, it is considered lost."""
 PAUSE_S: Final = 0.05
 
 
@@ -43,10 +42,10 @@ class LinearizableAccess:
     async def read(self, part: Namespace, key: bytes, oracle: VersionOracle) -> ReadResult:
         """The value of the newest acknowledged write, or a miss."""
         try:
-            answer = await self._read(part, key, oracle)
+            result = await self._read(part, key, oracle)
         except Refused as refused:
-            answer = ReadResult(MISS, None, None, f"consensus {refused.code}")
-        return answer
+            result = ReadResult(MISS, None, None, f"consensus {refused.code}")
+        return result
 
     async def _read(self, part: Namespace, key: bytes, oracle: VersionOracle) -> ReadResult:
         floor = await oracle.floor(part.name, key)
@@ -55,18 +54,18 @@ class LinearizableAccess:
             if self._store.state(item, self._wall_s()) == FRESH:
                 self._store.on_hit(item)
                 return ReadResult(L1, item.record, item)
-        answer = await self._flight(part, key, floor)
-        record = answer.record
+        result = await self._flight(part, key, floor)
+        record = result.record
         if record is None:
-            return answer
+            return result
         if floor is not None and record.version.rank < floor.rank:
-            return ReadResult(MISS, None, None, answer.degraded)
+            return ReadResult(MISS, None, None, result.degraded)
         if floor is None or record.version.rank > floor.rank:
             await oracle.raise_to(part.name, key, record.version)
-        return answer
+        return result
 
     async def compare_and_set(self, part: Namespace, key: bytes, put_request: PutRequest, oracle: VersionOracle) -> WriteResult:
-        """Put where readers get what is expected, and the key's floor is still the one from before. Raises Refused."""
+        """Write if the visible value matches the expectation and the key's floor is unchanged. Raises Refused."""
         writer = self._writer
         for _ in range(TRIES_MAX):
             floor = await oracle.floor(part.name, key)

@@ -17,7 +17,7 @@ LOOKED_AT_MAX: Final = 4_096
 
 
 class PeerObjectStore:
-    """What this agent's memory has for others: a space of the fleet's (agent.cluster.peer_cache.owner)."""
+    """Exposes L1 as a peer cache key space (`agent.cluster.peer_cache.owner`)."""
 
     def __init__(self, service: ObjectService) -> None:
         self._service = service
@@ -46,10 +46,10 @@ class PeerObjectStore:
         service.filler.wake(part, name)
         return True
 
-    def came(self, place: bytes, outcome: Outcome) -> None:
-        """What another was loading, or leave to load it: whoever waits here is to look."""
-        if outcome.kind != FOUND or not self.take(place, outcome.body, outcome.shift_s):
-            namespace, _, key = place.partition(b"\0")
+    def came(self, name: bytes, outcome: Outcome) -> None:
+        """Handle the end of a wait at the key's owner, which yields the object or a lease, and wake local waiters."""
+        if outcome.kind != FOUND or not self.take(name, outcome.body, outcome.shift_s):
+            namespace, _, key = name.partition(b"\0")
             part = self._service.store.parts.get(namespace.decode("utf-8", "replace"))
             if part is not None:
                 self._service.filler.wake(part, key)
@@ -70,13 +70,13 @@ class PeerObjectStore:
         return page, at.to_bytes(4, "big") if at < len(items) else b""
 
     def _hot(self) -> list[Item]:
-        """Fresh, asked for again since they came, the most often asked a second first; of a bounded number that is looked at."""
+        """Return fresh, reused items by descending hit rate, from a bounded sample."""
         service = self._service
         now, tick = service.wall_s(), service.loop.time()
-        rooms = {id(part.room): part.room for part in service.store.parts.values()}
+        policies = {id(part.room): part.room for part in service.store.parts.values()}
         found: dict[int, Item] = {}
-        for room in rooms.values():
-            for item in likely(room, LOOKED_AT_MAX // len(rooms)):
+        for room in policies.values():
+            for item in likely(room, LOOKED_AT_MAX // len(policies)):
                 if isinstance(item, Item) and item.hits >= HITS_LEAST and now < item.fresh_until and not item.record.absent:
                     found[id(item)] = item
         return sorted(found.values(), key=lambda item: (item.hits / max(tick - item.asked_at, 1.0), item.key), reverse=True)

@@ -22,26 +22,24 @@ SPACE: Final = "objects"
 HELD_MAX: Final = 65_536
 MANY_AT_ONCE: Final = 32
 WAITS_MAX: Final = 4_096
-"""Keys whose homes are asked to tell when they have come; of more, the home is asked now and then."""
+"""Maximum keys with a pending wait at their owner. Further keys are polled."""
 TAKEN_S: Final = 0.5
-"""A lease that came while we waited and that nobody here takes goes to the next agent."""
+"""A lease granted during a wait passes to the next agent unless a local request claims it within this time."""
 
 
 class PeerTier:
-    """A `Tier`, for reading. Leases that the home gave are remembered until what came of them is told."""
+    """A read-only `Tier`. It tracks leases granted by key owners until they are completed or released."""
 
     name = PEER
 
-    def __init__(
-        self, fellows: PeerCacheClient, lease_ms: int, came: Callable[[bytes, Outcome], None] = lambda place, outcome: None
-    ) -> None:
-        """came: called when something comes of what another loads: the object, or leave for us to load it."""
-        self._fellows = fellows
+    def __init__(self, client: PeerCacheClient, lease_ms: int, came: Callable[[bytes, Outcome], None] = lambda name, outcome: None) -> None:
+        """`came` is called when a wait for another agent's load ends with the object or a lease."""
+        self._client = client
         self._lease_ms = lease_ms
-        self._came = came
+        self._on_wait_ended = came
         self._held: OrderedDict[bytes, Outcome] = OrderedDict()
-        self._given: dict[bytes, Outcome] = {}
-        """Leases that came to us while we waited, and that nobody here has taken yet."""
+        self._unclaimed: dict[bytes, Outcome] = {}
+        """Leases granted during a wait that no local request has claimed yet."""
         self._waits: dict[bytes, asyncio.Task[None]] = {}
 
     @property
@@ -53,7 +51,7 @@ class PeerTier:
         return False
 
     async def get(self, key: Key) -> bytes | None:
-        outcome = await self._fellows.ask_home(SPACE, name_of(*key))
+        outcome = await self._client.ask_home(SPACE, name_of(*key))
         if outcome.kind == FOUND:
             return outcome.body
         return None
@@ -65,38 +63,38 @@ class PeerTier:
         return found
 
     async def get_or_lease(self, key: Key, token: int, lease_ms: int, *, seen: Version | None = None) -> Found | Leased | Wait:
-        place = name_of(*key)
-        given = self._given.pop(place, None)
-        outcome = given if given is not None else await self._fellows.fill(SPACE, place, 0.0)
+        name = name_of(*key)
+        given = self._unclaimed.pop(name, None)
+        outcome = given if given is not None else await self._client.fill(SPACE, name, 0.0)
         if outcome.kind == FOUND:
             if seen is not None and _version(outcome.body) == seen:
-                raise TierError("busy", "the key's owner has the same version")  # the asker's own lease decides, then
+                raise TierError("busy", "the key's owner has the same version")  # fall back to the local lease
             return Found(outcome.body)
         if outcome.kind in (LEASED, ALONE):
             if outcome.kind == LEASED:
-                self._held[place] = outcome
+                self._held[name] = outcome
                 if len(self._held) > HELD_MAX:
                     self._held.popitem(last=False)
             return Leased(token, None)
         if outcome.kind in (OVER, WAIT):
-            if place not in self._waits and len(self._waits) < WAITS_MAX:
-                self._waits[place] = asyncio.ensure_future(self._wait(place))
+            if name not in self._waits and len(self._waits) < WAITS_MAX:
+                self._waits[name] = asyncio.ensure_future(self._wait(name))
             return Wait(self._lease_ms, None)
         raise TierError("moved" if outcome.kind == NOT_MINE else "timeout")
 
-    async def _wait(self, place: bytes) -> None:
-        """Be told at once when the one that loads it is done, or gone."""
+    async def _wait(self, name: bytes) -> None:
+        """Wait at the key's owner until the current loader finishes or fails."""
         try:
-            outcome = await self._fellows.fill(SPACE, place, self._lease_ms / 1000.0)
+            outcome = await self._client.fill(SPACE, name, self._lease_ms / 1000.0)
             if outcome.kind == LEASED:
-                self._given[place] = outcome
-            self._came(place, outcome)
+                self._unclaimed[name] = outcome
+            self._on_wait_ended(name, outcome)
             if outcome.kind == LEASED:
                 await asyncio.sleep(TAKEN_S)
-                if self._given.pop(place, None) is not None:
-                    self._fellows.release(outcome, SPACE, place, unshared=False)
+                if self._unclaimed.pop(name, None) is not None:
+                    self._client.release(outcome, SPACE, name, unshared=False)
         finally:
-            self._waits.pop(place, None)
+            self._waits.pop(name, None)
 
     def stop(self) -> None:
         for wait in list(self._waits.values()):
@@ -117,35 +115,35 @@ class PeerTier:
         raise TierError("read_only")
 
     async def drop(self, key: Key) -> None:
-        """It is the peer's."""
+        """Do nothing: the record belongs to a peer."""
 
     async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
         return [0] * len(tags)
 
     async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
-        """Every agent hears of purges by gossip."""
+        """Do nothing: every agent receives purges by gossip."""
 
     async def purge_generation(self, namespace: str, *, create: bool = False) -> int:
         """Peers keep no purge history."""
         return 0
 
-    # -- what became of it
+    # -- completing leases
 
     def wrote(self, part: Namespace, key: bytes, record: Record, stored: bool) -> None:
-        """Here is a new record. stored: in a tier, where others find it."""
-        place = name_of(part.name, key)
-        held = self._held.pop(place, None)
+        """Publish a new record. `stored` means that other agents can find it in a tier."""
+        name = name_of(part.name, key)
+        held = self._held.pop(name, None)
         if held is not None:
-            self._fellows.offer(held, SPACE, place, records.encode(record))
+            self._client.offer(held, SPACE, name, records.encode(record))
         elif not stored:
-            self._fellows.tell_home(SPACE, place, records.encode(record))
+            self._client.tell_home(SPACE, name, records.encode(record))
 
     def gave_up(self, namespace: str, key: bytes) -> bool:
-        """Nothing comes of a lease."""
-        place = name_of(namespace, key)
-        held = self._held.pop(place, None)
+        """Release an unused lease."""
+        name = name_of(namespace, key)
+        held = self._held.pop(name, None)
         if held is not None:
-            self._fellows.release(held, SPACE, place, unshared=False)
+            self._client.release(held, SPACE, name, unshared=False)
         return held is not None
 
 

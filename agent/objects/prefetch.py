@@ -19,17 +19,17 @@ from agent.objects.service import ObjectService
 
 SAMPLE: Final = 16
 NOWHERE_MS: Final = 0.001
-"""What is in no tier saves nothing: kinds of which little is there are worth that much less."""
+"""The miss cost of an object found in no tier. It lowers the value of key kinds that are often absent."""
 
 
 class ObjectPrefetcher:
-    """random_below(n): 0 to n - 1."""
+    """Prefetches related objects. `random_below(n)` returns an integer from 0 to n - 1."""
 
     def __init__(self, service: ObjectService, config: AheadConfig, random_below: Callable[[int], int]) -> None:
         self.service = service
         self.config = config
         self.planner = Planner(
-            self._holds,
+            self._is_cached,
             Price(config.fetch_price * 1000.0, config.mib_price * 1000.0),
             Budget(config.fetches, float(config.bytes), config.at_once),
             random_below,
@@ -42,7 +42,7 @@ class ObjectPrefetcher:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def observe(self, namespace: str, key: bytes, layer: str, size: int) -> None:
-        """It was read, and this served."""
+        """Record a read and the layer that served it."""
         subject = self._subjects.of(key)
         if not subject:
             return
@@ -66,15 +66,15 @@ class ObjectPrefetcher:
         size = 0
         try:
             part = self.service.open(space.decode())
-            if part.policy.coherence != "linearizable":  # there each read asks in any case
-                answer = await self.service.flight(part, key, None)
-                size = len(answer.record.payload) if answer.record is not None and answer.layer != STALE else 0
+            if part.policy.coherence != "linearizable":  # linearizable reads are always remote
+                result = await self.service.flight(part, key, None)
+                size = len(result.record.payload) if result.record is not None and result.layer != STALE else 0
         except (Refused, UnicodeDecodeError):
             size = 0
         finally:
-            self.planner.fetched(name, perf_counter(), size, self._holds(name))
+            self.planner.fetched(name, perf_counter(), size, self._is_cached(name))
 
-    def _holds(self, name: bytes) -> bool:
+    def _is_cached(self, name: bytes) -> bool:
         space, _, key = name.partition(b"\0")
         part = self.service.store.parts.get(space.decode("utf-8", "replace"))
         item = part.items.get(key) if part is not None else None
@@ -86,7 +86,7 @@ class ObjectPrefetcher:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def shown(self) -> dict[str, Any]:
-        """For people."""
+        """Return prefetch statistics."""
         planner, stats = self.planner, self.planner.stats
         done = stats.used + stats.late + stats.wasted + stats.failed
         return {

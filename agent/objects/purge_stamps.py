@@ -16,20 +16,20 @@ CHECK_S: Final = 1.0
 _NAMED: Final = ("l2", "l3")
 CHECKED_MAX: Final = 4096
 ANY: Final = b","
-"""No tag: tags have no commas. Its stamp is the last purge's of whatever tag of the namespace."""
+"""A pseudo-tag whose stamp is that of the namespace's latest purge of any tag. Real tags cannot contain commas."""
 CLOCK_TTL_MS: Final = 366 * 86_400_000
-"""For how long a tier keeps the stamp of a purge: longer than any object may live."""
+"""TTL of a purge stamp in a tier, which exceeds the maximum object lifetime."""
 ASK_MAX: Final = 512
-"""Stamps asked for at a time."""
+"""Maximum stamps per query."""
 OWED_MAX: Final = 4096
 REMIND_S: Final = 30.0
-"""How often a tier is looked at for the purges that are known here: short of memory, it drops what nobody asks for."""
+"""Interval for checking that a tier still has the locally known purges, which it may evict under memory pressure."""
 SAY_MAX: Final = 64
-"""Purges that are said again at a time."""
+"""Maximum purges resent at a time."""
 
 
 async def raise_clock(tier: Tier, namespace: str, tag: str, stamp: int) -> None:
-    """Have the tier know of a purge. Raises TierError."""
+    """Record a purge in the tier. Raises TierError."""
     try:
         await tier.purge_tag(namespace, tag, stamp, CLOCK_TTL_MS)
     except TierError:
@@ -40,7 +40,7 @@ async def raise_clock(tier: Tier, namespace: str, tag: str, stamp: int) -> None:
 
 
 async def stamps_of(tier: Tier, names: Sequence[tuple[str, str]]) -> list[int | None]:
-    """The last purges of these (namespace, tag); None where that cannot be known, as of a cluster's node that is down."""
+    """Return the last purge stamp of each (namespace, tag), or None if it is unavailable, as on a failed cluster node."""
     try:
         return list(await tier.tag_clocks(names))
     except TierError:
@@ -50,33 +50,33 @@ async def stamps_of(tier: Tier, names: Sequence[tuple[str, str]]) -> list[int | 
 
 
 class PurgeStamps:
-    """`learn` before records of a namespace, and of tags, are used."""
+    """Caches the tiers' purge stamps. Call `learn` before using records of a namespace or tag."""
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
         self._loop = asyncio.get_running_loop()
         self._checked: dict[tuple[str, str, str], float] = {}
-        """When a tier, namespace and tag were last looked at."""
+        """When each (tier, namespace, tag) was last checked."""
         self._seen: dict[tuple[str, str], int] = {}
-        """By tier and namespace: the last purge that has been followed."""
+        """The last processed purge stamp by tier and namespace."""
         self._owed: dict[str, dict[tuple[str, str], int]] = {}
-        """By tier: the stamps of purges (namespace, tag) that it does not know of, or no more."""
+        """By tier, the stamps of (namespace, tag) purges that it has not received or has lost."""
         self._reminded: dict[str, float] = {}
 
     def recent(self, part: Namespace, tier: Tier) -> bool:
-        """Whether the namespace's stamp is known well enough."""
+        """Return whether the namespace's stamp was checked recently."""
         return self._checked.get((tier.name, part.name, ""), -CHECK_S) > self._loop.time() - CHECK_S
 
     async def learn(self, part: Namespace, tier: Tier, tags: Sequence[bytes] = (b"",)) -> bool:
-        """Have the stamps of these tags (the empty one: of the whole namespace). False: not all could be had, which changes nothing."""
+        """Refresh these tags' stamps; the empty tag is the whole namespace. Returns False if some were unavailable."""
         now = self._loop.time()
-        unsure = [tag for tag in tags if self._checked.get((tier.name, part.name, tag.decode("latin-1")), -CHECK_S) <= now - CHECK_S]
-        if not unsure:
+        outdated = [tag for tag in tags if self._checked.get((tier.name, part.name, tag.decode("latin-1")), -CHECK_S) <= now - CHECK_S]
+        if not outdated:
             return True
-        stamps = await stamps_of(tier, [(part.name, tag.decode("latin-1")) for tag in unsure])
-        if len(self._checked) + len(unsure) > CHECKED_MAX:
+        stamps = await stamps_of(tier, [(part.name, tag.decode("latin-1")) for tag in outdated])
+        if len(self._checked) + len(outdated) > CHECKED_MAX:
             self._checked.clear()
-        for tag, stamp in zip(unsure, stamps, strict=True):
+        for tag, stamp in zip(outdated, stamps, strict=True):
             if stamp is None:
                 continue
             self._checked[(tier.name, part.name, tag.decode("latin-1"))] = now
@@ -89,42 +89,42 @@ class PurgeStamps:
         return None not in stamps
 
     async def allows(self, part: Namespace, tier: Tier, record: Record) -> bool:
-        """Whether no purge means this record."""
+        """Return whether the record is unaffected by any purge."""
         if record.tags:
             await self.learn(part, tier, record.tags)
         return not self._store.purged(part, record)
 
     async def tell(self, tiers: Sequence[Tier], namespace: str, tag: str, stamp: int) -> list[str]:
-        """Have these tiers know of a purge. Those that could not be told, which are again until they know (`say_again`)."""
+        """Send a purge to the tiers and return those that failed. They are retried until they accept it."""
         failed = []
         for tier in tiers:
             try:
                 await raise_clock(tier, namespace, tag, stamp)
             except TierError as error:
-                self._owe(tier, namespace, tag, stamp)
+                self._queue_retry(tier, namespace, tag, stamp)
                 failed.append(f"{tier.name} {error.reason}")
         return failed
 
-    def _owe(self, tier: Tier, namespace: str, tag: str, stamp: int) -> None:
-        owed = self._owed.setdefault(tier.name, {})
-        if len(owed) >= OWED_MAX:  # then all of a namespace is void that had one
-            for name in {name for name, _ in owed}:
-                owed[name, ""] = stamp
-            self._owed[tier.name] = owed = {name: owed[name] for name in owed if not name[1]}
-        owed[namespace, tag] = max(stamp, owed.get((namespace, tag), 0))
+    def _queue_retry(self, tier: Tier, namespace: str, tag: str, stamp: int) -> None:
+        pending = self._owed.setdefault(tier.name, {})
+        if len(pending) >= OWED_MAX:  # on overflow, purge each affected namespace entirely
+            for name in {name for name, _ in pending}:
+                pending[name, ""] = stamp
+            self._owed[tier.name] = pending = {name: pending[name] for name in pending if not name[1]}
+        pending[namespace, tag] = max(stamp, pending.get((namespace, tag), 0))
 
     async def say_again(self, tier: Tier) -> None:
-        """What the tier could not be told, where it is there now."""
-        owed = self._owed.get(tier.name)
-        if not owed or not tier.writable:
+        """Resend pending purges if the tier is writable."""
+        pending = self._owed.get(tier.name)
+        if not pending or not tier.writable:
             return
-        for name in list(owed)[:SAY_MAX]:
-            stamp = owed.pop(name, 0)
+        for name in list(pending)[:SAY_MAX]:
+            stamp = pending.pop(name, 0)
             if stamp:
                 await self.tell([tier], *name, stamp)
 
     async def look(self, tier: Tier) -> None:
-        """Once a second: have there been purges of which nobody told, us or the tier?"""
+        """Exchange missed purges with the tier in both directions. Called once a second."""
         await self.say_again(tier)
         await self.poll(tier)
         now = self._loop.time()
@@ -133,8 +133,7 @@ class PurgeStamps:
             await self.remind(tier)
 
     async def remind(self, tier: Tier) -> None:
-        """Look for the purges that are known here, and have the tier told again of those that it has lost: an agent that starts later, and
-        finds a record from before one, would take it for good."""
+        """Restore locally known purges that the tier has lost. Otherwise a newly started agent would accept purged records."""
         known = {
             (part.name, tag.decode("latin-1")): stamp
             for part in self._parts(tier)
@@ -146,14 +145,14 @@ class PurgeStamps:
             batch = names[at : at + ASK_MAX]
             for name, stamp in zip(batch, await stamps_of(tier, batch), strict=True):
                 if stamp is not None and stamp < known[name]:
-                    self._owe(tier, *name, known[name])
+                    self._queue_retry(tier, *name, known[name])
 
     def _parts(self, tier: Tier) -> list[Namespace]:
-        """What the tier holds, or may."""
+        """Return the namespaces that the tier may hold."""
         return [part for part in self._store.parts.values() if tier.name in part.policy.tiers or tier.name not in _NAMED]
 
     async def poll(self, tier: Tier) -> None:
-        """Learn of purges since the last time, by one question if there were none."""
+        """Fetch the purges since the last poll. This takes a single query if there were none."""
         parts = [part for part in self._parts(tier) if part.items]
         if not parts or not tier.available:
             return

@@ -7,13 +7,16 @@ from agent.core.objects.version import Version
 from agent.runtime.redis.interfaces import Absent, Key, Tier, TierError
 
 STAMPS_MAX: Final = 8
-"""Times that a write is stamped anew because a newer one was there; each needs another writer's write meanwhile."""
+"""Maximum times a write is restamped after meeting a newer record. Each retry implies a concurrent write."""
 
 Expect = Version | Absent | None
 
 
 class PutRequest:
-    """What is to be put. Seconds; None: as the namespace says. token: of the lease to fill; expect: compare-and-set."""
+    """Put parameters. Durations are seconds, or None for the namespace's default.
+
+    `token` identifies a fill lease, and `expect` makes the put a compare-and-set.
+    """
 
     __slots__ = ("affinity", "cost_ms", "data_type", "expect", "flags", "payload", "stale_s", "tags", "token", "tried", "ttl_s")
 
@@ -42,11 +45,11 @@ class PutRequest:
         self.token = token
         self.expect = expect
         self.tried: deque[Version] = deque(maxlen=STAMPS_MAX)
-        """Versions that it was stamped with. One that a comparison finds is this very write: it got there, and the answer did not."""
+        """Versions already attempted. If a comparison finds one, the write succeeded but its response was lost."""
 
 
 class WriteProgress:
-    """One stamped write on its way. A round that meets a newer record begins with another."""
+    """The per-tier progress of one version of a write. Meeting a newer record starts a new one."""
 
     __slots__ = ("data", "failed", "name", "stored", "ttl_ms")
 

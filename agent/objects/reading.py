@@ -18,12 +18,12 @@ from agent.objects.stats import ObjectStats
 from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
 
 SKETCH_WIDTH: Final = 8_192
-"""Keys whose askings of L3 are told apart; counts are halved when ten times as many have come."""
+"""Width of the sketch that counts L3 reads. Counts are halved after ten times this many."""
 PROMOTING_MAX: Final = 256
 
 
 class Lease:
-    """Ask for the right to load as well. held: got it."""
+    """A request for a fill lease, and its result. `held` means that a tier granted it."""
 
     __slots__ = ("asked", "behind", "held", "home", "left_ms", "ms", "seen", "token")
 
@@ -31,20 +31,20 @@ class Lease:
         self.token = token
         self.ms = ms
         self.seen = seen
-        """Of the stale record that is to be loaded anew."""
+        """The version of the stale record to refresh."""
         self.asked = False
-        """Whether the tier that grants leases was there to say."""
+        """Whether the tier that grants leases responded."""
         self.held = False
         self.home = False
-        """The key's home among the agents gave it, not a tier."""
+        """Whether the key's owner agent granted it instead of a tier."""
         self.left_ms = 0
-        """Another holds it, for so long."""
+        """The remaining time of another holder's lease."""
         self.behind: Version | None = None
-        """What the load must rank above."""
+        """The version that the loaded value must rank above."""
 
 
 class Reader:
-    """`tiers`: nearest first."""
+    """Reads through `tiers`, nearest first."""
 
     def __init__(
         self,
@@ -62,23 +62,25 @@ class Reader:
         self.tiers = tiers
         self.warrants: ReadTracker | None = None
         self.doubted: Callable[[Namespace], bool] = lambda part: False
-        """Whether other regions may have replaced what the region's tier has: L3 is to be asked as well then."""
+        """Returns whether L2 may have missed other regions' writes, so that L3 must be read too."""
         self.waiting: Callable[[Key], bytes | None] = lambda key: None
-        """The octets of this agent's write that waits for a tier."""
+        """Returns this agent's queued write for a key, if any."""
         self.clocks = PurgeStamps(store)
         self.promote_after = promote_after
         self.loop = asyncio.get_running_loop()
         self._region = region
         self._wall_s = wall_s
-        self._asked = Sketch(SKETCH_WIDTH)
+        self._l3_reads = Sketch(SKETCH_WIDTH)
         self._promoting: set[asyncio.Task[None]] = set()
 
     async def look(self, part: Namespace, key: bytes, lease: Lease | None = None, least: Version | None = None) -> ReadResult:
-        """Ask the tiers. The best that there is: fresh, else within its grace (`stale`), else a miss. least: tiers are asked until one has
-        this or newer."""
+        """Query the tiers and return a fresh object, else a `stale` one within its grace period, else a miss.
+
+        With `least`, the search continues until a tier has at least that version.
+        """
         name = Key(part.name, key)
-        sealed = self.warrants if part.policy.coherence != "ttl" else None
-        mark = sealed.begin(name) if sealed is not None else None
+        tracker = self.warrants if part.policy.coherence != "ttl" else None
+        mark = tracker.begin(name) if tracker is not None else None
         epoch, asked_at = self.store.epoch, self.loop.time()
         seal = None
         try:
@@ -86,14 +88,14 @@ class Reader:
             if found is not None and layer == L3 and not found.tombstone:
                 self._promote(part, name, found, lease)
         finally:
-            if sealed is not None and mark is not None:
-                seal = sealed.end(mark)
-        answer = self._judged(part, key, (found, layer), degraded, (epoch, asked_at), seal)
-        if found is not None and answer.record is found:
+            if tracker is not None and mark is not None:
+                seal = tracker.end(mark)
+        result = self._reconcile(part, key, (found, layer), degraded, (epoch, asked_at), seal)
+        if found is not None and result.record is found:
             self.stats.took(layer, self.loop.time() - asked_at)
-        return answer
+        return result
 
-    def _judged(
+    def _reconcile(
         self,
         part: Namespace,
         key: bytes,
@@ -102,7 +104,10 @@ class Reader:
         asked: tuple[int, float],
         seal: TrackingToken | None,
     ) -> ReadResult:
-        """The best that the tiers have, beside what is here; kept here where it may be. asked: the store's epoch and the time, before."""
+        """Reconcile the tiers' best record with L1, and cache it if allowed.
+
+        `asked` holds the store's epoch and the time before the read.
+        """
         found, layer = best
         own = part.items.get(key)
         if own is not None and (found is None or own.record.version.rank > found.version.rank):
@@ -112,7 +117,7 @@ class Reader:
             return self.own(own, found is not None, degraded)
         if found is None or found.tombstone:
             if own is not None and found is not None:
-                self.store.invalidate(part, key, found.version)  # where nobody tells of deletions, this is how one is heard of
+                self.store.invalidate(part, key, found.version)  # without an invalidation channel, this is how deletions are discovered
             return ReadResult(MISS, None, None, degraded)
         now_ms = round(self._wall_s() * 1000)
         if now_ms >= found.stale_until_ms:
@@ -133,9 +138,11 @@ class Reader:
         return self.waiting(Key(own.part.name, own.key)) is None
 
     def own(self, own: Item, newer: bool, degraded: str) -> ReadResult:
-        """What is here is newer than what the tiers have, or they have nothing. A write of this agent that waits for them was the newest
-        when it was made, so that it is within the bound for so long; of anything else that they do not have any more, or cannot be asked
-        about, others may have written a newer."""
+        """Decide how to serve an L1 copy that is newer than the tiers' record or missing from them.
+
+        A queued local write was the newest when it was made, so it stays fresh for the staleness bound. Any other copy that the tiers lack
+        or cannot confirm may have been superseded.
+        """
         state = self.store.state(own, self._wall_s())
         if state == GONE or own.record.tombstone:
             return ReadResult(MISS, None, None, degraded)
@@ -151,32 +158,32 @@ class Reader:
         return records.version_of(data) == own.record.version
 
     def usable(self, item: Item) -> bool:
-        """Whether it may be answered with while somebody loads it anew."""
+        """Return whether the item may be served while it is being refreshed."""
         if item.part.guarded and not item.record.allows_stale:
             return False
         return not item.record.tombstone and self.store.state(item, self._wall_s()) != GONE
 
     async def newest(self, part: Namespace, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
-        """The newest record that these tiers have and that counts, and the layer."""
+        """Return the newest valid record in these tiers and its layer."""
         best, layer, _ = await self._ask(part, name, tiers, None, None)
         return best, layer
 
     async def _ask(
         self, part: Namespace, name: Key, tiers: Sequence[Tier], lease: Lease | None, least: Version | None
     ) -> tuple[Record | None, str, str]:
-        """The newest record that the tiers have (where one has what is enough, no further one is asked), the layer, and who failed."""
+        """Query tiers until one has a sufficient record. Returns the newest record, its layer and the tiers that failed."""
         best: Record | None = None
         layer = ""
         failed: list[str] = []
         for tier in tiers:
             try:
                 grants = lease is not None and not lease.asked and (tier is tiers[0] or tier.name == PEER)
-                found = await self._ask_one(part, tier, name, lease if grants else None)
+                found = await self._query_one(part, tier, name, lease if grants else None)
             except TierError as error:
                 failed.append(f"{tier.name} {error.reason}")
                 continue
             if found is not None:
-                if best is None or _better(found, best):
+                if best is None or _supersedes(found, best):
                     best, layer = found, tier.name
                 if self._enough(part, tier, best, least):
                     break
@@ -185,28 +192,28 @@ class Reader:
         return best, layer, ", ".join(failed)
 
     def _enough(self, part: Namespace, tier: Tier, best: Record, least: Version | None) -> bool:
-        """Whether no further tier needs to be asked."""
+        """Return whether the remaining tiers can be skipped."""
         if best.floor or not as_new(best, least) or (tier.name == L2 and self.doubted(part)):
             return False
         return best.tombstone or round(self._wall_s() * 1000) < best.fresh_until_ms
 
-    async def _ask_one(self, part: Namespace, tier: Tier, name: Key, lease: Lease | None) -> Record | None:
+    async def _query_one(self, part: Namespace, tier: Tier, name: Key, lease: Lease | None) -> Record | None:
         if not self.clocks.recent(part, tier):
             await self.clocks.learn(part, tier)
         if lease is None:
             data = await tier.get(name)
         else:
-            answer = await tier.get_or_lease(name, lease.token, lease.ms, seen=lease.seen)
+            result = await tier.get_or_lease(name, lease.token, lease.ms, seen=lease.seen)
             lease.asked = True
-            if isinstance(answer, Found):
-                data = answer.record
+            if isinstance(result, Found):
+                data = result.record
             else:
-                data = answer.behind
-                if isinstance(answer, Leased):
+                data = result.behind
+                if isinstance(result, Leased):
                     lease.held = tier.name != PEER
                     lease.home = tier.name == PEER
-                elif isinstance(answer, Wait):
-                    lease.left_ms = max(answer.left_ms, 1)
+                elif isinstance(result, Wait):
+                    lease.left_ms = max(result.left_ms, 1)
         if data is None:
             return None
         try:
@@ -219,27 +226,27 @@ class Reader:
             lease.behind = packed.version
         try:
             record = records.unpacked(packed, self.codec.decompress)
-        except RecordError:  # it may be too large for this agent and not for others: it stays
+        except RecordError:  # leave it in the tier: it may exceed only this agent's size limit
             self.stats.malformed += 1
             return None
         return record if await self.clocks.allows(part, tier, record) else None
 
     async def look_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
-        """`look` for many keys: each tier is asked once, for all of which those before it did not know enough."""
+        """Read several keys, with one query per tier for the keys that nearer tiers did not satisfy."""
         names = {key: Key(part.name, key) for key in keys}
-        sealed = self.warrants if part.policy.coherence != "ttl" else None
-        marks = {key: sealed.begin(name) for key, name in names.items()} if sealed is not None else {}
+        tracker = self.warrants if part.policy.coherence != "ttl" else None
+        marks = {key: tracker.begin(name) for key, name in names.items()} if tracker is not None else {}
         asked = self.store.epoch, self.loop.time()
         seals: dict[bytes, TrackingToken | None] = {}
         try:
-            best, degraded = await self._ask_many(part, names)
+            best, degraded = await self._query_many(part, names)
         finally:
-            if sealed is not None:
-                seals = {key: sealed.end(mark) for key, mark in marks.items()}
-        return {key: self._judged(part, key, best.get(key, (None, "")), degraded, asked, seals.get(key)) for key in names}
+            if tracker is not None:
+                seals = {key: tracker.end(mark) for key, mark in marks.items()}
+        return {key: self._reconcile(part, key, best.get(key, (None, "")), degraded, asked, seals.get(key)) for key in names}
 
-    async def _ask_many(self, part: Namespace, names: dict[bytes, Key]) -> tuple[dict[bytes, tuple[Record, str]], str]:
-        """The newest record of each key and its layer, as `_ask` finds them; and who failed."""
+    async def _query_many(self, part: Namespace, names: dict[bytes, Key]) -> tuple[dict[bytes, tuple[Record, str]], str]:
+        """Return each key's newest record and layer, and the tiers that failed."""
         best: dict[bytes, tuple[Record, str]] = {}
         failed: list[str] = []
         missing = list(names)
@@ -252,11 +259,11 @@ class Reader:
             except TierError as error:
                 failed.append(f"{tier.name} {error.reason}")
                 continue
-            found = [(key, record) for key, each in zip(missing, data, strict=True) if (record := self._opened(each)) is not None]
+            found = [(key, record) for key, each in zip(missing, data, strict=True) if (record := self._decode(each)) is not None]
             if tags := {tag for _, record in found for tag in record.tags}:
                 await self.clocks.learn(part, tier, list(tags))
             for key, record in found:
-                if not self.store.purged(part, record) and (key not in best or _better(record, best[key][0])):
+                if not self.store.purged(part, record) and (key not in best or _supersedes(record, best[key][0])):
                     best[key] = record, tier.name
             missing = [key for key in missing if key not in best or not self._enough(part, tier, best[key][0], None)]
         for key, (record, layer) in best.items():
@@ -264,32 +271,32 @@ class Reader:
                 self._promote(part, names[key], record, None)
         return best, ", ".join(failed)
 
-    def _opened(self, data: bytes | None) -> Record | None:
+    def _decode(self, data: bytes | None) -> Record | None:
         try:
             return records.unpacked(records.decode(data), self.codec.decompress) if data is not None else None
         except RecordError:
             self.stats.malformed += 1
             return None
 
-    # -- nearer, where it is asked for often enough
+    # -- promotion to L2
 
     def _promote(self, part: Namespace, name: Key, record: Record, lease: Lease | None) -> None:
-        """An object found in L3. Who asked for the right to load it has no need of it: the tier that gave it gets the object."""
-        self._asked.add(hash(name))
+        """Copy an L3 hit to L2 if it is read often enough, or if the caller holds a fill lease there."""
+        self._l3_reads.add(hash(name))
         if lease is not None and lease.held:
             self._copy(part, name, record, lease.token)
-        elif self._asked.estimate(hash(name)) >= self.promote_after and self._copy(part, name, record, 0):
+        elif self._l3_reads.estimate(hash(name)) >= self.promote_after and self._copy(part, name, record, 0):
             self.stats.promoted += 1
 
     def demoted(self, item: Item) -> None:
-        """An object went from L1 for want of room. Where it came from L3 and was asked for often, L2 is the place for it."""
+        """Copy an object evicted from L1 to L2 if it came from L3 and was read often."""
         if item.layer == L3 and item.hits >= self.promote_after and not item.record.absent and self._wall_s() < item.fresh_until:
             if self._copy(item.part, Key(item.part.name, item.key), item.record, 0):
                 self.stats.demoted += 1
 
     def _copy(self, part: Namespace, name: Key, record: Record, token: int) -> bool:
         if record.affinity not in ("", self._region) and not token:
-            return False  # its home is elsewhere: no copies in this region's tier
+            return False  # its home region is elsewhere, so it must not be copied to this region's tier
         near = [tier for tier in self.tiers(part) if tier.name == L2]
         if not near or not near[0].writable or len(self._promoting) >= PROMOTING_MAX:
             return False
@@ -309,18 +316,18 @@ class Reader:
             else:
                 await tier.put(name, data, left_ms, token=token)
         except TierError:
-            pass  # it stays where it is
+            pass  # promotion is best effort
 
     async def close(self) -> None:
         for task in list(self._promoting):
             task.cancel()
 
 
-def _better(found: Record, best: Record) -> bool:
-    """Whether a record takes the place of one from a nearer tier."""
+def _supersedes(found: Record, best: Record) -> bool:
+    """Return whether a record supersedes the one from a nearer tier."""
     return found.version.rank > best.version.rank or (best.floor and covers(found.version, best.version))
 
 
 def as_new(record: Record | None, seen: Version | None) -> bool:
-    """Whether a record is as new as what a reader has seen."""
+    """Return whether a record is at least as new as the version that a reader has seen."""
     return seen is None or (record is not None and covers(record.version, seen))

@@ -18,25 +18,25 @@ from agent.core.objects.version import VersionError
 from agent.runtime.redis.interfaces import TierError
 
 READER_MS: Final = 3_000
-"""The right to read for a region lasts so long unless it is renewed…"""
+"""Duration of the lease that makes an agent its region's consumer."""
 RENEW_S: Final = 1.0
-"""…as it is so often."""
+"""Renewal interval of that lease."""
 POLL_S: Final = 0.02
-"""Between two looks at the stream where the last one brought nothing."""
+"""Delay after an empty read of the stream."""
 BATCH: Final = 500
 WAITING_MAX: Final = 1_024
-"""Words that wait because the stream could not be reached; more become one for their namespace."""
+"""Maximum invalidations queued while the stream is unreachable. Overflow becomes one namespace-wide invalidation."""
 RETRY_S: Final = 0.25
 SETTLE_S: Final = 0.5
-"""Copies from L3 that were read before a gap was noticed have come to L2 by then, and are swept with the rest."""
+"""Delay before the sweep after a gap, so that in-flight promotions from L3 reach L2 and are swept too."""
 _RENEW: Final = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) else return 0 end"
 
 
 class Redis(Protocol):
-    """Calls to one tier's Redis, wherever the key is."""
+    """Sends commands to the node that serves a key in one tier."""
 
     async def call(self, key: bytes, words: tuple[bytes | str | int, ...], write: bool) -> Any:
-        """The answer; an error of Redis as a value. Raises TierError."""
+        """Return the reply, with Redis errors as values. Raises TierError."""
         ...
 
 
@@ -44,22 +44,24 @@ class StreamStats:
     def __init__(self) -> None:
         self.said = 0
         self.said_late = 0
-        """Words that the stream got only later, since it could not be reached when there was a write."""
+        """Invalidations published late because the stream was unreachable."""
         self.heard = 0
         self.carried_out = 0
         self.gaps = 0
         self.failures = 0
         self.lag_s = 0.0
-        """From the last write of another region that was carried out to that."""
+        """Delay between another region's latest write and its invalidation here."""
         self.reading = False
         self.place = ""
         self.told: Callable[[str], None] = lambda event: None
-        """Hears of `reading` (this agent has begun to read for its region) and of `gap`."""
+        """Called with `reading` when this agent becomes its region's consumer, and with `gap` when entries were missed."""
 
 
 class StreamPublisher:
-    """Puts this agent's writes into the stream. A write waits for `say`, so that what is acknowledged stands there; where the stream is
-    out of reach, the word waits here, within bounds, and goes later."""
+    """Publishes this agent's writes to the stream before they are acknowledged.
+
+    If the stream is unreachable, invalidations wait in a bounded queue and are retried.
+    """
 
     def __init__(self, region: str, l3: Redis, stream: bytes, entries_max: int, stats: StreamStats) -> None:
         self._region = region
@@ -70,50 +72,50 @@ class StreamPublisher:
         self._waiting: dict[tuple[str, bytes], Invalidation] = {}
         self._retrying: asyncio.Task[None] | None = None
 
-    async def say(self, word: Invalidation) -> None:
-        """Never raises TierError."""
-        if not self._waiting and await self._add(word):
+    async def say(self, message: Invalidation) -> None:
+        """Publish or queue an invalidation. Never raises TierError."""
+        if not self._waiting and await self._add(message):
             self._stats.said += 1
             return
-        self._wait(word)
+        self._enqueue(message)
 
-    def _wait(self, word: Invalidation) -> None:
+    def _enqueue(self, message: Invalidation) -> None:
         if len(self._waiting) >= WAITING_MAX:
-            # One word of the namespace stands for all of it.
-            for name in [name for name in self._waiting if name[0] == word.namespace]:
+            # Replace the namespace's queued invalidations with one for the whole namespace.
+            for name in [name for name in self._waiting if name[0] == message.namespace]:
                 del self._waiting[name]
-            word = Invalidation(word.namespace, b"", None)
-        self._waiting[word.namespace, word.key + word.tag] = word
+            message = Invalidation(message.namespace, b"", None)
+        self._waiting[message.namespace, message.key + message.tag] = message
         if self._retrying is None:
             self._retrying = asyncio.get_running_loop().create_task(self._retry())
 
     async def _retry(self) -> None:
         while self._waiting:
-            name, word = next(iter(self._waiting.items()))
-            if await self._add(word):
+            name, message = next(iter(self._waiting.items()))
+            if await self._add(message):
                 self._stats.said_late += 1
-                if self._waiting.get(name) is word:
+                if self._waiting.get(name) is message:
                     del self._waiting[name]
             else:
                 await asyncio.sleep(RETRY_S)
         self._retrying = None
 
-    async def _add(self, word: Invalidation | None) -> bool:
+    async def _add(self, message: Invalidation | None) -> bool:
         try:
-            return isinstance(await self._l3.call(self._stream, self._words(word), True), bytes)
+            return isinstance(await self._l3.call(self._stream, self._xadd_command(message), True), bytes)
         except TierError:
             self._stats.failures += 1
             return False
 
-    def _words(self, word: Invalidation | None) -> tuple[bytes | str | int, ...]:
-        return ("XADD", self._stream, "MAXLEN", "~", self._entries_max, "*", *region_stream.fields(self._region, word))
+    def _xadd_command(self, message: Invalidation | None) -> tuple[bytes | str | int, ...]:
+        return ("XADD", self._stream, "MAXLEN", "~", self._entries_max, "*", *region_stream.fields(self._region, message))
 
     async def stand(self) -> bytes:
-        """An entry that says nothing, to stand on; its id. Raises TierError."""
-        answer = await self._l3.call(self._stream, self._words(None), True)
-        if not isinstance(answer, bytes):
-            raise TierError("protocol", f"XADD: {answer!r:.100}")
-        return answer
+        """Add an empty entry to anchor the cursor, and return its ID. Raises TierError."""
+        reply = await self._l3.call(self._stream, self._xadd_command(None), True)
+        if not isinstance(reply, bytes):
+            raise TierError("protocol", f"XADD: {reply!r:.100}")
+        return reply
 
     async def close(self) -> None:
         if self._retrying is not None:
@@ -121,9 +123,10 @@ class StreamPublisher:
 
 
 class StreamConsumer:
-    """Reads the stream for its region where no other agent of it does, and knows whether anybody does.
+    """Consumes the stream unless another agent in the region does, and monitors whether the region is caught up.
 
-    carry_out: takes what these say out of the region's L2. sweep: takes all out of L2 that regions share; both may raise TierError."""
+    `carry_out` applies invalidations to L2, and `sweep` removes all cross-region objects from it. Both may raise TierError.
+    """
 
     def __init__(
         self,
@@ -143,14 +146,14 @@ class StreamConsumer:
     ) -> None:
         self.stats = stats
         self.trusted_until = 0.0
-        """By the loop's time: until then, what L2 holds is at most `region_horizon` behind the other regions."""
+        """Loop time until which L2 is known to be at most `region_horizon` behind the other regions."""
         self._region = region
         self._name = name.encode()
         self._l2 = l2
         self._l3 = l3
         self._stream = stream
         self._reader_key = head + b":reader"
-        self._place_key = head + b":place"
+        self._cursor_key = head + b":place"
         self._alive_key = head + b":alive"
         self._speaker = speaker
         self._horizon_s = horizon_s
@@ -162,8 +165,8 @@ class StreamConsumer:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begin; the tiers have started."""
-        self._tasks = [self._loop.create_task(self._watch()), self._loop.create_task(self._take_turns())]
+        """Start the background tasks. Call this after the tiers have started."""
+        self._tasks = [self._loop.create_task(self._watch()), self._loop.create_task(self._campaign())]
 
     @property
     def trusted(self) -> bool:
@@ -175,7 +178,7 @@ class StreamConsumer:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """See on each beat whether the region has a reader that keeps up."""
+        """Check at each heartbeat that the region has a consumer that is caught up."""
         while True:
             asked_at = self._loop.time()
             with contextlib.suppress(TierError):
@@ -186,11 +189,11 @@ class StreamConsumer:
                     self.trusted_until = 0.0
             await asyncio.sleep(self._beat_s)
 
-    async def _take_turns(self) -> None:
+    async def _campaign(self) -> None:
         while True:
             try:
-                answer = await self._l2.call(self._reader_key, ("SET", self._reader_key, self._name, "NX", "PX", READER_MS), True)
-                if answer == b"OK":
+                reply = await self._l2.call(self._reader_key, ("SET", self._reader_key, self._name, "NX", "PX", READER_MS), True)
+                if reply == b"OK":
                     await self._read()
             except TierError:
                 self.stats.failures += 1
@@ -199,9 +202,9 @@ class StreamConsumer:
             await asyncio.sleep(RENEW_S * (0.5 + self._random.random()))
 
     async def _read(self) -> None:
-        """Until the right to is lost. Raises TierError."""
-        place = await self._l2.call(self._place_key, ("GET", self._place_key), False)
-        reader = StreamCursor(place if isinstance(place, bytes) else b"")
+        """Consume the stream until the lease is lost. Raises TierError."""
+        position = await self._l2.call(self._cursor_key, ("GET", self._cursor_key), False)
+        reader = StreamCursor(position if isinstance(position, bytes) else b"")
         renewed_at = self._loop.time()
         self.stats.reading = True
         self.stats.told("reading")
@@ -211,11 +214,11 @@ class StreamConsumer:
                 if await self._l2.call(self._reader_key, ("EVAL", _RENEW, 1, self._reader_key, self._name, READER_MS), True) != 1:
                     return
                 renewed_at = now
-            if not await self._read_on(reader):
+            if not await self._read_batch(reader):
                 await asyncio.sleep(POLL_S)
 
-    async def _read_on(self, reader: StreamCursor) -> bool:
-        """One look; whether there was something."""
+    async def _read_batch(self, reader: StreamCursor) -> bool:
+        """Read one batch and return whether it had new entries."""
         asked_at = self._loop.time()
         entries = await self._l3.call(self._stream, ("XRANGE", self._stream, reader.start, "+", "COUNT", BATCH), False)
         if not isinstance(entries, list):
@@ -231,7 +234,7 @@ class StreamConsumer:
             if not reader.place:
                 reader.place = await self._speaker.stand()
         if reader.place != before:
-            await self._l2.call(self._place_key, ("SET", self._place_key, reader.place), True)
+            await self._l2.call(self._cursor_key, ("SET", self._cursor_key, reader.place), True)
             self.stats.place = reader.place.decode("ascii", "replace")
         left_ms = round((self._horizon_s - (self._loop.time() - asked_at)) * 1000)
         if left_ms > 0 and len(entries) < BATCH:
@@ -239,23 +242,25 @@ class StreamConsumer:
         return bool(new)
 
     async def _carry(self, entries: Sequence[region_stream.Entry]) -> bool:
-        """What other regions said. The newest of several words on a key is enough. False: one of them had more to say than it could keep
-        (`StreamPublisher`), and did not say which keys."""
+        """Apply other regions' invalidations, only the newest per key.
+
+        Returns False if a publisher's queue overflowed (`StreamPublisher`), so that the affected keys are unknown.
+        """
         latest: dict[tuple[str, bytes, bytes], Invalidation] = {}
         for _, given in entries:
             try:
-                region, word = region_stream.told(given)
+                region, message = region_stream.told(given)
             except VersionError:
-                continue  # of a newer agent, or somebody else's
-            if word is None or region == self._region:
+                continue  # a newer or foreign format
+            if message is None or region == self._region:
                 continue
             self.stats.heard += 1
-            if word.version is None and not word.stamp:
+            if message.version is None and not message.stamp:
                 return False
-            name = (word.namespace, word.key, word.tag)
+            name = (message.namespace, message.key, message.tag)
             before = latest.get(name)
-            if before is None or before.version is None or word.version is None or word.version.rank > before.version.rank:
-                latest[name] = word
+            if before is None or before.version is None or message.version is None or message.version.rank > before.version.rank:
+                latest[name] = message
         if latest:
             await self._carry_out(list(latest.values()))
             self.stats.carried_out += len(latest)

@@ -29,7 +29,7 @@ KINDS: Final = {
 
 
 class RequestOptions:
-    """A namespace, and where it is not empty a key. plain: nothing else is asked of a read."""
+    """A request's namespace, optional key and read options. `plain` means that no option is set."""
 
     __slots__ = ("fresh", "key", "lease_s", "leases", "part", "plain", "refresh", "seen", "unless", "wait_s")
 
@@ -39,18 +39,18 @@ class RequestOptions:
         self.plain = True
         self.seen: Version | None = None
         self.leases = False
-        """Whether the right to load is asked for as well."""
+        """Whether the client requests a fill lease on a miss."""
         self.lease_s: float | None = None
         self.wait_s: float | None = None
         self.refresh = False
         self.fresh = False
-        """Nothing stale will do."""
+        """Whether stale objects are rejected."""
         self.unless = b""
         """If-None-Match: the entity tag that the client has."""
 
 
 def parse_path(service: ObjectService, name: bytes) -> RequestOptions:
-    """Of a path's `<namespace>/<key>`. Raises ApiError, Refused."""
+    """Parse `<namespace>/<key>`. Raises ApiError or Refused."""
     space, _, key = name.partition(b"/")
     if NAMESPACE.fullmatch(space) is None:
         raise bad("namespace", space.decode("latin-1"), "1 to 64 letters, digits, dots, dashes and underscores")
@@ -62,7 +62,7 @@ def parse_path(service: ObjectService, name: bytes) -> RequestOptions:
 
 
 def checked_key(key: bytes) -> bytes:
-    """Raises ApiError where it cannot be a key."""
+    """Validate a key's length. Raises ApiError."""
     if not 1 <= len(key) <= KEY_BYTES_MAX:
         raise ApiError(
             413 if key else 400, "too_large" if key else "bad_request", f"a key of {len(key)} bytes; expected 1 to {KEY_BYTES_MAX}", "no"
@@ -71,25 +71,25 @@ def checked_key(key: bytes) -> bytes:
 
 
 def parse_get(service: ObjectService, plan: Plan) -> RequestOptions:
-    """A GET or HEAD. Raises ApiError, Refused."""
-    asked = parse_path(service, plan.name)
+    """Parse a GET or HEAD. Raises ApiError or Refused."""
+    options = parse_path(service, plan.name)
     parameters = plan.parameters
-    asked.fresh = plan.flag("fresh")
-    asked.refresh = plan.flag("refresh")
-    asked.leases = "lease" in parameters or asked.refresh
-    if asked.leases:
+    options.fresh = plan.flag("fresh")
+    options.refresh = plan.flag("refresh")
+    options.leases = "lease" in parameters or options.refresh
+    if options.leases:
         if parameters.get("lease"):
-            asked.lease_s = plan.seconds("lease", 0.0, LEASE_S_MAX) or None
+            options.lease_s = plan.seconds("lease", 0.0, LEASE_S_MAX) or None
         if "wait" in parameters:
-            asked.wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
+            options.wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
     head = plan.sender.head
     seen = head.get(b"pilotfish-seen")
     if seen is not None:
-        asked.seen = version_of("Pilotfish-Seen", seen)
+        options.seen = version_of("Pilotfish-Seen", seen)
     if plan.sender.conditional:
-        asked.unless = head.get(b"if-none-match") or b""
-    asked.plain = not (asked.fresh or asked.leases or asked.unless)
-    return asked
+        options.unless = head.get(b"if-none-match") or b""
+    options.plain = not (options.fresh or options.leases or options.unless)
+    return options
 
 
 def version_of(name: str, data: bytes) -> Version:
@@ -101,7 +101,7 @@ def version_of(name: str, data: bytes) -> Version:
 
 
 def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
-    """What a PUT wants to have put. Raises ApiError."""
+    """Parse a PUT. Raises ApiError."""
     plan = call.plan
     head = plan.sender.head
     kind = (head.get(b"content-type") or b"").partition(b";")[0].strip().lower()
@@ -129,9 +129,9 @@ def parse_put(call: Call, value_bytes_max: int) -> PutRequest:
     return put_request
 
 
-def checked_value(value: bytes, most: int) -> bytes:
-    if len(value) > most:
-        raise ApiError(413, "too_large", f"a value of {len(value)} bytes; objects.value_bytes_max is {most}", "no")
+def checked_value(value: bytes, limit: int) -> bytes:
+    if len(value) > limit:
+        raise ApiError(413, "too_large", f"a value of {len(value)} bytes; objects.value_bytes_max is {limit}", "no")
     return value
 
 
@@ -177,6 +177,6 @@ def _expected(match: bytes | None, none_match: bytes | None) -> Expect:
 
 
 def token_of(plan: Plan) -> int:
-    """The token of `?fill=`: a lease to give up; 0 where there is none. Raises ApiError (400)."""
+    """Return the `?fill=` token of a lease to release, or 0. Raises ApiError (400)."""
     found = plan.parameters.get("fill")
     return checked_token(found) if found is not None else 0

@@ -41,12 +41,12 @@ if TYPE_CHECKING:
     from agent.objects.prefetch import ObjectPrefetcher
 
 OTHER: Final = "other"
-"""The label of namespaces that nobody configured."""
+"""The metric label of unconfigured namespaces."""
 SWEEP_BUDGET: Final = 100
 
 
 class ObjectService:
-    """`tiers`: nearest first; L2, L3, and what others put before them. All calls are made on the loop."""
+    """The object cache. `tiers` is ordered nearest first. All methods run on the event loop."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class ObjectService:
                 config.behind_entries_max,
                 config.behind_bytes_max,
                 self._flushed,
-                self._overtaken,
+                self._on_superseded,
             )
             for tier in tiers
         }
@@ -93,10 +93,10 @@ class ObjectService:
         self.ahead: ObjectPrefetcher | None = None
         self.hot: HotListing | None = None
         self.endings: list[Callable[[], Awaitable[None]]] = []
-        """Called when the service stops, by whoever works for it."""
+        """Shutdown callbacks registered by the service's components."""
         self._oracle: VersionOracle | None = None
         self._flights: dict[tuple[str, bytes], asyncio.Future[ReadResult | None]] = {}
-        self._telling: set[asyncio.Future[None]] = set()
+        self._publishing: set[asyncio.Future[None]] = set()
         self._unnamed = 0
         self._sampled = 0
         self._sweeping: asyncio.TimerHandle | None = None
@@ -122,7 +122,7 @@ class ObjectService:
 
     @property
     def peers(self) -> PeerTier | None:
-        """Other agents' memory."""
+        """The peer tier, if enabled."""
         return self.ways.peers
 
     @peers.setter
@@ -135,8 +135,8 @@ class ObjectService:
         return self.writer.on_written
 
     @on_written.setter
-    def on_written(self, told: Written | None) -> None:
-        self.writer.on_written = told
+    def on_written(self, callback: Written | None) -> None:
+        self.writer.on_written = callback
 
     @property
     def version_oracle(self) -> VersionOracle | None:
@@ -165,8 +165,10 @@ class ObjectService:
     # -- reads
 
     def peek(self, part: Namespace, key: bytes, seen: Version | None = None, *, peer: bool = False) -> Item | None:
-        """The object (or that there is none) where the agent's memory alone can say so, now. A read that ends here is counted, unless a
-        peer asks: whoever reads it there is counted there."""
+        """Return a fresh, possibly negative, item if L1 alone can serve the read.
+
+        The hit is counted unless it is for a `peer`, which counts its own reads.
+        """
         item = part.items.get(key)
         if item is None or self.store.state(item, self.wall_s()) != FRESH:
             return None
@@ -188,53 +190,53 @@ class ObjectService:
         return ReadResult(L1, item.record, item) if item is not None else None
 
     async def get(self, part: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
-        """The object, wherever it is. seen: an answer that is older is none. Raises Refused."""
+        """Read an object from any layer, treating versions older than `seen` as a miss. Raises Refused."""
         if self.version_oracle is not None and part.policy.coherence == "linearizable":
-            answer = await self._linearizable.read(part, key, self.version_oracle)
-            self.count(part, key, answer.layer, answer.record)
-            return answer
+            result = await self._linearizable.read(part, key, self.version_oracle)
+            self.count(part, key, result.layer, result.record)
+            return result
         item = self.peek(part, key, seen)
         if item is not None:
             return ReadResult(L1, item.record, item)
-        answer = await self.flight(part, key, seen)
-        if not as_new(answer.record, seen):
-            answer = ReadResult(MISS, None, None, answer.degraded)
-        self.count(part, key, answer.layer, answer.record)
-        return answer
+        result = await self.flight(part, key, seen)
+        if not as_new(result.record, seen):
+            result = ReadResult(MISS, None, None, result.degraded)
+        self.count(part, key, result.layer, result.record)
+        return result
 
     def get_here(self, part: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
-        """`get` where there is nobody to ask: what is stale, or nothing."""
+        """Like `get` without tiers or peers: return a stale item or a miss."""
         item = part.items.get(key)
-        answer = ReadResult(MISS)
+        result = ReadResult(MISS)
         if item is not None and self.reader.usable(item) and as_new(item.record, seen):
-            answer = self.reader.own(item, False, "")
-        self.count(part, key, answer.layer, answer.record)
-        return answer
+            result = self.reader.own(item, False, "")
+        self.count(part, key, result.layer, result.record)
+        return result
 
     async def flight(self, part: Namespace, key: bytes, seen: Version | None) -> ReadResult:
-        """One question to the tiers at a time about a key; who comes meanwhile shares the answer, unless it must be newer."""
+        """Query the tiers, coalescing concurrent reads of a key unless a caller needs a newer version."""
         name = (part.name, key)
-        while (under_way := self._flights.get(name)) is not None:
+        while (in_flight := self._flights.get(name)) is not None:
             self.stats.joined += 1
-            shared = await asyncio.shield(under_way)
+            shared = await asyncio.shield(in_flight)
             if shared is not None:
                 if as_new(shared.record, seen):
                     return shared
                 break
-        landing: asyncio.Future[ReadResult | None] = self.loop.create_future()
-        self._flights[name] = landing
-        answer: ReadResult | None = None
+        future: asyncio.Future[ReadResult | None] = self.loop.create_future()
+        self._flights[name] = future
+        result: ReadResult | None = None
         try:
-            answer = await self.reader.look(part, key, None, seen)
-            return answer
+            result = await self.reader.look(part, key, None, seen)
+            return result
         finally:
-            if self._flights.get(name) is landing:
+            if self._flights.get(name) is future:
                 del self._flights[name]
-            if not landing.done():
-                landing.set_result(answer)  # None: it failed or was given up; who waits for it asks
+            if not future.done():
+                future.set_result(result)  # None after a failure or cancellation, so that waiters retry
 
     async def get_many(self, part: Namespace, keys: Sequence[bytes]) -> dict[bytes, ReadResult]:
-        """Each tier is asked once for all that is missing. Raises Refused."""
+        """Read several objects, with one query per tier for the missing keys. Raises Refused."""
         if self.version_oracle is not None and part.policy.coherence == "linearizable":
             return dict(zip(keys, await asyncio.gather(*(self.get(part, key) for key in keys)), strict=True))
         found: dict[bytes, ReadResult] = {}
@@ -246,27 +248,27 @@ class ObjectService:
             else:
                 missing.append(key)
         if missing:
-            for key, answer in (await self.reader.look_many(part, missing)).items():
-                self.count(part, key, answer.layer, answer.record)
-                found[key] = answer
+            for key, result in (await self.reader.look_many(part, missing)).items():
+                self.count(part, key, result.layer, result.record)
+                found[key] = result
         return found
 
     async def get_or_lease(
         self, part: Namespace, key: bytes, lease_s: float | None = None, wait_s: float | None = None, *, refresh: bool = False
     ) -> ReadResult:
-        """See `Filler.get_or_lease`. Seconds; None: as configured."""
+        """See `Filler.get_or_lease`. Durations are seconds, or None for the configured default."""
         lease_s = self.config.fill_lease if lease_s is None else lease_s
         wait_s = self.config.fill_wait if wait_s is None else wait_s
-        answer = await self.filler.get_or_lease(part, key, lease_s, wait_s, refresh=refresh)
-        if answer.record is not None and self.version_oracle is not None and part.policy.coherence == "linearizable":
+        result = await self.filler.get_or_lease(part, key, lease_s, wait_s, refresh=refresh)
+        if result.record is not None and self.version_oracle is not None and part.policy.coherence == "linearizable":
             current = await self._linearizable.read(part, key, self.version_oracle)
-            answer.layer, answer.record, answer.item, answer.degraded = current.layer, current.record, current.item, current.degraded
-        if answer.layer != L1:
-            self.count(part, key, answer.layer, answer.record)
-        return answer
+            result.layer, result.record, result.item, result.degraded = current.layer, current.record, current.item, current.degraded
+        if result.layer != L1:
+            self.count(part, key, result.layer, result.record)
+        return result
 
     async def release(self, part: Namespace, key: bytes, token: int) -> bool:
-        """Who has the lease cannot load it."""
+        """Release an unused fill lease."""
         return await self.filler.release(part, key, token)
 
     def count(self, part: Namespace, key: bytes, layer: str, record: records.Record | None) -> None:
@@ -293,7 +295,7 @@ class ObjectService:
         return outcome
 
     def put_now(self, part: Namespace, key: bytes, put_request: PutRequest) -> WriteResult | None:
-        """`put`, where nobody has to be waited for; None elsewhere. Raises Refused."""
+        """A synchronous `put`. Returns None if the write needs to wait. Raises Refused."""
         if part.policy.write == "aside" or put_request.token or not self.writer.simple(part):
             return None
         outcome = self.writer.put_here(part, key, put_request)
@@ -312,8 +314,7 @@ class ObjectService:
         return outcome
 
     async def purge(self, part: Namespace, tag: bytes = b"") -> tuple[int, str]:
-        """All objects with the tag (empty: of the namespace) that were written before now, in every layer. How many were here, and the
-        tiers that could not be told."""
+        """Purge a tag, or the namespace if `tag` is empty, in every layer. Returns the local count and the tiers that failed."""
         stamp = self.writer.stamp()
         count = self.purged(part, tag, stamp)
         failed = await self.reader.clocks.tell(self.stores(part), part.name, tag.decode("latin-1"), stamp)
@@ -323,10 +324,10 @@ class ObjectService:
                 await waiting
         return count, ", ".join(failed)
 
-    # -- what others tell
+    # -- remote events
 
     def invalidate(self, namespace: str, key: bytes, version: Version | None = None) -> bool:
-        """There was a write elsewhere. What is here and has not seen it goes. None: whatever is here."""
+        """Drop the local copy if it is older than a remote write's `version`, or unconditionally if that is None."""
         part = self.store.parts.get(namespace)
         if part is None:
             return False
@@ -335,15 +336,14 @@ class ObjectService:
         return gone
 
     def purged(self, part: Namespace, tag: bytes, stamp: int) -> int:
-        """There was a purge, here or elsewhere."""
+        """Apply a local or remote purge to L1."""
         return self.store.purge_tag(part, tag, stamp) if tag else self.store.purge_all(part, stamp)
 
     def held(self, namespace: str, key: bytes) -> bytes | None:
-        """The record's octets where the agent's memory has it and may answer with it: for a peer that asks. What counts by its floor, the
-        peer judges."""
+        """Return the encoded record for a peer if L1 may serve it. The peer checks linearizable version floors itself."""
         part = self.store.parts.get(namespace)
-        judges = part is not None and part.policy.coherence == "linearizable" and not part.guarded
-        item = part.items.get(key) if part is not None and judges else self.peek(part, key, peer=True) if part is not None else None
+        peer_validates = part is not None and part.policy.coherence == "linearizable" and not part.guarded
+        item = part.items.get(key) if part is not None and peer_validates else self.peek(part, key, peer=True) if part is not None else None
         return records.encode(item.record) if item is not None else None
 
     def _flushed(self, key: Key, data: bytes) -> None:
@@ -352,18 +352,18 @@ class ObjectService:
             waiting = self.writer.on_written(key.namespace, key.key, record.version, record.affinity)
             if waiting is not None:
                 task = asyncio.ensure_future(waiting)
-                self._telling.add(task)
-                task.add_done_callback(self._telling.discard)
+                self._publishing.add(task)
+                task.add_done_callback(self._publishing.discard)
 
-    def _overtaken(self, key: Key, data: bytes) -> None:
-        """A write that waited found a newer one of somebody else's."""
+    def _on_superseded(self, key: Key, data: bytes) -> None:
+        """Handle a queued write that another agent's newer write superseded."""
         self.stats.superseded += 1
         try:
             self.invalidate(key.namespace, key.key, records.version_of(data))
         except records.RecordError:
             self.stats.malformed += 1
 
-    # -- life
+    # -- lifecycle
 
     def start(self) -> None:
         self._sweep()
@@ -382,7 +382,7 @@ class ObjectService:
             await self.reader.clocks.look(tier)
 
     async def drain(self, timeout_s: float) -> int:
-        """Write what waits for the tiers. Returns how many writes could not be."""
+        """Flush the write-behind queues and return the number of writes that remain."""
         await asyncio.gather(*(self.reader.clocks.say_again(tier) for tier in self.all_tiers))
         left = await asyncio.gather(*(queue.drain(timeout_s) for queue in self.queues.values()))
         return sum(left)
@@ -401,7 +401,7 @@ class ObjectService:
             queue.stop()
 
     def status(self) -> dict[str, Any]:
-        """For people."""
+        """Return the status of the store and the tiers."""
         tiers = [
             {
                 "name": tier.name,

@@ -9,19 +9,19 @@ SMOOTHING: Final = 0.05
 
 
 class NamespaceStats:
-    """Of one namespace that is configured, or of all that are not."""
+    """Counters for one configured namespace, or for all unconfigured ones."""
 
     def __init__(self, data_type: str) -> None:
         self.data_type = data_type
         self.reads: dict[str, int] = {}
-        """By the layer that served; `miss`: none did."""
+        """Reads by serving layer, or `miss`."""
         self.read_bytes = 0
-        """Octets of the values served."""
+        """Total value bytes served."""
         self.writes = 0
         self.write_bytes = 0
         self.deletes = 0
         self.negative = 0
-        """Reads that were answered with what is known not to be there."""
+        """Reads served from a negative cache entry."""
 
     def read(self, layer: str, size: int) -> None:
         self.reads[layer] = self.reads.get(layer, 0) + 1
@@ -32,35 +32,35 @@ class ObjectStats:
     def __init__(self) -> None:
         self.spaces: dict[str, NamespaceStats] = {}
         self.seconds: dict[str, Histogram] = {}
-        """By layer: what a read took that it served. Of L1 one in 64 is measured."""
+        """Read latency by serving layer. One in 64 L1 hits is measured."""
         self.latest_s: dict[str, float] = {}
-        """The same of late, on the average."""
+        """Moving average of the read latency by layer."""
         self.joined = 0
-        """Reads that waited for the same read of another request."""
+        """Reads coalesced with an identical in-flight read."""
         self.fills = 0
-        """Loads that were stored by who had the lease."""
+        """Fills stored under a valid lease."""
         self.fills_void = 0
-        """Loads that were not: the lease had ended, or a write had come."""
+        """Fills rejected because the lease expired or a write invalidated it."""
         self.waits = 0
-        """Requests that waited for another's load."""
+        """Requests that waited for another caller's load."""
         self.waits_over = 0
-        """Of them those that waited in vain."""
+        """Waits that timed out."""
         self.promoted = 0
-        """Objects found in L3 and put into L2, as they are asked for often enough."""
+        """Frequently read objects copied from L3 to L2."""
         self.demoted = 0
-        """Objects that went from L1 for want of room and were put into L2, as they were asked for often."""
+        """Frequently read objects copied to L2 on eviction from L1."""
         self.malformed = 0
-        """Octets in a tier that are no record; they are dropped."""
+        """Malformed records found in a tier."""
         self.superseded = 0
-        """Writes that found a newer one in a tier and were stamped anew, or given up where that came later."""
+        """Writes that met a newer record in a tier and were restamped or abandoned."""
         self.hot = 0
         """Keys that are hot now (`hot.py`)."""
         self.hot_fetches = dict.fromkeys(("pulled", "renewed", "copied", "failed"), 0)
-        """Fetches of hot objects by what came of them: one that was not here; one that was; one from a copy of its key; none."""
+        """Hot object fetches by result: newly loaded, refreshed, read from a replica key, or failed."""
         self.writes_degraded = 0
-        """Writes through that a tier did not take; they wait for it."""
+        """Write-through writes that a tier failed and that were queued for retry."""
         self.writes_lost = 0
-        """Writes that a tier will never get, as too many waited for it or they waited too long."""
+        """Writes dropped because the queue was full or they expired in it."""
 
     def space(self, label: str, data_type: str) -> NamespaceStats:
         found = self.spaces.get(label)
@@ -78,15 +78,15 @@ class ObjectStats:
 
 
 class CoherenceStats:
-    """Ways: `tracking`, `gossip`, `stream`."""
+    """Invalidation counters by channel: `tracking`, `gossip` or `stream`."""
 
     def __init__(self) -> None:
         self.sent: dict[str, int] = {}
         self.received: dict[str, int] = {}
         self.lags: dict[str, Histogram] = {}
-        """From a write's stamp to its hearing, by this agent's wall clock against the writer's."""
+        """Delay from a write's stamp to receipt of its invalidation, across the two agents' wall clocks."""
         self.doubted = 0
-        """Objects that are to be validated, since word of others' writes may have been missed."""
+        """Objects marked for revalidation because invalidations may have been missed."""
         self.malformed = 0
 
     def told(self, way: str) -> None:

@@ -8,7 +8,7 @@ from agent.runtime.redis.interfaces import Tier
 
 
 class TierSelector:
-    """`all_tiers`: nearest first."""
+    """Caches each namespace's tiers. `all_tiers` is ordered nearest first."""
 
     def __init__(self, all_tiers: Sequence[Tier]) -> None:
         self.all_tiers = all_tiers
@@ -16,7 +16,7 @@ class TierSelector:
         self._found: dict[str, tuple[list[Tier], list[Tier]]] = {}
 
     def have(self, peers: PeerTier | None) -> None:
-        """Other agents can be asked from now on, or not."""
+        """Enable or disable the peer tier."""
         self.peers = peers
         self._found.clear()
 
@@ -25,7 +25,7 @@ class TierSelector:
         return self._of(part)[0]
 
     def tiers(self, part: Namespace) -> list[Tier]:
-        """What is read: these, and other agents' memory, where that may be trusted."""
+        """Return the tiers to read: those that hold the namespace, plus peers if its coherence mode allows."""
         return self._of(part)[1]
 
     def _of(self, part: Namespace) -> tuple[list[Tier], list[Tier]]:

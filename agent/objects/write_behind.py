@@ -17,7 +17,7 @@ from agent.runtime.redis.interfaces import Key, Older, Tier, TierError
 BATCH_MAX: Final = 128
 BACKOFF_S: Final = 0.25
 BACKOFF_S_MAX: Final = 5.0
-"""Between tries of a tier that takes nothing; a share of it at random, so that agents do not come back together."""
+"""Maximum retry delay for a failing tier. Delays are jittered so that agents do not retry together."""
 
 
 class QueuedWrite:
@@ -34,7 +34,7 @@ class QueuedWrite:
 
 
 class WriteBehindQueue:
-    """Of one tier. `done(key, octets)`: written. `overtaken(key, octets)`: a newer record was there, these are its octets."""
+    """One tier's write queue. `done(key, data)` reports a stored write, and `overtaken(key, data)` the newer record that prevented one."""
 
     def __init__(
         self,
@@ -56,28 +56,28 @@ class WriteBehindQueue:
         self._overtaken = overtaken
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[Key, QueuedWrite] = {}
-        """In the order of their coming."""
-        self._refused: dict[Key, QueuedWrite] = {}
-        """What the tier did not take; from `_again_at` on it waits as the others do, before them."""
-        self._again_at = 0.0
-        self._flying: dict[Key, QueuedWrite] = {}
+        """In arrival order."""
+        self._failed: dict[Key, QueuedWrite] = {}
+        """Failed writes. At `_retry_at` they are requeued ahead of the others."""
+        self._retry_at = 0.0
+        self._in_flight: dict[Key, QueuedWrite] = {}
         self._task: asyncio.Task[None] | None = None
         self._draining = False
-        self._hurry = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._backoff_s = BACKOFF_S
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._refused) + len(self._flying)
+        return len(self._waiting) + len(self._failed) + len(self._in_flight)
 
     @property
     def oldest_s(self) -> float:
-        """Since when the longest there waits: what a kill now would lose was written within so many seconds."""
-        firsts = [next(iter(held.values())).since for held in (self._flying, self._refused, self._waiting) if held]
+        """The age of the oldest queued write, which is the current data-loss window."""
+        firsts = [next(iter(held.values())).since for held in (self._in_flight, self._failed, self._waiting) if held]
         return self._loop.time() - min(firsts) if firsts else 0.0
 
     def add(self, key: Key, data: bytes, ttl_ms: int, tombstone: bool) -> bool:
-        """Write it soon, in place of what waits of the key. False: too much waits; nothing is kept."""
-        held = self._refused if key in self._refused else self._waiting
+        """Queue a write, replacing any queued one for the key. Returns False if the queue is full."""
+        held = self._failed if key in self._failed else self._waiting
         old = held.get(key)
         size = len(data) - (len(old.data) if old is not None else 0)
         if (old is None and len(self) >= self._entries_max) or self.bytes + size > self._bytes_max:
@@ -90,136 +90,136 @@ class WriteBehindQueue:
         if self._task is None:
             self._task = self._loop.create_task(self._run())
         elif len(self._waiting) == 1:
-            self._hurry.set()  # it may sleep until `_again_at`
+            self._wakeup.set()  # it may sleep until `_retry_at`
         return True
 
     def forget(self, key: Key) -> None:
-        """A newer write of the key has gone straight to the tier."""
-        for held in (self._waiting, self._refused):
+        """Drop a key's queued write after a newer one was written directly."""
+        for held in (self._waiting, self._failed):
             old = held.pop(key, None)
             if old is not None:
                 self.bytes -= len(old.data)
 
     def peek(self, key: Key) -> bytes | None:
-        """What waits of a key."""
-        found = self._waiting.get(key) or self._refused.get(key) or self._flying.get(key)
+        """Return a key's queued record, if any."""
+        found = self._waiting.get(key) or self._failed.get(key) or self._in_flight.get(key)
         return found.data if found is not None else None
 
     async def write_now(self, key: Key) -> None:
-        """What waits of a key, before something is compared with it. Raises TierError."""
-        each = self._waiting.get(key) or self._refused.get(key) or self._flying.get(key)
-        if each is None:
+        """Flush a key's queued write before a compare-and-set. Raises TierError."""
+        write = self._waiting.get(key) or self._failed.get(key) or self._in_flight.get(key)
+        if write is None:
             return
-        answer = await self.tier.put(key, each.data, self._left_ms(each))
-        if each in (self._waiting.get(key), self._refused.get(key)):
+        result = await self.tier.put(key, write.data, self._left_ms(write))
+        if write in (self._waiting.get(key), self._failed.get(key)):
             self.forget(key)
-        if isinstance(answer, Older):
-            self._overtaken(key, answer.record)
+        if isinstance(result, Older):
+            self._overtaken(key, result.record)
         else:
-            self._done(key, each.data)
+            self._done(key, write.data)
 
     async def _run(self) -> None:
         try:
-            while self._waiting or self._refused:
+            while self._waiting or self._failed:
                 wait_s = self._due_at() - self._loop.time()
                 if wait_s > 0.0:
                     await self._pause(wait_s)
-                if self._refused and self._again_at <= self._loop.time():
-                    self._waiting, self._refused = {**self._refused, **self._waiting}, {}
+                if self._failed and self._retry_at <= self._loop.time():
+                    self._waiting, self._failed = {**self._failed, **self._waiting}, {}
                 await self._flush()
         finally:
             self._task = None
 
     def _due_at(self) -> float:
-        """When there is something to do."""
-        again_at = self._again_at if self._refused else math.inf
+        """Return when the next write or retry is due."""
+        retry_at = self._retry_at if self._failed else math.inf
         if not self._waiting:
-            return again_at
-        return min(again_at, 0.0 if self._draining else next(iter(self._waiting.values())).since + self._delay_s)
+            return retry_at
+        return min(retry_at, 0.0 if self._draining else next(iter(self._waiting.values())).since + self._delay_s)
 
     async def _pause(self, seconds: float) -> None:
-        """Less, if the agent is to end, or something comes that is due sooner."""
+        """Sleep, waking early for a drain or for a write that is due sooner."""
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._hurry.wait(), seconds)
-            self._hurry.clear()
+            await asyncio.wait_for(self._wakeup.wait(), seconds)
+            self._wakeup.clear()
 
     async def _flush(self) -> None:
-        """Write what is due, as one batch."""
+        """Write the due entries as one batch."""
         due = self._take()
         if not due:
             return
         if not self.tier.writable:
-            self._refuse(due)
+            self._retry_later(due)
             return
-        self._flying = {each.key: each for each in due}
+        self._in_flight = {write.key: write for write in due}
         try:
-            answers: Sequence[object] = await self.tier.put_many([(each.key, each.data, self._left_ms(each)) for each in due])
+            results: Sequence[object] = await self.tier.put_many([(write.key, write.data, self._left_ms(write)) for write in due])
         except TierError as error:
-            answers = [error] * len(due)
+            results = [error] * len(due)
         except asyncio.CancelledError:
-            self._flying = {}
-            self._refuse(due)
+            self._in_flight = {}
+            self._retry_later(due)
             raise
-        self._flying = {}
+        self._in_flight = {}
         failed = []
-        for each, answer in zip(due, answers, strict=True):
-            if isinstance(answer, TierError):
-                failed.append(each)
+        for write, result in zip(due, results, strict=True):
+            if isinstance(result, TierError):
+                failed.append(write)
                 continue
-            self.bytes -= len(each.data)
-            if isinstance(answer, Older):
-                self._overtaken(each.key, answer.record)
+            self.bytes -= len(write.data)
+            if isinstance(result, Older):
+                self._overtaken(write.key, result.record)
             else:
-                self._done(each.key, each.data)
+                self._done(write.key, write.data)
         if failed:
-            self._refuse(failed)
-        elif not self._refused:
+            self._retry_later(failed)
+        elif not self._failed:
             self._backoff_s = BACKOFF_S
 
     def _take(self) -> list[QueuedWrite]:
         now = self._loop.time()
         due: list[QueuedWrite] = []
-        for each in list(self._waiting.values()):
-            if len(due) >= BATCH_MAX or (each.since + self._delay_s > now and not self._draining):
+        for write in list(self._waiting.values()):
+            if len(due) >= BATCH_MAX or (write.since + self._delay_s > now and not self._draining):
                 break
-            del self._waiting[each.key]
-            if each.until <= now:
-                self.bytes -= len(each.data)
+            del self._waiting[write.key]
+            if write.until <= now:
+                self.bytes -= len(write.data)
                 self._stats.writes_lost += 1
             else:
-                due.append(each)
+                due.append(write)
         return due
 
-    def _left_ms(self, each: QueuedWrite) -> int:
-        return each.ttl_ms if each.tombstone else max(round((each.until - self._loop.time()) * 1000), 1)
+    def _left_ms(self, write: QueuedWrite) -> int:
+        return write.ttl_ms if write.tombstone else max(round((write.until - self._loop.time()) * 1000), 1)
 
-    def _refuse(self, entries: list[QueuedWrite]) -> None:
-        """They are tried again later, unless a newer one of the key has come."""
-        for each in entries:
-            if each.key in self._waiting:
-                self.bytes -= len(each.data)
+    def _retry_later(self, entries: list[QueuedWrite]) -> None:
+        """Schedule failed writes for retry, unless a newer write to the key is queued."""
+        for write in entries:
+            if write.key in self._waiting:
+                self.bytes -= len(write.data)
             else:
-                self._refused[each.key] = each
+                self._failed[write.key] = write
         now = self._loop.time()
-        if self._again_at <= now:
-            self._again_at = now + random.uniform(0.5, 1.0) * self._backoff_s
+        if self._retry_at <= now:
+            self._retry_at = now + random.uniform(0.5, 1.0) * self._backoff_s
             self._backoff_s = min(self._backoff_s * 2, BACKOFF_S if self._draining else BACKOFF_S_MAX)
 
     async def drain(self, timeout_s: float) -> int:
-        """Write all there is, within the time. Returns how many remain."""
+        """Flush the queue within the timeout and return the number of writes that remain."""
         self._draining = True
         self._backoff_s = BACKOFF_S
-        self._again_at = 0.0
-        self._hurry.set()
+        self._retry_at = 0.0
+        self._wakeup.set()
         task = self._task
         if task is not None:
             await asyncio.wait([task], timeout=timeout_s)
         return len(self)
 
     def stop(self) -> None:
-        """What still waits is lost, and counted."""
+        """Stop, counting any queued writes as lost."""
         if self._task is not None:
             self._task.cancel()
         self._stats.writes_lost += len(self)
         self._waiting.clear()
-        self._refused.clear()
+        self._failed.clear()

@@ -23,11 +23,11 @@ from agent.runtime.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older,
 
 DIFFERS: Final = "the object does not have the expected version"
 Newest = Callable[[Namespace, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
-"""The newest record that these tiers have and that counts, and which has it."""
+"""Returns the newest valid record in these tiers and its layer."""
 
 
 class Writer:
-    """`queues`: by the name of a tier, what waits for it. `wake(part, key)`: called when a key has a new value."""
+    """Applies writes. `queues` holds the write-behind queues by tier name. `wake(part, key)` is called when a key gets a new value."""
 
     def __init__(
         self,
@@ -52,9 +52,9 @@ class Writer:
         self.on_written: Written | None = None
         self.oracle: VersionOracle | None = None
         self.peers: PeerTier | None = None
-        self.wake: Callable[[Namespace, bytes], None] = _nobody
+        self.wake: Callable[[Namespace, bytes], None] = _no_wake
         self.give_up: Callable[[Namespace, bytes, int], Awaitable[bool]]
-        self.newest: Newest = _nothing
+        self.newest: Newest = _no_record
         self.loop = asyncio.get_running_loop()
         self._region = region
         self._origin = origin
@@ -62,8 +62,10 @@ class Writer:
         self._tombstone_ms = round(tombstone_ttl_s * 1000)
 
     def stamp(self, seen: int = 0) -> int:
-        """The time of a write or a purge, above all before and above the stamp that it has seen. No two of an agent's writes have one:
-        what is above another's stamp is above all later ones' (unless that clock is too far ahead to be followed)."""
+        """Return a unique, increasing stamp for a write or purge.
+
+        The clock first advances past `seen`, unless that is too far ahead.
+        """
         wall_ms = int(self._wall_s() * 1000)
         if seen >= self.clock.last:
             with contextlib.suppress(ClockTooFarAheadError):
@@ -73,11 +75,11 @@ class Writer:
     # -- put
 
     def simple(self, part: Namespace) -> bool:
-        """Whether nobody needs to be waited for: `put_here` will do."""
+        """Return whether a write can complete synchronously with `put_here`."""
         return not self.tiers(part) and self.on_written is None
 
     def put_here(self, part: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
-        """Put into the agent's memory alone. Raises Refused."""
+        """Write to L1 only. Raises Refused."""
         if put_request.expect is not None:
             check(put_request.expect, self._alive(part, key))
         seen = self.seen(part, key, put_request.token)
@@ -92,7 +94,7 @@ class Writer:
             began_s = self._wall_s() - (self.loop.time() - lease.begun)
             if self.store.purged_since(
                 part, put_request.tags, make(int(began_s * 1000))
-            ):  # it may have been read before what the purge is for
+            ):  # the value may have been loaded before the change that caused the purge
                 await self.give_up(part, key, put_request.token)
                 self._refuse_fill()
         tiers = self._targets(part, put_request.affinity)
@@ -128,15 +130,15 @@ class Writer:
             try:
                 newer = await self._round(part, writes, first_of_all, token, expect)
             except Refused as refused:
-                there = refused.current
-                if there is None or there.version not in put_request.tried:
+                current = refused.current
+                if current is None or current.version not in put_request.tried:
                     if refused.code == "compare_failed" and expect is put_request.expect:
-                        expect = await self._instead(part, name, tiers, expect, there, seen)
+                        expect = await self._resolve_mismatch(part, name, tiers, expect, current, seen)
                         continue
                     put_request.tried.append(record.version)
                     self.leases.give_up(name_of(part.name, key), put_request.token)
                     raise
-                record, newer = there, None
+                record, newer = current, None
                 writes = WriteProgress(name, self._data(part, record), self._left_ms(record))
                 writes.stored.append(tiers[0].name)
             if newer is None and len(first_of_all) < len(tiers):
@@ -154,8 +156,10 @@ class Writer:
         return await self._finish(part, writes, record)
 
     async def _expected(self, part: Namespace, name: Key, tiers: Sequence[Tier], put_request: PutRequest) -> Expect:
-        """Before a comparison, which the nearest tier makes: it is to have what waits for it, and not to take for new what only a farther
-        one has. Raises Refused."""
+        """Prepare a compare-and-set in the nearest tier. Raises Refused.
+
+        Queued writes are flushed first, and a record that exists only in a farther tier must not count as absent.
+        """
         if put_request.expect is None:
             return None
         try:
@@ -163,31 +167,33 @@ class Writer:
         except TierError as error:
             raise Refused("tier_unavailable", _unavailable(tiers[0], error)) from None
         if isinstance(put_request.expect, Absent) and len(tiers) > 1:
-            there, _ = await self.newest(part, name, tiers)
-            if there is not None and there.version not in put_request.tried:
-                check(put_request.expect, there)
+            current, _ = await self.newest(part, name, tiers)
+            if current is not None and current.version not in put_request.tried:
+                check(put_request.expect, current)
         return put_request.expect
 
-    async def _instead(
-        self, part: Namespace, name: Key, tiers: Sequence[Tier], expect: Expect, there: Record | None, seen: Version | None
+    async def _resolve_mismatch(
+        self, part: Namespace, name: Key, tiers: Sequence[Tier], expect: Expect, current: Record | None, seen: Version | None
     ) -> Expect:
-        """The nearest tier has something else. What to expect there all the same: a record that does not count (it says that there is no
-        such object, or was purged), or nothing, where a farther tier has what was expected. Raises Refused."""
+        """After a mismatch in the nearest tier, return the expectation to retry with. Raises Refused for a real conflict.
+
+        The mismatch is spurious if that tier has a negative or purged record, or has nothing while a farther tier has the expected one.
+        """
         newest, layer = await self.newest(part, name, tiers)
-        living = newest if newest is not None and not newest.absent else None
+        live = newest if newest is not None and not newest.absent else None
         if isinstance(expect, Absent):
-            if living is None and there is not None:
-                return there.version
-        elif living is not None and living.version == expect and layer != tiers[0].name:
-            if seen is None or seen.rank <= living.version.rank:
+            if live is None and current is not None:
+                return current.version
+        elif live is not None and live.version == expect and layer != tiers[0].name:
+            if seen is None or seen.rank <= live.version.rank:
                 return ABSENT
-        if living is None:  # or who reads it here and tries again would never get on
+        if live is None:  # otherwise a client that rereads from L1 and retries would never make progress
             self.store.invalidate(part, name.key)
-        self._keep_newer(part, name.key, living, layer)
-        raise Refused("compare_failed", DIFFERS, living)
+        self._keep_newer(part, name.key, live, layer)
+        raise Refused("compare_failed", DIFFERS, live)
 
     async def _finish(self, part: Namespace, writes: WriteProgress, record: Record) -> WriteResult:
-        """What a tier did not take waits for it; then the write is done."""
+        """Queue the write for the tiers that failed, and complete it."""
         for tier, error in writes.failed:
             if part.policy.coherence == "linearizable":
                 raise Refused("tier_unavailable", _unavailable(tier, error))
@@ -200,17 +206,17 @@ class Writer:
         return outcome
 
     async def _round(self, part: Namespace, writes: WriteProgress, tiers: Sequence[Tier], token: int, expect: Expect) -> Version | None:
-        """Put into these tiers. The version to rank above, where one of them has a newer record."""
+        """Write to these tiers. If one has a newer record, return the version that the retry must rank above."""
         puts = [tier.put(writes.name, writes.data, writes.ttl_ms, token=token, expect=expect) for tier in tiers]
         newer: Version | None = None
-        for tier, answer in zip(tiers, await asyncio.gather(*puts, return_exceptions=True), strict=True):
-            if isinstance(answer, Void):
+        for tier, result in zip(tiers, await asyncio.gather(*puts, return_exceptions=True), strict=True):
+            if isinstance(result, Void):
                 self._refuse_fill()
-            elif isinstance(answer, Mismatch):
-                raise Refused("compare_failed", DIFFERS, self._read(answer.record))
-            elif isinstance(answer, TierError) and expect is not None:
-                raise Refused("tier_unavailable", _unavailable(tier, answer))
-            data = self._note(writes, tier, answer)
+            elif isinstance(result, Mismatch):
+                raise Refused("compare_failed", DIFFERS, self._read(result.record))
+            elif isinstance(result, TierError) and expect is not None:
+                raise Refused("tier_unavailable", _unavailable(tier, result))
+            data = self._record_result(writes, tier, result)
             if data is not None and token:
                 self._keep_newer(part, writes.name.key, self._read(data), tier.name)
                 self._refuse_fill()
@@ -226,14 +232,14 @@ class Writer:
             return newest
         return found if found is not None and (newest is None or found.rank > newest.rank) else newest
 
-    def _note(self, writes: WriteProgress, tier: Tier, answer: object) -> bytes | None:
-        """Where a write stands with a tier. The octets of the newer record that is there instead."""
-        if isinstance(answer, TierError):
-            writes.failed.append((tier, answer))
-        elif isinstance(answer, BaseException):
-            raise answer
-        elif isinstance(answer, Older):
-            return answer.record
+    def _record_result(self, writes: WriteProgress, tier: Tier, result: object) -> bytes | None:
+        """Record a tier's result, and return the newer record that it holds, if any."""
+        if isinstance(result, TierError):
+            writes.failed.append((tier, result))
+        elif isinstance(result, BaseException):
+            raise result
+        elif isinstance(result, Older):
+            return result.record
         else:
             writes.stored.append(tier.name)
             self.queues[tier.name].forget(writes.name)
@@ -241,7 +247,7 @@ class Writer:
 
     async def _release(self, part: Namespace, name: Key, token: int) -> None:
         for tier in self.tiers(part)[:1]:
-            with contextlib.suppress(TierError):  # it ends by itself
+            with contextlib.suppress(TierError):  # the lease expires anyway
                 await tier.release(name, token)
 
     async def _put_behind(self, part: Namespace, key: bytes, record: Record, tiers: Sequence[Tier]) -> WriteResult:
@@ -251,7 +257,7 @@ class Writer:
             queue = self.queues[tier.name]
             if queue.add(name, data, ttl_ms, False):
                 continue
-            try:  # as much waits as may: this one waits for its turn itself
+            try:  # the queue is full, so write through
                 await tier.put(name, data, ttl_ms)
             except TierError as error:
                 self.stats.writes_lost += 1
@@ -261,7 +267,7 @@ class Writer:
     # -- delete
 
     async def delete(self, part: Namespace, key: bytes) -> WriteResult:
-        """A tombstone everywhere. Raises Refused."""
+        """Write a tombstone to every layer. Raises Refused."""
         seen = await self._above(part, key, self.seen(part, key))
         tiers = self.tiers(part)
         for _ in range(STAMPS_MAX):
@@ -269,8 +275,8 @@ class Writer:
             writes = WriteProgress(Key(part.name, key), records.encode(record), self._tombstone_ms)
             newer: Version | None = None
             deletes = [tier.delete(writes.name, writes.data, writes.ttl_ms) for tier in tiers]
-            for tier, answer in zip(tiers, await asyncio.gather(*deletes, return_exceptions=True), strict=True):
-                newer = self._newest(newer, self._note(writes, tier, answer))
+            for tier, result in zip(tiers, await asyncio.gather(*deletes, return_exceptions=True), strict=True):
+                newer = self._newest(newer, self._record_result(writes, tier, result))
             if newer is None:
                 break
             seen = newer
@@ -278,15 +284,15 @@ class Writer:
         self.leases.void(name_of(part.name, key))
         return await self._finish(part, writes, record)
 
-    # -- what both need
+    # -- shared helpers
 
     def _targets(self, part: Namespace, affinity: str | None) -> Sequence[Tier]:
-        """Where an object of that affinity is written to."""
-        place = part.policy.affinity if affinity is None else affinity
+        """Return the tiers that store an object with this affinity."""
+        home_region = part.policy.affinity if affinity is None else affinity
         tiers = self.tiers(part)
-        if place == LOCAL:  # also where a region has that name: it is the default
+        if home_region == LOCAL:  # even if a region is named "local", which is the default name
             return [tier for tier in tiers if tier.name != L3]
-        if not place or place == self._region:
+        if not home_region or home_region == self._region:
             return tiers
         return [tier for tier in tiers if tier.name != L2] if any(tier.name == L3 for tier in tiers) else tiers
 
@@ -297,7 +303,7 @@ class Writer:
         fresh_ms = now_ms + round((default_s if put_request.ttl_s is None else put_request.ttl_s) * 1000)
         grace_s = 0.0 if put_request.flags & NEGATIVE else policy.stale_s
         stale_ms = fresh_ms + round((grace_s if put_request.stale_s is None else put_request.stale_s) * 1000)
-        place = part.policy.affinity if put_request.affinity is None else put_request.affinity
+        home_region = part.policy.affinity if put_request.affinity is None else put_request.affinity
         return Record(
             version,
             put_request.payload,
@@ -307,12 +313,12 @@ class Writer:
             put_request.flags,
             put_request.tags,
             policy.data_type,
-            place,
+            home_region,
             put_request.cost_ms,
         )
 
     def version(self, part: Namespace, tags: tuple[bytes, ...], seen: Version | None) -> Version:
-        """Above what is known of the key, and of purges of its tags, whatever this agent's clock says."""
+        """Return a version above the key's known version and its tags' purges, regardless of the local clock."""
         purged = max(part.clock, *(part.clocks.get(tag, 0) for tag in tags)) if tags and part.clocks else part.clock
         stamp = max(self.stamp(max(purged, seen.newest if seen is not None else 0)), purged + 1)
         return first(self._region, stamp, self._origin) if seen is None else succeed(seen, self._region, stamp, self._origin)
@@ -326,16 +332,16 @@ class Writer:
         return item.record if item is not None and self.store.state(item, self._wall_s()) != GONE else None
 
     def seen(self, part: Namespace, key: bytes, token: int = 0) -> Version | None:
-        """The newest version of the key that this agent knows of: what is written must rank above it."""
-        there = self._known(part, key)
-        seen = there.version if there is not None else None
+        """Return the key's newest locally known version, which a write must rank above."""
+        current = self._known(part, key)
+        seen = current.version if current is not None else None
         lease = self.leases.get(name_of(part.name, key), token, self.loop.time()) if token else None
         if lease is not None and lease.behind is not None and (seen is None or lease.behind.rank > seen.rank):
             return lease.behind
         return seen
 
     async def _above(self, part: Namespace, key: bytes, seen: Version | None) -> Version | None:
-        """What a write must rank above: in a linearizable namespace also what was acknowledged anywhere. Raises Refused."""
+        """Return the version that a write must rank above, including the floor of a linearizable key. Raises Refused."""
         if self.oracle is None or part.policy.coherence != "linearizable":
             return seen
         floor = await self.oracle.floor(part.name, key)
@@ -371,10 +377,10 @@ class Writer:
         raise Refused("fill_void", "not stored: the fill lease expired or a concurrent write occurred; use the loaded value, or read again")
 
     def settled(self, part: Namespace, key: bytes, record: Record, stored: list[str], degraded: list[str]) -> WriteResult:
-        """Have it here as well, and wake who waits for it."""
+        """Store the record in L1 and wake its waiters."""
         item = Item(part, key, record, self.loop.time())
         if record.flags & TOMBSTONE:
-            item.fresh_until = 0.0  # it keeps older values out; whether there is a newer one, the tiers say
+            item.fresh_until = 0.0  # it blocks older values, but reads must check the tiers for newer ones
         kept = self.store.put(item)
         self.wake(part, key)
         if self.peers is not None:
@@ -389,20 +395,20 @@ class Writer:
                 await waiting
 
 
-def check(expect: Expect, there: Record | None) -> None:
-    """Raises Refused where what is there is not what was expected."""
-    living = there if there is not None and not there.absent else None
-    if (living is not None) if isinstance(expect, Absent) else (living is None or living.version != expect):
-        raise Refused("compare_failed", DIFFERS, living)
+def check(expect: Expect, current: Record | None) -> None:
+    """Raise Refused if the current record does not match the expectation."""
+    live = current if current is not None and not current.absent else None
+    if (live is not None) if isinstance(expect, Absent) else (live is None or live.version != expect):
+        raise Refused("compare_failed", DIFFERS, live)
 
 
 def _unavailable(tier: Tier, error: TierError) -> str:
     return f"{tier.name} does not respond ({error.reason}), so the write's outcome is unknown: read the object, or try again"
 
 
-def _nobody(part: Namespace, key: bytes) -> None:
-    """Nobody waits."""
+def _no_wake(part: Namespace, key: bytes) -> None:
+    """The default `wake` callback, which does nothing."""
 
 
-async def _nothing(part: Namespace, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
+async def _no_record(part: Namespace, name: Key, tiers: Sequence[Tier]) -> tuple[Record | None, str]:
     return None, ""

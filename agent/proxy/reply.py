@@ -1,4 +1,4 @@
-"""The answer to one request as its client gets it: head, body, trailers, or a problem in their place."""
+"""Writes a response to the client: head, body and trailers, or an error document."""
 
 from typing import Any, Final
 
@@ -23,26 +23,26 @@ _NO_DATE: Final = b""
 
 
 class Downstream:
-    """What an exchange needs of its client's connection."""
+    """The client connection interface that an exchange uses."""
 
     def __init__(self, listener_context: ListenerContext) -> None:
         self.listener_context = listener_context
         self.path = listener_context.path
         self.transport: Any = None
         self.client = b""
-        """The client's address as X-Forwarded-For has it; empty for a Unix socket."""
+        """The client's address in X-Forwarded-For format; empty for a Unix socket."""
         self.writing_paused = False
         self.reading_paused = False
         self.charged = 0
         """Bytes counted against the shared response budget."""
         self.unread = 0
-        """Octets written to the client that it had not taken when `reads_on` was asked last."""
+        """The write buffer's size at the last progress check."""
         self.body_complete = True
-        """The request body has been read whole."""
+        """Whether the whole request body has been read."""
         self.request_trailers: list[Field] | None = None
         """The trailers of the last complete request body."""
         self.asked = False
-        """Whether there is still somebody (`agent.proxy.downstream.half_close`)."""
+        """Whether the half-close probe was sent (`agent.proxy.downstream.half_close`)."""
         self.original_destination: tuple[str, int] | None = None
         self.peer: Peer | None = None
         """Set on inbound connections that passed the connection layer."""
@@ -82,7 +82,7 @@ class Downstream:
             self.charged = size
 
     def reads_on(self) -> bool:
-        """Whether the client has not taken all that was written, and has taken some since this was asked last."""
+        """Return whether the client has unread output and has made progress since the last call."""
         before, now = self.unread, int(self.transport.get_write_buffer_size())
         self.unread = now
         return now > 0 and now != before
@@ -92,15 +92,15 @@ class Downstream:
         raise NotImplementedError
 
     def exchange_done(self, keep: bool) -> None:
-        """The response is written. keep: the connection can take another request."""
+        """Called after the response is written. `keep` allows another request on the connection."""
         raise NotImplementedError
 
     def request_body_paused(self, paused: bool) -> None:
-        """Whether to stop reading the request's body."""
+        """Pause or resume reading the request body."""
         raise NotImplementedError
 
     def start_tunnel(self) -> None:
-        """From here on octets pass in both directions without being read."""
+        """Start relaying bytes in both directions without parsing them."""
         raise NotImplementedError
 
 
@@ -108,10 +108,10 @@ class NullTransport:
     """A transport that drops what is written."""
 
     def write(self, data: bytes) -> None:
-        """Gone."""
+        """Discard the data."""
 
     def writelines(self, pieces: list[bytes]) -> None:
-        """Gone."""
+        """Discard the data."""
 
 
 class Reply(ResponseSink):
@@ -136,14 +136,14 @@ class Reply(ResponseSink):
         self.chunked_out = False
         self.bodyless = False
         self.answered = False
-        """A response head has been handed to the transport (or is held to be sent with the first octets of the body)."""
+        """Whether a response head was written, or is buffered to go out with the first body bytes."""
         self.over = False
         self.request_id = b""
         self.transport: Any = connection.transport
-        """Where the response goes: the client, or nowhere when the client asked why instead."""
+        """The client's transport, or one that discards output if the client requested an explanation."""
 
     def send_response(self, head: ResponseHead) -> None:
-        """Hold the head for the client; it goes out with the first octets of the body."""
+        """Buffer the response head, to be sent with the first body bytes."""
         self.status = head.status
         method = self.head.method
         kind = head.body
@@ -182,8 +182,7 @@ class Reply(ResponseSink):
         self.answered = True
 
     def plugin_edits(self, edits: HeaderEdits | None, fields: list[Field]) -> HeaderEdits | None:
-        """The route's edits with what plugins change of this response. `over` afterwards: a required plugin failed, and the
-        client got the news instead of the response."""
+        """Merge the route's response edits with the plugins'. If a required plugin fails, this sends an error and ends the exchange."""
         target = self.plan.target
         service = self.policy.cluster.name if self.policy is not None else ""
         route = target.route if target is not None else ""
@@ -202,18 +201,18 @@ class Reply(ResponseSink):
         return edits.then(own) if edits is not None else own
 
     def withhold(self, failure: Failure) -> None:
-        """Fail in place of a response that is there."""
+        """Discard an available response and send the failure instead."""
         raise NotImplementedError
 
     def settle_keep(self) -> None:
-        """Decide whether the connection outlives this response, before its head says so."""
+        """Decide whether to keep the connection alive. Call this before serializing the response head."""
         if self.keep and (self.path.draining or not self.connection.body_complete):
             # An upstream may accept an upload and respond while it continues. After `Expect`, the body may never come.
             accepted = self.status < 300 and self.outcome != counters.LOCAL and not self.head.flags & f.EXPECT
             self.keep = accepted and not self.path.draining
 
     def own_fields(self) -> bytes:
-        """Raw lines that the agent adds to a response: Cache-Status, and what plugins asked for."""
+        """Return the serialized headers that the agent adds to a response, such as Cache-Status."""
         lines = b""
         if self.cache_status:
             lines = b"Cache-Status: " + self.cache_status + _CRLF
@@ -222,7 +221,7 @@ class Reply(ResponseSink):
         return lines
 
     def send_raw_head(self, raw: bytes, status: int, bodyless: bool) -> None:
-        """Hold a head that is ready to be written."""
+        """Buffer an already serialized response head."""
         self.status = status
         self.pending = raw
         self.bodyless = bodyless
@@ -263,7 +262,7 @@ class Reply(ResponseSink):
         self.finish(self.keep)
 
     def fail(self, failure: Failure) -> None:
-        """Answer with the failure, or cut the connection where a response has begun."""
+        """Send an error response, or abort the connection if a response has started."""
         if self.over:
             return
         self.flag = failure.flag
@@ -284,7 +283,7 @@ class Reply(ResponseSink):
         self.finish(self.keep)
 
     def answer(self, status: int, fields: list[tuple[bytes, bytes]], body: bytes, flag: str = "") -> None:
-        """A response of the agent's own that is no failure."""
+        """Send a non-error local response."""
         self.outcome = counters.LOCAL
         self.status = status
         self.flag = flag
@@ -296,5 +295,5 @@ class Reply(ResponseSink):
         self.finish(self.keep)
 
     def finish(self, keep: bool) -> None:
-        """The response is written. keep: the connection can take another request."""
+        """Complete the exchange. `keep` allows another request on the connection."""
         raise NotImplementedError

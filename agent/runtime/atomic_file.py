@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 
 def write(path: Path, data: bytes) -> None:
-    """Put the file in place of the one there was, readable for this user alone. It is on disk when this returns. Raises OSError."""
+    """Atomically and durably replace a file, readable only by this user. Raises OSError."""
     with replacing(path) as file:
         file.write(data)
 

@@ -8,10 +8,10 @@ from aiohttp import web
 
 
 async def read_json(request: web.Request) -> Any:
-    """Raises ValueError, which says why it is none.
+    """Parse the body as JSON. Raises ValueError with the reason.
 
-    The garbage collector rests meanwhile. Nesting that is too deep is noticed at the end of the stack, where a finalizer that the
-    collector calls would fail too, unheard but for a line on standard error.
+    Garbage collection is paused while parsing. Excessive nesting is detected only at the recursion limit, where any finalizer run by the
+    collector would also fail, leaving only a line on standard error.
     """
     try:
         text = await request.text()

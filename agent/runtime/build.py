@@ -7,10 +7,10 @@ from agent.runtime import timer_wheel
 
 
 def build() -> str:
-    """``compiled`` where mypyc built the hot modules at installation, ``interpreted`` otherwise."""
+    """Return ``compiled`` if mypyc built the hot modules, otherwise ``interpreted``."""
     return "interpreted" if timer_wheel.__file__.endswith(".py") else "compiled"
 
 
 def describe() -> str:
-    """One line for people: version, build, Python."""
+    """Return a one-line summary of the version, build and Python version."""
     return f"pilotfish {__version__} ({build()}, Python {platform.python_version()})"

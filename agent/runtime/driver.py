@@ -27,21 +27,21 @@ from agent.runtime.streams import StreamBounds, Streams
 from agent.runtime.transport import Connection, Transport
 
 TIMER_SLACK_S: Final = 0.001
-"""The loop's timers are whole milliseconds (uvloop), rounded: one that came early would find nothing due, and come again at once."""
+"""uvloop rounds timers to milliseconds. Without slack, a timer could fire early, find nothing due and fire again immediately."""
 
 
 class Core(Protocol):
-    """What is driven."""
+    """A sans-IO state machine."""
 
     def step(self, now: float, event: Input) -> tuple[Effect, ...]:
-        """Take an input; what is to be done."""
+        """Process an input and return the effects to execute."""
 
     def next_wake(self) -> float:
-        """When `Wake` is due, by the clock that `now` is of; infinity where it need not be."""
+        """Return when the next `Wake` is due on the clock of `now`, or infinity."""
 
 
 class Driver:
-    """One member on one transport. `tell` takes the effects that are not the network's: events, deliveries, merges."""
+    """Runs one member on one transport. `tell` receives the non-network effects: events, deliveries and merges."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Driver:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._inputs: deque[Input] = deque()
-        self._carrying = False
+        self._executing = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
         self._running = False
@@ -71,17 +71,17 @@ class Driver:
 
     @property
     def place(self) -> Place:
-        """Where this member is heard."""
+        """This member's listen address."""
         return self._transport.place
 
     async def start(self) -> None:
-        """Listen, and let the core run. Raises OSError where the place is taken."""
+        """Listen and start the core. Raises OSError if the address is in use."""
         await self._transport.start(self)
         self._running = True
         self._set_timer()
 
     async def stop(self) -> None:
-        """Fall silent at once; a graceful leave is an input that comes before."""
+        """Stop immediately. For a graceful leave, feed that input first."""
         self._running = False
         if self._timer is not None:
             self._timer.cancel()
@@ -91,24 +91,24 @@ class Driver:
     # -- inputs
 
     def feed(self, event: Input) -> None:
-        """Give the core an input of the host's own. Raises what the core raises on it (ValueError: it is not possible)."""
-        if self._carrying:
+        """Feed a local input to the core. Its exceptions propagate, such as ValueError for an invalid input."""
+        if self._executing:
             self._inputs.append(event)
             return
-        self._carry_out(self._core.step(self._clock(), event))
+        self._execute_all(self._core.step(self._clock(), event))
         self._feed_waiting()
         self._set_timer()
 
     def join(self, place: Place) -> None:
-        """Ask the member there to be let in; it ends in a `JoinEnded`, whatever happens."""
+        """Start joining through the member at this address. A `JoinEnded` always follows."""
         self._receive(Join((place,)))
 
     def _receive(self, event: Input) -> None:
-        """An input from outside: whatever it does to the core, the agent goes on."""
+        """Feed an external input, containing any exception from the core."""
         if not self._running:
             return
         self._inputs.append(event)
-        if not self._carrying:
+        if not self._executing:
             self._feed_waiting()
             self._set_timer()
 
@@ -120,14 +120,14 @@ class Driver:
             except Exception:
                 self._fault(f"step({type(event).__name__})")
                 continue
-            self._carry_out(effects)
+            self._execute_all(effects)
 
     def _fault(self, where: str) -> None:
         self.links.faults += 1
         self._log.error("membership_fault", where=where, text=traceback.format_exc(limit=-4))
 
     def on_packet(self, source: Place, data: bytes) -> None:
-        """A datagram came."""
+        """Handle an incoming datagram."""
         self.links.packets_in += 1
         self.links.bytes_in += len(data)
         try:
@@ -144,23 +144,23 @@ class Driver:
                 self._receive(PacketIn(source, message))
 
     def on_connection(self, connection: Connection) -> None:
-        """A stream came."""
+        """Handle an incoming stream."""
         self.streams.on_connection(connection)
 
     # -- effects
 
-    def _carry_out(self, effects: tuple[Effect, ...]) -> None:
-        self._carrying = True
+    def _execute_all(self, effects: tuple[Effect, ...]) -> None:
+        self._executing = True
         try:
             for effect in effects:
                 try:
-                    self._do(effect)
+                    self._execute(effect)
                 except Exception:
                     self._fault(type(effect).__name__)
         finally:
-            self._carrying = False
+            self._executing = False
 
-    def _do(self, effect: Effect) -> None:
+    def _execute(self, effect: Effect) -> None:
         if isinstance(effect, SendPacket):
             data = self._envelope.close_packet(pack(effect.messages))
             self.links.packets_out += 1
@@ -176,7 +176,7 @@ class Driver:
     # -- time
 
     def _set_timer(self) -> None:
-        """One timer. Where the core is due later than the timer stands, the timer is left: it finds out when it comes."""
+        """Arm the single timer. If it is already set for an earlier time, it is left to rearm when it fires."""
         if not self._running:
             return
         due = self._core.next_wake()

@@ -12,29 +12,31 @@ from typing import Any, Final
 from aiohttp import web
 
 RING_MAX: Final = 512
-"""Events that are kept. A member that joins or dies is one, so that even a large cluster's are good for minutes."""
+"""Maximum retained events. With one per join or failure, this covers minutes even in a large cluster."""
 READERS_MAX: Final = 64
 BATCH_MAX: Final = 64
-"""Events in one write."""
+"""Maximum events per write."""
 TEXT_MAX: Final = 512
-"""Characters of a name or a detail."""
+"""Maximum characters per text field."""
 HEARTBEAT_S: Final = 15.0
-"""A silent stream says a comment so often: proxies and readers drop what looks dead."""
+"""Interval of keep-alive comments on an idle stream, which proxies and clients would otherwise close."""
 LOOK_S: Final = 1.0
-"""How often a silent stream looks whether its reader is still there; without readers nothing looks."""
+"""How often an idle stream checks whether its client has disconnected."""
 WRITE_S: Final = 10.0
 """How long a write may wait for its reader."""
 RETRY_MS: Final = 2000
 
 
 class ReaderLagged(Exception):
-    """The ring no longer has what comes next for a reader."""
+    """A reader's next event has already been dropped from the ring."""
 
 
 class EventRing:
-    """life: a number that is another in each life of the agent, so that ids of an earlier one are not taken for ours. kinds: those with an
-    event name of their own; a browser hears only the names that it listens for, so all else is called `other`. fields: texts that an event
-    has beside `at` and `kind`."""
+    """A bounded log of numbered events.
+
+    `life` differs for each run of the agent, so that IDs from an earlier run are recognized. `kinds` get their own event names; all others
+    are sent as `other`, because browsers only receive names that they subscribe to. `fields` are the text fields besides `at` and `kind`.
+    """
 
     def __init__(self, life: int, kinds: frozenset[str], fields: tuple[str, ...]) -> None:
         self.life = life
@@ -43,13 +45,13 @@ class EventRing:
         self.newest = 0
         """Number of the latest event; the first is 1."""
         self.closed = False
-        self._kept: deque[dict[str, Any]] = deque(maxlen=RING_MAX)
+        self._events: deque[dict[str, Any]] = deque(maxlen=RING_MAX)
         self._wakes: set[asyncio.Event] = set()
 
     def add(self, event: dict[str, Any]) -> None:
-        """Keep one and wake the readers. Whatever it holds becomes text of bounded length."""
+        """Append an event and wake the readers. Its fields are converted to text and truncated."""
         self.newest += 1
-        self._kept.append(
+        self._events.append(
             {
                 "id": f"{self.life}-{self.newest}",
                 "at": float(event.get("at", 0.0)),
@@ -61,40 +63,40 @@ class EventRing:
             wake.set()
 
     def recent(self, count: int) -> list[dict[str, Any]]:
-        """The latest ones, the oldest first."""
-        return list(self._kept)[-count:] if count > 0 else []
+        """Return the latest events, oldest first."""
+        return list(self._events)[-count:] if count > 0 else []
 
     def after(self, number: int) -> list[dict[str, Any]]:
-        """Up to a batch of those after that number. Raises Overtaken where the next one is no longer kept."""
-        oldest = self.newest - len(self._kept) + 1
+        """Return a batch of events after `number`. Raises Overtaken if the next one was dropped."""
+        oldest = self.newest - len(self._events) + 1
         if number + 1 < oldest:
             raise ReaderLagged
         start = number + 1 - oldest
-        return [self._kept[at] for at in range(start, min(start + BATCH_MAX, len(self._kept)))]
+        return [self._events[at] for at in range(start, min(start + BATCH_MAX, len(self._events)))]
 
     def place(self, identifier: str) -> tuple[int, int]:
-        """Where a reader that has seen this id goes on, and how many events it missed (0: none, -1: an earlier life's, unknown)."""
+        """Return the resume position for a Last-Event-ID and the number of missed events, or -1 if the ID is from an earlier run."""
         life, _, number = identifier.partition("-")
-        oldest = self.newest - len(self._kept) + 1
+        oldest = self.newest - len(self._events) + 1
         if life != str(self.life) or not (number.isascii() and number.isdigit()) or int(number[:18]) > self.newest:
             return oldest - 1, -1
         seen = int(number)
         return max(seen, oldest - 1), max(oldest - 1 - seen, 0)
 
     def close(self) -> None:
-        """Let every reader end."""
+        """End all streams."""
         self.closed = True
         for wake in self._wakes:
             wake.set()
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
-        """One reader's answer, for as long as it stays."""
+        """Stream events to a client until it disconnects."""
         if self.is_full:
             return web.json_response({"error": f"the limit of {READERS_MAX} readers is reached"}, status=503)
         wake = asyncio.Event()
         self._wakes.add(wake)
         try:
-            return await self._tell(request, wake)
+            return await self._send_events(request, wake)
         finally:
             self._wakes.discard(wake)
 
@@ -107,7 +109,7 @@ class EventRing:
         """Whether one more reader would be refused."""
         return len(self._wakes) >= READERS_MAX
 
-    async def _tell(self, request: web.Request, wake: asyncio.Event) -> web.StreamResponse:
+    async def _send_events(self, request: web.Request, wake: asyncio.Event) -> web.StreamResponse:
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
         number, first = self._begin(request)
         await response.prepare(request)
@@ -129,32 +131,32 @@ class EventRing:
             number += len(events)
             data = "".join(map(self._as_text, events)).encode()
             if not events:
-                if not await _within(wake, LOOK_S):
+                if not await _wait_for(wake, LOOK_S):
                     silent_s += LOOK_S
                     data = b": still here\n\n" if silent_s >= HEARTBEAT_S else b""
                 wake.clear()
         return response
 
     def _begin(self, request: web.Request) -> tuple[int, str]:
-        """The number after which this reader is told, and what it hears first."""
+        """Return a reader's starting position and the stream's preamble."""
         seen = request.headers.get("Last-Event-ID", "")
         if not seen:
             wanted = request.query.get("recent", "0")
             count = int(wanted[:9]) if wanted.isascii() and wanted.isdigit() else 0
-            return self.newest - min(count, len(self._kept)), ""
+            return self.newest - min(count, len(self._events)), ""
         number, missed = self.place(seen)
         if missed:
             return number, f"event: gap\ndata: {json.dumps({'missed': missed if missed > 0 else None})}\n\n"
         return number, ""
 
     def _as_text(self, event: dict[str, Any]) -> str:
-        """As it stands in the stream. JSON escapes what would end a line."""
+        """Format a server-sent event. JSON encoding escapes line breaks."""
         name = event["kind"] if event["kind"] in self.kinds else "other"
         return f"id: {event['id']}\nevent: {name}\ndata: {json.dumps(event)}\n\n"
 
 
-async def _within(wake: asyncio.Event, seconds: float) -> bool:
-    """Whether it was set in that time."""
+async def _wait_for(wake: asyncio.Event, seconds: float) -> bool:
+    """Wait for the event and return whether it was set in time."""
     try:
         async with asyncio.timeout(seconds):
             await wake.wait()

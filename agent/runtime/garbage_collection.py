@@ -12,13 +12,13 @@ from typing import Any, Final
 YOUNG_OBJECTS: Final = 5000
 """Net allocations between young collections. Requests in flight alone exceed Python 3.11's 700, and they leave no cycles."""
 WALK_S: Final = 0.002
-"""What a full collection that was busy for so long has left is not walked again…"""
+"""If a full collection takes this long, its survivors are frozen."""
 AGAIN_S: Final = 900.0
-"""…before so long after, in case it has become garbage meanwhile."""
+"""Frozen objects are rescanned after this long, in case they have become garbage."""
 
 
 class Collector:
-    """Watches the collector of this process."""
+    """Tunes and monitors this process's garbage collector."""
 
     def __init__(self) -> None:
         self.pause_s = 0.0
@@ -26,13 +26,13 @@ class Collector:
         self.pause_max_s = 0.0
         self._began = 0.0
         self._began_busy = 0.0
-        self._aside_since = 0.0
+        self._frozen_since = 0.0
         gc.callbacks.append(self._watch)
 
     def settle(self) -> None:
-        """After start-up, and after a reload has dropped the old configuration: collect once, and set aside what is left.
+        """Collect once and freeze the survivors. Call this after start-up and after a reload.
 
-        Switches the collector on: start-up goes without it (`agent.app.cli`), since hardly anything made then is garbage.
+        It also enables the collector, which is off during start-up because that creates little garbage.
         """
         gc.unfreeze()
         gc.collect()
@@ -40,11 +40,11 @@ class Collector:
         gc.set_threshold(YOUNG_OBJECTS, 2, 7)  # keeps older generations, and so their pauses, about as small as by default
         gc.enable()
         self.pause_max_s = 0.0
-        self._aside_since = 0.0
+        self._frozen_since = 0.0
 
     def look(self) -> None:
-        """Now and then: look again through what was set aside since `settle`."""
-        if self._aside_since and perf_counter() - self._aside_since >= AGAIN_S:
+        """Rescan objects frozen since `settle`, if that is due. Call this periodically."""
+        if self._frozen_since and perf_counter() - self._frozen_since >= AGAIN_S:
             pause_max_s = self.pause_max_s
             self.settle()
             self.pause_max_s = pause_max_s
@@ -54,7 +54,7 @@ class Collector:
         gc.callbacks.remove(self._watch)
 
     def as_json(self) -> dict[str, Any]:
-        """Collections and the objects that they freed, by generation; pauses; how many objects are set aside; whether it is on."""
+        """Return collections and freed objects by generation, pause times, the frozen count and whether collection is enabled."""
         stats = gc.get_stats()
         return {
             "collections": [generation["collections"] for generation in stats],
@@ -75,11 +75,13 @@ class Collector:
         self.pause_max_s = max(self.pause_max_s, pause_s)
         if info["generation"] == 2 and thread_time() - self._began_busy > WALK_S:
             gc.freeze()
-            self._aside_since = self._aside_since or self._began
+            self._frozen_since = self._frozen_since or self._began
 
 
 def give_back() -> bool:
-    """Give the kernel what the C library keeps of freed memory; whether there was any. For after a burst: the more is free, the longer
-    it takes (0.1 ms in an agent of 40 MB). Where the C library is not glibc nothing happens."""
+    """Return freed heap memory to the kernel after a burst, and report whether there was any.
+
+    The time grows with the amount of free memory (0.1 ms in a 40 MB agent). Does nothing without glibc.
+    """
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     return bool(trim(0)) if trim is not None else False

@@ -11,11 +11,11 @@ import aiohttp
 from agent.runtime.trust import client_context
 
 ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
-"""Where a pod finds its own token, and whose certificate its API server has."""
+"""The directory with the pod's token and the API server's CA certificate."""
 
 
 class KubernetesError(Exception):
-    """The API server did not do what it was asked for; the text says what, and why. status: 0 where it did not answer."""
+    """A Kubernetes API request failed. `status` is 0 if there was no response."""
 
     def __init__(self, message: str, status: int = 0, retry_after_s: float = 0.0) -> None:
         super().__init__(message)
@@ -24,13 +24,13 @@ class KubernetesError(Exception):
 
 
 def own_cluster(environ: Mapping[str, str]) -> str:
-    """URL of the API server where this runs; empty outside of a cluster."""
+    """Return the in-cluster API server URL, or an empty string outside a cluster."""
     host = environ.get("KUBERNETES_SERVICE_HOST", "")
     return f"https://{f'[{host}]' if ':' in host else host}:{environ.get('KUBERNETES_SERVICE_PORT', '443')}" if host else ""
 
 
 class Kubernetes:
-    """Connects with the first call."""
+    """An API client that connects on first use."""
 
     def __init__(
         self, url: str, token_file: str = f"{ACCOUNT}/token", authorities: str = f"{ACCOUNT}/ca.crt", timeout_s: float = 10.0

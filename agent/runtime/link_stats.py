@@ -7,17 +7,19 @@ from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 
 LOG_INTERVAL_S: Final = 10.0
-"""One line a reason in so long; it says how many there were."""
+"""Each drop reason is logged at most once per interval, with a count."""
 
 
 class LinkStats:
-    """Plain counters, which others collect. `dropped` is by reason: `core.swim.errors.REASONS`, and `too_many_streams`,
-    `stream_timeout`, `stream_broken`, `tls`."""
+    """Gossip traffic counters.
+
+    `dropped` is keyed by `core.swim.errors.REASONS`, `too_many_streams`, `stream_timeout`, `stream_broken` and `tls`.
+    """
 
     def __init__(self, log: Logger, clock: Callable[[], float]) -> None:
         self._log = log
         self._clock = clock
-        self._unsaid: dict[str, int] = {}
+        self._unlogged: dict[str, int] = {}
         self._said_at: dict[str, float] = {}
         self.packets_in = 0
         self.packets_out = 0
@@ -27,19 +29,19 @@ class LinkStats:
         self.streams_out = 0
         self.stream_failures = 0
         self.foreign = 0
-        """User messages that were not ours (Serf's events and queries)."""
+        """User messages of other protocols, such as Serf's events and queries."""
         self.faults = 0
-        """Inputs on which the core failed: each is a bug of ours."""
+        """Inputs that made the core raise. Each indicates a bug."""
         self.dropped: dict[str, int] = {}
 
     def drop(self, reason: str, source: Place, text: str) -> None:
-        """Count something that was not taken, and say so now and then."""
+        """Count a dropped message and log it, rate-limited."""
         self.dropped[reason] = self.dropped.get(reason, 0) + 1
-        unsaid = self._unsaid.get(reason, 0) + 1
+        unlogged = self._unlogged.get(reason, 0) + 1
         now = self._clock()
         if now < self._said_at.get(reason, -LOG_INTERVAL_S) + LOG_INTERVAL_S:
-            self._unsaid[reason] = unsaid
+            self._unlogged[reason] = unlogged
             return
-        self._unsaid[reason] = 0
+        self._unlogged[reason] = 0
         self._said_at[reason] = now
-        self._log.warning("peer_dropped", reason=reason, source=f"{source[0]}:{source[1]}", text=text, count=unsaid)
+        self._log.warning("peer_dropped", reason=reason, source=f"{source[0]}:{source[1]}", text=text, count=unlogged)

@@ -14,10 +14,10 @@ from agent.runtime.redaction import redact_values
 
 LEVELS: Final = {"debug": 0, "info": 1, "warning": 2, "error": 3}
 REPEATS_PER_S: Final = 20
-"""Lines of one event in a second; more are counted and said once."""
+"""Maximum lines per event per second. The excess is reported as one count."""
 
 PIECE: Final = 4096
-"""A pipe that can be written to takes so much without a wait."""
+"""A writable pipe accepts this many bytes without blocking."""
 
 
 class Logger:
@@ -27,15 +27,15 @@ class Logger:
         self._second = 0
         self._counts: dict[str, int] = {}
         self._torn = b""
-        """The rest of a line that was not taken whole."""
+        """The remainder of a partly written line."""
 
     def configure(self, level: str, form: str) -> None:
-        """From which level on, and as ``json`` or ``text``."""
+        """Set the minimum level and the format, ``json`` or ``text``."""
         self.threshold = LEVELS[level]
         self.form = form
 
     def write(self, level: str, event: str, **details: Any) -> None:
-        """One event. Details must be plain values."""
+        """Log one event. Details must be plain values."""
         if LEVELS[level] < self.threshold:
             return
         now = time.time()
@@ -54,14 +54,14 @@ class Logger:
                 line = json.dumps({"ts": stamp, "level": level, "event": event, **details}, default=str)
             else:
                 line = f"{stamp} {level:7} {event} " + " ".join(f"{key}={value}" for key, value in details.items())
-            self._say(line + "\n")
+            self._emit(line + "\n")
         except (OSError, ValueError):
             self.dropped += 1
 
-    def _say(self, line: str) -> None:
+    def _emit(self, line: str) -> None:
         try:
             out = sys.stderr.fileno()
-        except (OSError, ValueError):  # in place of a file
+        except (OSError, ValueError):  # stderr was replaced by an object without a file descriptor
             sys.stderr.write(line)
             return
         data = self._torn + line.encode("utf-8", "backslashreplace")

@@ -6,9 +6,11 @@ from urllib.parse import urlsplit
 
 
 def known_name(host: str, arrived_at: str, names: tuple[str, ...] = ()) -> bool:
-    """Whether a request with this Host, which arrived at this address of ours, was meant for us. On loopback, only loopback's names (and
-    `names`) and addresses are: a name that somebody lets resolve to 127.0.0.1 (DNS rebinding) would make an operator's browser take us for
-    that site. Other interfaces have names that are not known here."""
+    """Return whether this Host is acceptable for a request that arrived at this local address.
+
+    On loopback, only loopback names, `names` and IP addresses are accepted, which prevents DNS rebinding through an operator's browser.
+    Other interfaces accept any Host, because their names are unknown.
+    """
     if not _loopback(arrived_at):
         return True
     try:
@@ -19,7 +21,10 @@ def known_name(host: str, arrived_at: str, names: tuple[str, ...] = ()) -> bool:
 
 
 def foreign_site(method: str, host: str, headers: Mapping[str, str]) -> str:
-    """The other site whose page makes this request, or nothing. It must not make us do things; answers it cannot read anyway."""
+    """Return the origin of a cross-site request with side effects, or an empty string.
+
+    GET and HEAD are allowed, because the page cannot read their responses.
+    """
     if method in ("GET", "HEAD"):
         return ""
     origin = headers.get("Origin")

@@ -10,7 +10,7 @@ from aiohttp import web
 SHARED: Final = Path(__file__).parent / "ui"
 KINDS: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 SAFE: Final = {
-    # Nothing from elsewhere, no inline script or style, no frame around it: a member's name that is markup stays text, and harmless.
+    # Forbid external resources, inline scripts and styles, and framing, so that markup in a member's name is harmless.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; object-src 'none'",
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
@@ -20,7 +20,7 @@ SAFE: Final = {
 
 
 class Pages:
-    """The files of a folder and the shared ones. `index` answers ``/``, `file` answers ``/ui/{name}``."""
+    """Serves a directory's files and the shared assets. `index` handles ``/``, and `file` handles ``/ui/{name}``."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -43,7 +43,7 @@ class Pages:
 
     @cached_property
     def files(self) -> dict[str, tuple[str, bytes, str]]:
-        """By name, the kind, the octets and the entity tag: nothing else can be asked for."""
+        """The content type, content and ETag by file name. No other file can be requested."""
         found = {}
         for path in (*sorted(SHARED.iterdir()), *sorted(self._folder.iterdir())):
             if path.suffix in KINDS:

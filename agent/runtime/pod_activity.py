@@ -14,7 +14,7 @@ PAUSE: Final = 1
 
 
 def others_have_sockets(user: int, proc: Path = Path("/proc")) -> bool:
-    """Whether another user listens, or has a connection, in this network."""
+    """Return whether another user has a listening or established socket in this network namespace."""
     for name in ("tcp", "tcp6"):
         try:
             rows = (proc / "net" / name).read_text().splitlines()[1:]
@@ -28,12 +28,12 @@ def others_have_sockets(user: int, proc: Path = Path("/proc")) -> bool:
 
 
 def others_have_processes(user: int, proc: Path = Path("/proc")) -> bool:
-    """Whether a process of another user is there; only telling where the pod's containers share their processes."""
+    """Return whether another user has a process. Meaningful only if the pod shares its process namespace."""
     for name in os.listdir(proc):
         if name.isdigit() and int(name) != PAUSE:
             try:
                 if (proc / name).stat().st_uid != user:
                     return True
             except OSError:
-                continue  # it has ended meanwhile
+                continue  # the process has exited
     return False

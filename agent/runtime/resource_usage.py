@@ -10,7 +10,7 @@ CGROUPS = Path("/sys/fs/cgroup")
 
 
 class ResourceUsage:
-    """Reads cgroup v2 where there is a limit. root, own: for tests."""
+    """Measures usage from cgroup v2 if it has a limit. Tests override `root` and `own`."""
 
     def __init__(self, root: Path = CGROUPS, own: str | None = None) -> None:
         self._group = root / (own if own is not None else own_cgroup())
@@ -18,11 +18,11 @@ class ResourceUsage:
         self._at = perf_counter()
         self._cpu = 0.0
         self.last = (0.0, 0.0)
-        """What was read last, for others than who reads."""
+        """The last result of `read`."""
         psutil.cpu_percent(None)  # the first call only starts the measurement
 
     def read(self) -> tuple[float, float]:
-        """Shares of processor (since the call before) and memory in use, 1.0 being all there is."""
+        """Return CPU utilization since the previous call and memory utilization, as fractions of capacity."""
         self.last = self._read_cpu(), self._read_memory()
         return self.last
 
@@ -38,7 +38,7 @@ class ResourceUsage:
         return self._cpu
 
     def _cpu_limit(self) -> float:
-        """In processors; 0 where there is none."""
+        """Return the CPU limit in cores, or 0 if there is none."""
         words = self._text("cpu.max").split()
         try:
             return int(words[0]) / int(words[1])
@@ -92,7 +92,7 @@ class ProcessUsage:
 
 
 def own_cgroup() -> str:
-    """This process's group of cgroup v2, relative to the root; empty where it is the root, or there is none."""
+    """Return this process's cgroup v2 path relative to the root; empty for the root or without cgroup v2."""
     try:
         lines = Path(f"/proc/{os.getpid()}/cgroup").read_text(encoding="utf-8").splitlines()
     except OSError:

@@ -15,15 +15,16 @@ _SO_DETACH_REUSEPORT_BPF: Final = 68
 _RETURN_CONSTANT: Final = 0x06
 """BPF_RET | BPF_K of <linux/filter.h>."""
 _INDEXES: Final = (1, 0)
-"""The oldest socket has number 0; when it is closed the last one takes its number. For a socket there are others or there are not,
-so two numbers are enough to find one that is not its own."""
+"""Socket indexes to try. The oldest socket has index 0, and the last one takes it over when that closes. If another socket exists, one of
+these two indexes selects it.
+"""
 _PROBE_S: Final = 0.2
 
 Accepted = Callable[[socket.socket], None]
 
 
 def accept_all(listener: socket.socket, accepted: Accepted) -> None:
-    """Take every connection that waits."""
+    """Accept every pending connection."""
     while True:
         try:
             connection, _ = listener.accept()
@@ -33,15 +34,15 @@ def accept_all(listener: socket.socket, accepted: Accepted) -> None:
 
 
 def steer_away(listener: socket.socket, accepted: Accepted) -> bool:
-    """Let new connections go to another socket of the port. False where there is none, or the system does not know how.
+    """Steer new connections to another socket on the port. Returns False if there is none or the kernel lacks support.
 
-    What comes to this socket meanwhile is handed to `accepted`.
+    Connections that arrive meanwhile are passed to `accepted`.
     """
     for index in _INDEXES:
         if not _name(listener, index):
             return False
         try:
-            if not _comes_here(listener, accepted):
+            if not _probe_arrives_here(listener, accepted):
                 return True
         except OSError:
             break
@@ -50,7 +51,7 @@ def steer_away(listener: socket.socket, accepted: Accepted) -> bool:
 
 
 def spread_evenly(listener: socket.socket) -> None:
-    """Take a filter away that a process before this one has left."""
+    """Remove any filter left by a previous process."""
     try:
         listener.setsockopt(socket.SOL_SOCKET, _SO_DETACH_REUSEPORT_BPF, 0)
     except OSError:
@@ -67,7 +68,7 @@ def _name(listener: socket.socket, index: int) -> bool:
     return True
 
 
-def _comes_here(listener: socket.socket, accepted: Accepted) -> bool:
+def _probe_arrives_here(listener: socket.socket, accepted: Accepted) -> bool:
     host, port = listener.getsockname()[:2]
     place = ({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)
     came: list[socket.socket] = []
@@ -79,7 +80,7 @@ def _comes_here(listener: socket.socket, accepted: Accepted) -> bool:
         try:
             is_probe = connection.getpeername()[:2] == own
         except OSError:
-            is_probe = False  # it is gone already; its owner will see that
+            is_probe = False  # already closed; its handler will notice
         if is_probe:
             found = True
             connection.close()

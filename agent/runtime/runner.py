@@ -12,18 +12,18 @@ from typing import Any, Final
 from aiohttp import web
 
 SILENT_S: Final = 10.0
-"""From a connection to the end of its first request's head, and up to half of it more."""
+"""Time from connecting to the end of the first request head. Enforcement may be up to 50% late."""
 KEEP_ALIVE_S: Final = 75.0
 
 
-def make_runner(app: web.Application, silent_s: float = SILENT_S, **more: Any) -> web.AppRunner:
-    """As `web.AppRunner`, before anything of it is started."""
-    runner = web.AppRunner(app, access_log=None, keepalive_timeout=KEEP_ALIVE_S, **more)
-    spoke: set[Any] = set()
+def make_runner(app: web.Application, silent_s: float = SILENT_S, **options: Any) -> web.AppRunner:
+    """Create a `web.AppRunner` for an application that has not been started."""
+    runner = web.AppRunner(app, access_log=None, keepalive_timeout=KEEP_ALIVE_S, **options)
+    active: set[Any] = set()
 
     @web.middleware
-    async def hear(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> web.StreamResponse:
-        spoke.add(request.protocol)
+    async def mark_active(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> web.StreamResponse:
+        active.add(request.protocol)
         return await handler(request)
 
     async def watch() -> None:
@@ -31,8 +31,8 @@ def make_runner(app: web.Application, silent_s: float = SILENT_S, **more: Any) -
         while True:
             await asyncio.sleep(silent_s / 2)
             there = runner.server.connections if runner.server is not None else []
-            spoke.intersection_update(there)
-            seen = {one: seen.get(one, 0) + 1 for one in there if one not in spoke}
+            active.intersection_update(there)
+            seen = {one: seen.get(one, 0) + 1 for one in there if one not in active}
             for one, looks in seen.items():
                 if looks > 2:
                     one.force_close()
@@ -44,6 +44,6 @@ def make_runner(app: web.Application, silent_s: float = SILENT_S, **more: Any) -
         with suppress(asyncio.CancelledError):
             await task
 
-    app.middlewares.insert(0, hear)
+    app.middlewares.insert(0, mark_active)
     app.cleanup_ctx.append(watched)
     return runner

@@ -9,7 +9,7 @@ KEY_BYTES = 32
 
 
 class Ed25519Keys:
-    """A member's own key and everybody's public keys, by member id. Raises ValueError for what is no key, naming whose."""
+    """A member's private key and all public keys by member ID. Raises ValueError, naming the member, for an invalid key."""
 
     def __init__(self, own: bytes, public: Mapping[int, bytes]) -> None:
         if len(own) != KEY_BYTES:
@@ -23,7 +23,7 @@ class Ed25519Keys:
 
     @property
     def public(self) -> bytes:
-        """What the others need to know."""
+        """This member's public key."""
         return self._own.public_key().public_bytes_raw()
 
     def sign(self, data: bytes) -> bytes:
@@ -41,5 +41,5 @@ class Ed25519Keys:
 
 
 def new_key() -> bytes:
-    """A private key, to be kept where only the agent reads it."""
+    """Generate a private key. Store it where only the agent can read it."""
     return Ed25519PrivateKey.generate().private_bytes_raw()

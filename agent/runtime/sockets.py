@@ -15,7 +15,7 @@ from typing import Any, Final
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 _TCP_CLOSE: Final = b"\x07"
 SHORTAGES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
-"""Why a connection cannot be made that say nothing of its other end: this process or machine has no more descriptors or memory."""
+"""Connection errors caused by a local shortage of descriptors or memory, not by the peer."""
 _KEEPALIVE: Final = {"TCP_KEEPIDLE": 30, "TCP_KEEPALIVE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
 """Probe after 30 s of silence, then every 10 s; a dead peer is detected after 90 s. TCP_KEEPALIVE is macOS's TCP_KEEPIDLE."""
 
@@ -61,7 +61,7 @@ def reset(transport: Any) -> None:
 
 
 def is_down(transport: Any) -> bool:
-    """Whether the other end has reset the connection. Once it has closed its side, the event loop does not hear of that by itself."""
+    """Return whether the peer has reset the connection, which the event loop does not report after EOF."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family == socket.AF_UNIX or not hasattr(socket, "TCP_INFO"):
         return False
@@ -89,10 +89,9 @@ def original_destination(sock: Any) -> tuple[str, int] | None:
 
 
 def open_files() -> int:
-    """How many files and connections this process may have open, after raising that to what it may raise it to: the 1,024 that most
-    processes begin with are there for those who use select()."""
+    """Raise the open file limit to the hard limit and return it. The usual soft limit of 1,024 exists only for select()."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # not on every system as high as it says
+    with contextlib.suppress(ValueError, OSError):  # some systems reject their own reported hard limit
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         soft = hard
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft

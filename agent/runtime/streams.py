@@ -20,7 +20,7 @@ SLICE_BYTES: Final = 1024
 
 
 async def encoded(message: Message) -> bytes:
-    """The message's frame, made in slices so that the data path has its turn in between."""
+    """Encode a message in slices, yielding to the event loop between them."""
     slices = []
     for piece in encode_slices(message):
         slices.append(piece)
@@ -30,7 +30,7 @@ async def encoded(message: Message) -> bytes:
 
 
 async def read_some(reader: StreamReader, data: bytes) -> Message | None:
-    """`reader.feed`, in slices likewise."""
+    """Like `reader.feed`, yielding to the event loop between slices."""
     message = reader.feed(data)
     while reader.has_more:
         await asyncio.sleep(0)
@@ -39,21 +39,21 @@ async def read_some(reader: StreamReader, data: bytes) -> Message | None:
 
 
 class StreamBounds(Struct, frozen=True):
-    """How much peers may ask of us, and we of them."""
+    """Limits on incoming and outgoing streams."""
 
     incoming_max: int = 128
-    """At once; memberlist's bound on push/pulls."""
+    """Maximum concurrent incoming streams, as for memberlist's push/pulls."""
     incoming_per_host_max: int = 16
-    """At once from one address: a peer has one push/pull and one probe under way."""
+    """Maximum per source address. A peer normally has at most one push/pull and one probe in flight."""
     incoming_bytes_max: int = 32 * 1024 * 1024
-    """Received and not yet answered, over all streams."""
+    """Maximum bytes of unanswered requests across all streams."""
     incoming_timeout_s: float = 10.0
-    """From accept to answer; memberlist's TCPTimeout."""
+    """Time from accept to response; memberlist's TCPTimeout."""
     outgoing_max: int = 64
 
 
 class Streams:
-    """The streams of one member. `feed` takes what comes of them."""
+    """One member's streams. `feed` receives the resulting core inputs."""
 
     def __init__(
         self, transport: Transport, envelope: Envelope, feed: Callable[[Input], None], links: LinkStats, bounds: StreamBounds
@@ -73,13 +73,13 @@ class Streams:
 
     @property
     def open_now(self) -> tuple[int, int]:
-        """Incoming, outgoing."""
+        """The numbers of open incoming and outgoing streams."""
         return self._incoming, self._outgoing
 
-    # -- asked of us
+    # -- incoming
 
     def on_connection(self, connection: Connection) -> None:
-        """Serve it, or refuse it where that would be too many."""
+        """Serve a connection, or refuse it if a limit is reached."""
         host = connection.source[0]
         if self._incoming >= self._bounds.incoming_max or self._hosts.get(host, 0) >= self._bounds.incoming_per_host_max:
             connection.refuse()
@@ -135,30 +135,30 @@ class Streams:
             return
         self._last_number += 1
         number = self._last_number
-        answer: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = answer
+        response: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
+        self._waiting[number] = response
         try:
             self._feed(StreamRequest(number, source, message))
-            reply = await answer
+            reply = await response
         finally:
             del self._waiting[number]
         if reply is not None:
             await self._write(stream, self._envelope.close_stream(await encoded(reply)))
 
     def reply(self, effect: StreamReply) -> None:
-        """Carry out; what nobody waits for any more is forgotten."""
-        answer = self._waiting.get(effect.stream)
-        if answer is not None and not answer.done():
-            answer.set_result(effect.message)
+        """Send a reply, or discard it if its stream has ended."""
+        response = self._waiting.get(effect.stream)
+        if response is not None and not response.done():
+            response.set_result(effect.message)
 
     async def _write(self, stream: Stream, data: bytes) -> None:
         self._links.bytes_out += len(data)
         await stream.write(data)
 
-    # -- asked by us
+    # -- outgoing
 
     def open(self, effect: OpenStream) -> None:
-        """Carry out; it ends in a `StreamAnswer` or `StreamFailed` where an answer is expected, else at most in the latter."""
+        """Open a stream. It feeds back `StreamFailed` on error, and otherwise `StreamAnswer` if a response is expected."""
         if self._outgoing >= self._bounds.outgoing_max:
             self._feed(StreamFailed(effect.stream, "too many streams"))
             return
@@ -174,7 +174,7 @@ class Streams:
                 try:
                     await self._write(stream, self._envelope.prefix + self._envelope.close_stream(await encoded(effect.message)))
                     if effect.answered:
-                        result = StreamAnswer(effect.stream, await self._read_answer(stream))
+                        result = StreamAnswer(effect.stream, await self._read_response(stream))
                 finally:
                     stream.close()
         except WireError as error:
@@ -191,7 +191,7 @@ class Streams:
         if result is not None:
             self._feed(result)
 
-    async def _read_answer(self, stream: Stream) -> Message:
+    async def _read_response(self, stream: Stream) -> Message:
         reader = StreamReader(self._envelope, labelled=False)
         while data := await stream.read():
             self._links.bytes_in += len(data)
@@ -200,7 +200,7 @@ class Streams:
                 return message
         raise ConnectionError(CLOSED)
 
-    # -- the end
+    # -- shutdown
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -208,7 +208,7 @@ class Streams:
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Break off whatever is under way."""
+        """Cancel all open streams."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

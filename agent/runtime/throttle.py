@@ -8,7 +8,7 @@ CGROUP_ROOT: Final = "/sys/fs/cgroup"
 
 
 def stat_path(cgroup_file: str = CGROUP_FILE, root: str = CGROUP_ROOT) -> str:
-    """This process's cpu.stat, of version 2 or 1; empty where there is none."""
+    """Return the path of this process's cpu.stat (cgroup v2 or v1), or an empty string."""
     try:
         with open(cgroup_file, encoding="utf-8", errors="replace") as file:
             lines = file.read(65_536).splitlines()
@@ -30,16 +30,16 @@ def stat_path(cgroup_file: str = CGROUP_FILE, root: str = CGROUP_ROOT) -> str:
 
 
 class Throttle:
-    """`read` says what share of the time since it was last called was lost; 0 where the kernel does not tell."""
+    """Measures the fraction of time throttled between calls to `read`, or 0 if the kernel does not report it."""
 
     def __init__(self, path: str | None = None) -> None:
         self.path = stat_path() if path is None else path
         self.throttled_s = 0.0
-        """All of it since the cgroup began."""
+        """Total since the cgroup was created."""
         self._read_at = float("-inf")
 
     def read(self, now: float) -> float:
-        """Seconds throttled a second; above 1 where several threads were held."""
+        """Return throttled seconds per second, which exceeds 1 if several threads were throttled."""
         before, at = self.throttled_s, self._read_at
         self._read_at = now
         self.throttled_s = self._total()

@@ -10,14 +10,15 @@ from collections.abc import Callable
 from typing import Final
 
 TICK_S: Final = 0.05
-"""Limits are kept to within this."""
+"""The resolution of deadlines."""
 STALL_S: Final = 0.25
-"""A turn that comes so much too late comes after a standstill of the whole process (no CPU share, a frozen machine), not of the others:
-what they have sent meanwhile is read before anybody's limit counts as passed."""
+"""A tick this late means that this process stalled (CPU throttling, a frozen machine). Pending input is then read before any deadline
+expires.
+"""
 
 
 class Timed:
-    """Something with a time limit. Subclasses implement `on_deadline`."""
+    """An object with a deadline. Subclasses implement `on_deadline`."""
 
     __slots__ = ("armed_at", "armed_tick", "deadline")
 
@@ -25,17 +26,17 @@ class Timed:
         self.deadline = 0.0
         """Loop time at which `on_deadline` is due; 0 is never."""
         self.armed_tick = 0
-        """The bucket that it stands in; 0 is none."""
+        """Its current bucket, or 0 for none."""
         self.armed_at = 0
-        """Its place there."""
+        """Its index in that bucket."""
 
     def on_deadline(self, now: float) -> None:
-        """The limit has passed. Runs at most once for each limit set: `deadline` is 0 when it is called."""
+        """Called at most once per deadline, after `deadline` has been reset to 0."""
         raise NotImplementedError
 
 
 class Alarm(Timed):
-    """Calls what it is given, for those who cannot be a `Timed` themselves: interpreted classes cannot inherit from compiled ones."""
+    """A `Timed` that runs a callback, for interpreted classes, which cannot inherit from a compiled one."""
 
     def __init__(self, call: Callable[[float], None]) -> None:
         super().__init__()
@@ -47,36 +48,36 @@ class Alarm(Timed):
 
 
 class TimerWheel:
-    """Calls `Timed.on_deadline` of everything armed, within `TICK_S` of its limit."""
+    """Calls `Timed.on_deadline` within `TICK_S` of each deadline."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._buckets: dict[int, list[Timed | None]] = {}
         self._scheduled = False
         self._due_at = 0.0
-        """When the next turn should come; 0 after one that came too late, so that there is but one respite."""
+        """When the next tick is due. 0 after a late tick, so that expiry is deferred only once."""
         self._done_tick = int(loop.time() / TICK_S)
 
     def arm(self, timed: Timed, deadline: float) -> None:
-        """Set or move the limit of `timed` to loop time `deadline`."""
+        """Set or move a deadline, in loop time."""
         timed.deadline = deadline
         tick = int(deadline / TICK_S) + 1
         if timed.armed_tick == 0 or tick < timed.armed_tick:
             self._put(timed, tick)
 
     def drop(self, timed: Timed) -> None:
-        """`timed` has no limit any more, and is held no longer."""
+        """Cancel a deadline and release the reference to `timed`."""
         timed.deadline = 0.0
         if timed.armed_tick:
-            self._take_out(timed)
+            self._remove(timed)
 
     def release(self, alarm: Alarm) -> None:
-        """Drop it for good: it no longer holds whom it would call."""
+        """Cancel an alarm permanently and release its callback."""
         self.drop(alarm)
         alarm.call = None
 
-    def _take_out(self, timed: Timed) -> None:
-        # The bucket whose turn it is stands in the table no longer; `_turn` passes over what is not armed for it.
+    def _remove(self, timed: Timed) -> None:
+        # The bucket being processed is no longer in the table; its disarmed entries are skipped.
         bucket = self._buckets.get(timed.armed_tick)
         if bucket is not None:
             bucket[timed.armed_at] = None
@@ -84,7 +85,7 @@ class TimerWheel:
 
     def _put(self, timed: Timed, tick: int) -> None:
         if timed.armed_tick:
-            self._take_out(timed)
+            self._remove(timed)
         if tick <= self._done_tick:
             tick = self._done_tick + 1
         timed.armed_tick = tick
@@ -98,13 +99,13 @@ class TimerWheel:
         if not self._scheduled:
             self._scheduled = True
             self._due_at = self._loop.time() + TICK_S
-            self._loop.call_later(TICK_S, self._turn)
+            self._loop.call_later(TICK_S, self._tick)
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         now = self._loop.time()
         if self._due_at > 0.0 and now > self._due_at + STALL_S:
             self._due_at = 0.0
-            self._loop.call_later(TICK_S, self._turn)
+            self._loop.call_later(TICK_S, self._tick)
             return
         current = int(now / TICK_S)
         first = self._done_tick + 1
@@ -119,7 +120,7 @@ class TimerWheel:
                     self._visit(timed, now)
         if self._buckets:
             self._due_at = now + TICK_S
-            self._loop.call_later(TICK_S, self._turn)
+            self._loop.call_later(TICK_S, self._tick)
         else:
             self._scheduled = False
 

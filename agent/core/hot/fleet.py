@@ -4,12 +4,14 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 COOLS_BELOW: Final = 0.5
-"""A key stays hot until it is asked for less than this share of the rate at which it became so."""
+"""A key stays hot until its rate falls below this fraction of the threshold."""
 
 
 class FleetKey(NamedTuple):
-    """A key, how often the fleet asks for it a second, and how many agents said so. The rate is too low by what agents to whom it is
-    none of the hottest have of it."""
+    """A key, its fleet-wide requests per second, and the number of agents that reported it.
+
+    The rate is a lower bound, because agents report only their hottest keys.
+    """
 
     key: bytes
     rate: float
@@ -17,7 +19,7 @@ class FleetKey(NamedTuple):
 
 
 def merged(reports: Iterable[Mapping[bytes, float]]) -> list[FleetKey]:
-    """What the agents' reports (key → rate) come to together, the hottest first."""
+    """Sum the agents' rates by key, hottest first."""
     rates: dict[bytes, float] = {}
     agents: dict[bytes, int] = {}
     for report in reports:
@@ -30,7 +32,7 @@ def merged(reports: Iterable[Mapping[bytes, float]]) -> list[FleetKey]:
 
 
 class HotSet:
-    """Which keys are hot now, without those at the edge going in and out. rate: a second, in the fleet; keys_max: so many at most."""
+    """The hot keys, with hysteresis. `rate` is the fleet-wide threshold in requests per second, and `keys_max` the size limit."""
 
     def __init__(self, rate: float, keys_max: int) -> None:
         self.rate = rate
@@ -39,7 +41,7 @@ class HotSet:
         """The hottest first."""
 
     def update(self, fleet: Iterable[FleetKey]) -> tuple[list[bytes], list[bytes]]:
-        """What became hot and what is hot no longer. fleet: the hottest first, as `merged` has it."""
+        """Apply the output of `merged`, and return the keys that became hot and those that cooled."""
         keys: dict[bytes, FleetKey] = {}
         for one in fleet:
             if len(keys) >= self.keys_max:
@@ -56,7 +58,10 @@ class HotSet:
 
 
 def spread(key: bytes, copies: int, share: float) -> bytes:
-    """The name of one of a hot key's copies. share: from 0 to 1, this agent's own, so that it asks the same copy again and again. Copies
-    lie in other slots, and so on other nodes, of a Redis Cluster; copy 0 is the key itself."""
+    """Return the name of one of a hot key's copies. Copy 0 is the key itself.
+
+    `share` is a per-agent constant in [0, 1], so an agent always uses the same copy. Copies hash to different Redis Cluster slots, and thus
+    nodes.
+    """
     number = min(int(share * copies), copies - 1)
     return key if number == 0 else key + b"\0hot%d" % number

@@ -10,20 +10,20 @@ from typing import Final, NamedTuple
 
 LN2: Final = log(2.0)
 RESCALE_AT: Final = 28.0
-"""Counts are kept relative to the start and grow with it; beyond e to this they are brought back to scale…"""
+"""Weights grow exponentially with time, and counts are rescaled when the exponent exceeds this."""
 FADED_AT: Final = 700.0
-"""…and after so long nothing is left of them."""
+"""Beyond this exponent, all counts have decayed to zero."""
 
 
 class HotKey(NamedTuple):
-    """A key and how often it is asked for, a second. error: by how much that may be too high."""
+    """A key and its requests per second. `error` is the maximum overestimate."""
 
     key: bytes
     rate: float
     error: float
 
 
-class _Place:
+class _Counter:
     """A key's count, in the scale of the table."""
 
     __slots__ = ("count", "error", "key")
@@ -35,10 +35,10 @@ class _Place:
 
 
 class SpaceSaving:
-    """`capacity` keys. Times are monotonic seconds.
+    """Tracks up to `capacity` keys. Times are monotonic seconds.
 
-    Rather than let every count fade at each moment, what comes weighs more the later it comes (forward decay: Cormode, Shkapenyuk,
-    Srivastava, Xu, ICDE 2009)."""
+    Instead of decaying every count, it gives later events more weight (forward decay: Cormode, Shkapenyuk, Srivastava, Xu, ICDE 2009).
+    """
 
     def __init__(self, capacity: int, half_life_s: float, now: float) -> None:
         if capacity < 1 or half_life_s <= 0.0:
@@ -47,57 +47,57 @@ class SpaceSaving:
         self.half_life_s = half_life_s
         self._lambda = LN2 / half_life_s
         self._began = now
-        self._places: dict[bytes, _Place] = {}
-        self._least: list[tuple[float, bytes]] = []
-        """A heap of (count, key) in which counts may be out of date (too low): looked at anew when they come up."""
+        self._counters: dict[bytes, _Counter] = {}
+        self._heap: list[tuple[float, bytes]] = []
+        """A min-heap of (count, key). Its counts may be too low, and are refreshed when they reach the top."""
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._counters)
 
     def add(self, key: bytes, now: float, times: float = 1.0) -> None:
-        """It was asked for, `times` times (of a sample of one in n: n)."""
+        """Record `times` requests for a key. Pass n when sampling one request in n."""
         weight = times * self._scale(now)
-        place = self._places.get(key)
-        if place is not None:
-            place.count += weight
+        counter = self._counters.get(key)
+        if counter is not None:
+            counter.count += weight
             return
         error = 0.0
-        if len(self._places) >= self.capacity:
+        if len(self._counters) >= self.capacity:
             least = self._pop_least()
-            del self._places[least.key]
+            del self._counters[least.key]
             error = least.count
-        self._places[key] = _Place(key, error + weight, error)
-        heappush(self._least, (error + weight, key))
+        self._counters[key] = _Counter(key, error + weight, error)
+        heappush(self._heap, (error + weight, key))
 
-    def _pop_least(self) -> _Place:
-        heap, places = self._least, self._places
+    def _pop_least(self) -> _Counter:
+        heap, places = self._heap, self._counters
         while True:
             count, key = heappop(heap)
-            place = places[key]
-            if place.count <= count:
-                return place
-            heappush(heap, (place.count, key))
+            counter = places[key]
+            if counter.count <= count:
+                return counter
+            heappush(heap, (counter.count, key))
 
     def _scale(self, now: float) -> float:
         grown = self._lambda * (now - self._began)
         if grown <= RESCALE_AT:
             return exp(grown)
         unit = exp(-min(grown, FADED_AT))
-        for place in self._places.values():
-            place.count *= unit
-            place.error *= unit
-        self._least = [(place.count, key) for key, place in self._places.items()]
-        heapify(self._least)
+        for counter in self._counters.values():
+            counter.count *= unit
+            counter.error *= unit
+        self._heap = [(counter.count, key) for key, counter in self._counters.items()]
+        heapify(self._heap)
         self._began = now
         return 1.0
 
     def top(self, limit: int, now: float, least_rate: float = 0.0) -> list[HotKey]:
-        """Up to `limit` keys, the most often asked for first, of those asked for at least so often a second."""
+        """Return up to `limit` keys with at least `least_rate` requests per second, hottest first."""
         unit = self._lambda / self._scale(now)
-        best = nlargest(limit, self._places.values(), key=lambda place: (place.count, place.key))
-        return [HotKey(place.key, place.count * unit, place.error * unit) for place in best if place.count * unit >= least_rate]
+        best = nlargest(limit, self._counters.values(), key=lambda counter: (counter.count, counter.key))
+        return [HotKey(counter.key, counter.count * unit, counter.error * unit) for counter in best if counter.count * unit >= least_rate]
 
     def rate(self, key: bytes, now: float) -> float:
-        """How often a second a key is asked for; 0.0 where it is not in the table."""
-        place = self._places.get(key)
-        return place.count * self._lambda / self._scale(now) if place is not None else 0.0
+        """Return a key's requests per second, or 0.0 if it is not tracked."""
+        counter = self._counters.get(key)
+        return counter.count * self._lambda / self._scale(now) if counter is not None else 0.0

@@ -1,4 +1,4 @@
-"""Heads as they leave the agent: hop-by-hop fields removed, Via and forwarding fields added (RFC 9110 section 7.6)."""
+"""Serializes outgoing heads: removes hop-by-hop fields, and adds Via and forwarding fields (RFC 9110 section 7.6)."""
 
 from typing import Final
 
@@ -10,9 +10,9 @@ from agent.core.http.head import RequestHead, ResponseHead
 from agent.core.http.trace import has_trace
 
 FRAME_NONE: Final = 0
-"""Nothing said about a body: there is none (1xx, 204, 304, or HEAD of a message without a length)."""
+"""No framing header, because there is no body (1xx, 204, 304, or a HEAD response without a length)."""
 FRAME_LENGTH: Final = 1
-"""Content-Length as the message has it, or 0."""
+"""The message's own Content-Length, or 0."""
 FRAME_CHUNKED: Final = 2
 FRAME_CLOSE: Final = 3
 
@@ -21,7 +21,7 @@ _NO_OPTIONS: Final[frozenset[bytes]] = frozenset()
 _CONDITIONALS: Final = frozenset({b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since", b"if-range", b"range"})
 
 _FRAMING: Final = f.CONTENT_LENGTH | f.TRANSFER_ENCODING
-"""Written anew from what the parser made of them: no Connection option, rule or plugin may take a body's framing away."""
+"""Regenerated from the parsed framing, so that no Connection option, rule or plugin can remove it."""
 _REQUEST_DROPS: Final = f.HOST | f.CONNECTION | f.HOP | _FRAMING | f.VIA | f.FORWARDED | f.DEADLINE | f.WHY | f.TE | f.TRAILER | f.SHARD
 _TRACE: Final = f.TRACEPARENT | f.TRACESTATE
 _RESPONSE_DROPS: Final = f.CONNECTION | f.HOP | _FRAMING | f.VIA | f.CACHE_STATUS | f.SERVER | f.TRAILER | f.SHARD
@@ -39,17 +39,16 @@ def request_prefix(
     removed: frozenset[bytes] = _NO_OPTIONS,
     https: bool = False,
 ) -> bytes:
-    """Request line and fields for the upstream, each ending in CRLF, without the empty line: the caller adds what differs
-    from request to request.
+    """Return the upstream request line and fields without the final empty line, so that the caller can append per-request fields.
 
-    target, authority: after any rewrite; client: its address, empty where unknown; extra: fields of plugins, which take the
-    place of the client's of the same name, as `removed` ones are left out;
-    strip_conditionals: leave out If-* and Range (the agent validates for itself).
+    `target` and `authority` are the values after any rewrite. `client` is the client's address, or empty if unknown. Plugin fields in
+    `extra` replace the client's fields of the same name, and those in `removed` are omitted. `strip_conditionals` omits If-* and Range for
+    the agent's own revalidation.
     """
     lines = [b"%b %b HTTP/1.1" % (head.method, target), b"Host: " + authority]
     fields = head.fields
     named = head.named_by_connection()
-    if named:  # before the edits: a client must not take away what was configured
+    if named:  # before the edits, so that a client cannot remove configured headers
         fields = [field for field in fields if field.name not in named]
     if edits is not None:
         fields = edits.apply(fields)
@@ -101,8 +100,10 @@ TAILS_MAX: Final = 1024
 
 
 class HeaderSuffixes:
-    """What is added to requests over HTTP/1.1 that come without Via and forwarding fields: it depends on the client and the
-    authority alone, and is remembered for the policy in force."""
+    """Memoizes the Via and forwarding lines for HTTP/1.1 requests that arrive without any.
+
+    Under one policy, they depend only on the client and the authority.
+    """
 
     def __init__(self) -> None:
         self.policy: HeaderPolicy | None = None
@@ -135,7 +136,7 @@ _tails: Final = HeaderSuffixes()
 
 
 def _kept_in_request(field: Field, policy: HeaderPolicy, chunked: bool) -> bool:
-    """Dropped fields that are written anew below are not kept; X-Forwarded-Port has no new form and is, when trusted."""
+    """Return whether to keep a normally dropped field: Trailer with a chunked body, or a trusted X-Forwarded-Port."""
     if field.flags & f.TRAILER:
         return chunked
     return field.name == b"x-forwarded-port" and policy.trust_forwarded
@@ -151,7 +152,7 @@ _vias: Final[dict[str, bytes]] = {}
 
 
 def _own_via(pseudonym: str) -> bytes:
-    """The line for a response over HTTP/1.1 that had none, the commonest."""
+    """Return the Via line for the common case, an HTTP/1.1 response without one."""
     line = _vias.get(pseudonym)
     if line is None:
         line = _via(None, 1, pseudonym)
@@ -162,7 +163,7 @@ def _own_via(pseudonym: str) -> bytes:
 
 
 def _forwarded(lines: list[bytes], head: RequestHead, policy: HeaderPolicy, client: bytes, scheme: bytes) -> None:
-    """X-Forwarded-* (the names that proxies agree on) and Forwarded (RFC 7239)."""
+    """Append the de facto standard X-Forwarded-* fields and Forwarded (RFC 7239)."""
     mode = policy.forwarded
     keep = policy.trust_forwarded and head.flags & f.FORWARDED != 0
     if mode == "off":
@@ -200,14 +201,14 @@ def forward_response_head(
     keep_alive: bool,
     date: bytes,
 ) -> bytes:
-    """A response's head for the client, with its empty line.
+    """Serialize a response head for the client, including the final empty line.
 
-    own: whole lines of the agent's (Cache-Status and the like); framing: one of FRAME_*; date: for a response without Date
+    `own` holds the agent's serialized lines, such as Cache-Status. `framing` is a FRAME_* value. `date` is used if the response has no Date
     (RFC 9110 section 6.6.1).
     """
     shared = edits is None and not head.flags & f.CACHE_STATUS and head.flags & f.DATE != 0
-    circumstances = framing << 2 | client_minor << 1 | keep_alive
-    if shared and head.wire_policy is policy and head.wire_for == circumstances:
+    memo_key = framing << 2 | client_minor << 1 | keep_alive
+    if shared and head.wire_policy is policy and head.wire_for == memo_key:
         return b"%b%b\r\n" % (head.wire, own)
     lines = _response_lines(head, policy, edits, framing)
     flags = head.flags
@@ -239,12 +240,12 @@ def forward_response_head(
     if shared:
         head.wire = wire
         head.wire_policy = policy
-        head.wire_for = circumstances
+        head.wire_for = memo_key
     return wire + own + _CRLF
 
 
 def _response_lines(head: ResponseHead, policy: HeaderPolicy, edits: HeaderEdits | None, framing: int) -> list[bytes]:
-    """The status line and the fields that go on as they came."""
+    """Return the status line and the upstream fields that are forwarded."""
     lines = [head.status_line]
     fields = head.fields
     if head.flags & _RESPONSE_DROPS:
@@ -271,7 +272,7 @@ def _kept_in_response(field: Field, policy: HeaderPolicy, framing: int) -> bool:
 
 
 def via_count(head: RequestHead, pseudonym: str) -> int:
-    """How often the request has passed a proxy of this name."""
+    """Count the Via entries with this pseudonym."""
     own = pseudonym.encode("latin-1")
     count = 0
     for value in head.all(b"via"):

@@ -1,19 +1,16 @@
 """Decides whether an L1 copy is still valid under Redis client tracking.
 
-A *guard* stands for one life of one connection to a Redis server, on which values are read and on which the server tells of every
-change to a key that was read there (CLIENT TRACKING). Its warranty:
+A *guard* represents one connection to a Redis server, which reports changes to the keys read on it (CLIENT TRACKING). It provides:
 
-- **In order.** What the server sends on one connection arrives in order. So when the answer to anything that was sent at `s` has come,
-  every change that was acknowledged before `s` has been told here.
-- **Bounded.** A guard is trusted until `horizon` seconds after the last answered beat was *sent*, whether or not anyone has noticed
-  yet that the connection is dead. A value that is served under a trusted guard is therefore never more than `horizon` behind.
-- **Epochs.** All that a guard stood for is stale at once, at the cost of one number, when its connection is lost, or when its server
-  says that it dropped everything.
-- **In flight.** A read marks its key before it asks. A change that is told between the question and the moment in which the value is
-  kept may be of before or after that value: nobody can tell, so it is handed to its reader and not kept. The same where more than one
-  server was asked, as while slots move, or none answered.
+- **Ordering.** A connection delivers in order. Once a command sent at time `s` has its reply, every change acknowledged before `s` has been
+  reported.
+- **Bounded staleness.** A guard is trusted until `horizon` seconds after its last answered heartbeat was *sent*, even if the connection has
+  died unnoticed. A value served under a trusted guard is therefore at most `horizon` stale.
+- **Epochs.** Losing the connection, or a server flush, invalidates all of a guard's values by incrementing one counter.
+- **In-flight reads.** A read marks its key first. An invalidation that arrives before the value is cached may predate or follow that value,
+  so the value is returned but not cached. The same applies if several servers were queried, as during slot migration, or none replied.
 
-Sans-IO: `now` is monotonic seconds. Keys are the octets by which the server names them.
+There is no I/O. `now` is monotonic seconds, and keys are Redis key names.
 """
 
 from collections.abc import Iterable
@@ -21,7 +18,7 @@ from typing import Final
 
 
 class Guard:
-    """One connection's warranty, for its life. name: the server's."""
+    """The tracking state of one connection. `name` identifies the server."""
 
     __slots__ = ("epoch", "name", "sent_at", "up")
 
@@ -30,11 +27,11 @@ class Guard:
         self.epoch = 0
         self.up = False
         self.sent_at = float("-inf")
-        """When the last answered beat was sent."""
+        """When the last answered heartbeat was sent."""
 
 
 class TrackingToken:
-    """A kept value's warrant: the guard, and the guard's epoch in which the value was read. shared: other regions write it too."""
+    """The guard and epoch under which a cached value was read. `shared` means that other regions also write it."""
 
     __slots__ = ("epoch", "guard", "shared")
 
@@ -45,7 +42,7 @@ class TrackingToken:
 
 
 class PendingRead:
-    """A read in flight. guard: of the connection on which it was asked; None: not yet. dirty: its value is not to be kept."""
+    """An in-flight read. `guard` is its connection's, or None before it is sent. A `dirty` read must not be cached."""
 
     __slots__ = ("dirty", "epoch", "guard", "key")
 
@@ -57,90 +54,90 @@ class PendingRead:
 
 
 class Guards:
-    """The rules over all guards of one tier. horizon: seconds; how far a value may be behind that is served under a trusted guard."""
+    """Manages one tier's guards. `horizon` is the maximum staleness in seconds under a trusted guard."""
 
     def __init__(self, horizon: float) -> None:
         self.horizon: Final = horizon
         self.lost = 0
-        """Guards whose connection was lost after it had warranted something."""
+        """Confirmed guards whose connection was lost."""
         self.flushed = 0
         self.changed = 0
-        """Changes of keys that were told."""
+        """Key invalidations received."""
         self.fills_dropped = 0
-        """Values that were not kept, since their key changed or their guard was lost while they were read."""
+        """Values not cached because their key changed or their guard was lost during the read."""
         self._flights: dict[bytes, list[PendingRead]] = {}
 
-    # -- what the connections say
+    # -- called by connections
 
     def confirm(self, guard: Guard, sent_at: float) -> None:
-        """What was sent at that time on the guard's connection has been answered, and the server tells of changes there."""
+        """Record the reply to a command sent at `sent_at` on a tracking connection."""
         guard.up = True
         guard.sent_at = max(guard.sent_at, sent_at)
 
     def lose(self, guard: Guard) -> None:
-        """The connection is gone, or its server is not to be read any more. It does not come back: the next one has another guard."""
+        """Permanently invalidate a guard whose connection closed or whose server must no longer be read."""
         self.lost += guard.up
         guard.up = False
         guard.epoch += 1
 
     def flush(self, guard: Guard) -> None:
-        """The server says that all of its keys may have changed (an invalidation without keys)."""
+        """Handle an invalidation without keys, which covers all of the server's keys."""
         self.flushed += 1
         guard.epoch += 1
 
     def change(self, keys: Iterable[bytes]) -> None:
-        """The keys have changed, whoever says so; the host drops what it holds of them."""
+        """Record invalidated keys. The caller drops its cached copies."""
         for key in keys:
             self.changed += 1
             self.doubt(key)
 
     def doubt(self, key: bytes) -> None:
-        """What is being read of the key is not to be kept: there was no answer, or nobody knows whose."""
-        for mark in self._flights.get(key, ()):
-            mark.dirty = True
+        """Prevent the key's in-flight reads from being cached."""
+        for read in self._flights.get(key, ()):
+            read.dirty = True
 
     def ask(self, key: bytes, guard: Guard | None) -> None:
-        """The key is about to be asked for on the guard's connection; None: on one that tells of no changes."""
-        for mark in self._flights.get(key, ()):
-            if guard is None or not guard.up or (mark.guard is not None and mark.guard is not guard):
-                mark.dirty = True
-            elif mark.guard is None:
-                mark.guard = guard
-                mark.epoch = guard.epoch
+        """Record that the key is about to be read on the guard's connection, or on an untracked one if None."""
+        for read in self._flights.get(key, ()):
+            if guard is None or not guard.up or (read.guard is not None and read.guard is not guard):
+                read.dirty = True
+            elif read.guard is None:
+                read.guard = guard
+                read.epoch = guard.epoch
 
     def wants(self, key: bytes) -> bool:
-        """Whether the server is to remember that the key was read: its value may be kept."""
+        """Return whether the key has a cacheable read in flight, so that the server should track it."""
         return key in self._flights
 
-    # -- what the cache asks
+    # -- called by the cache
 
     def begin(self, key: bytes) -> PendingRead:
-        """Before the tier is asked for the key. `end` must follow, whatever happens."""
-        mark = PendingRead(key)
-        self._flights.setdefault(key, []).append(mark)
-        return mark
+        """Register a read before querying the tier. `end` must always follow."""
+        read = PendingRead(key)
+        self._flights.setdefault(key, []).append(read)
+        return read
 
-    def end(self, mark: PendingRead) -> TrackingToken | None:
-        """The value is about to be kept (or none came). None: it is not to be trusted later."""
-        marks = self._flights[mark.key]
-        marks.remove(mark)
-        if not marks:
-            del self._flights[mark.key]
-        guard = mark.guard
-        if guard is None or mark.dirty or guard.epoch != mark.epoch or not guard.up:
+    def end(self, read: PendingRead) -> TrackingToken | None:
+        """Finish a read just before caching its value, or after a failure. Returns None if the value must not be trusted later."""
+        reads = self._flights[read.key]
+        reads.remove(read)
+        if not reads:
+            del self._flights[read.key]
+        guard = read.guard
+        if guard is None or read.dirty or guard.epoch != read.epoch or not guard.up:
             self.fills_dropped += 1
             return None
-        return TrackingToken(guard, mark.epoch)
+        return TrackingToken(guard, read.epoch)
 
-    def trusts(self, seal: TrackingToken, now: float) -> bool:
-        """Whether a value may be served under its seal: it is then at most `horizon` seconds behind the tier."""
-        return seal.epoch == seal.guard.epoch and self.stands(seal.guard, now)
+    def trusts(self, token: TrackingToken, now: float) -> bool:
+        """Return whether a value with this token may be served, in which case it is at most `horizon` seconds stale."""
+        return token.epoch == token.guard.epoch and self.stands(token.guard, now)
 
     def stands(self, guard: Guard, now: float) -> bool:
-        """Whether a guard is to be trusted at all."""
+        """Return whether the guard is currently trusted."""
         return guard.up and now - guard.sent_at <= self.horizon
 
     @property
     def in_flight(self) -> int:
-        """Keys that are being read."""
+        """The number of keys being read."""
         return len(self._flights)

@@ -1,8 +1,8 @@
-"""Encodes object invalidations as gossip messages (kind, host, value).
+"""Encodes object invalidations as gossip messages (kind, host, value). The host is the namespace.
 
-object   host: the namespace; value: the write's version (`version.encode`), then the key
-objects  host: the namespace; value: a stamp, u64 big-endian, then a tag or nothing. What was written up to the stamp, and has the
-         tag, is void; stamp 0: nothing is known of single keys, all that is held is to be validated
+- `object`: the value is the write's version (`version.encode`), then the key.
+- `objects`: the value is a stamp (u64 big-endian), then an optional tag. It invalidates matching objects written up to that stamp. Stamp 0
+  means that the affected keys are unknown, so all cached objects must be revalidated.
 """
 
 from struct import Struct
@@ -18,7 +18,7 @@ _STAMP: Final = Struct(">Q")
 
 
 class Invalidation:
-    """One thing that was told. version: of a write of `key`; None: a purge of the namespace (of `tag`, where there is one) at `stamp`."""
+    """A write of `key` with `version` or, if that is None, a purge of the namespace or `tag` at `stamp`."""
 
     __slots__ = ("key", "namespace", "stamp", "tag", "version")
 
@@ -30,15 +30,15 @@ class Invalidation:
         self.tag = tag
 
 
-def say(word: Invalidation) -> tuple[str, bytes, bytes]:
-    """Kind, host and value."""
-    if word.version is not None:
-        return OBJECT, word.namespace.encode(), v.encode(word.version) + word.key
-    return OBJECTS, word.namespace.encode(), _STAMP.pack(word.stamp) + word.tag
+def say(message: Invalidation) -> tuple[str, bytes, bytes]:
+    """Encode an invalidation as (kind, host, value)."""
+    if message.version is not None:
+        return OBJECT, message.namespace.encode(), v.encode(message.version) + message.key
+    return OBJECTS, message.namespace.encode(), _STAMP.pack(message.stamp) + message.tag
 
 
 def hear(kind: str, host: bytes, value: bytes) -> Invalidation:
-    """What `say` said. VersionError: it is nothing of the kind."""
+    """Decode an invalidation. Raises VersionError if it is malformed."""
     try:
         namespace = host.decode()
     except UnicodeDecodeError:

@@ -12,21 +12,21 @@ if TYPE_CHECKING:
     from agent.core.objects.store import Namespace
 
 INDEX_BYTES: Final = 240
-"""Places in the dictionaries of keys (on average half full) and of ghosts."""
+"""Entries in the key dictionary (half full on average) and the ghost table."""
 VERSION_BYTES: Final = 280
-"""A version: itself, its tuples, and its stamp; names of regions and origins are shared."""
+"""A version object with its tuples and stamp. Region and origin names are shared."""
 RECORD_BOXES_BYTES: Final = 100
-"""Times and numbers of the record, which are objects of their own,"""
+"""The record's boxed times and numbers."""
 ITEM_BOXES_BYTES: Final = 100
-"""and those of the item where it is not compiled."""
+"""The item's boxed numbers in an interpreted build."""
 TAG_BYTES: Final = 36 + 260
-"""A tag that no other object has, its index place and dictionary; one that many share costs less."""
+"""An unshared tag with its index entry and dictionary. Shared tags cost less."""
 HEAD_BYTES: Final = 320
 """`Item.head`."""
 
 
 class Item(Node):
-    """`record`: never changed; what is known of its freshness here is. Times are seconds of the wall clock."""
+    """An immutable `record` with its mutable local freshness. Times are wall-clock seconds."""
 
     __slots__ = ("asked_at", "fresh_until", "head", "hits", "key", "layer", "part", "record", "seal", "stale_until")
 
@@ -40,21 +40,21 @@ class Item(Node):
         self.fresh_until = record.fresh_until_ms / 1000.0
         self.stale_until = record.stale_until_ms / 1000.0
         self.asked_at = asked_at
-        """When it was asked for or written, by the monotonic clock: what was missed is dated so (`ObjectStore.mark_stale`)."""
+        """Monotonic time of the read or write, compared with the cutoff for missed invalidations (`ObjectStore.mark_stale`)."""
         self.seal = seal
-        """The warrant that it is still the tier's (`guards.py`); None: there is none."""
+        """The tracking token that shows that it still matches the tier (`guards.py`), if any."""
         self.layer = layer
-        """Where it was found; empty where it was written here."""
+        """The layer it was read from, or empty for a local write."""
         self.hits = 0
         self.head = b""
-        """The lines of an answer that do not change, for whoever answers."""
+        """Memoized constant response headers."""
 
 
 BOXES_BYTES: Final = RECORD_BOXES_BYTES + (0 if hasattr(Item, "__mypyc_attrs__") else ITEM_BOXES_BYTES)
 
 
 def worth(item: Item) -> float:
-    """What it costs to lose it: the milliseconds that loading it took, at least one, times the weight of its data type."""
+    """Return the eviction cost: the load time in milliseconds, at least 1, times the data type's weight."""
     record, policy = item.record, item.part.policy
     weight = policy.weight
     if record.data_type != policy.data_type and record.data_type in DATA_TYPES:
@@ -63,7 +63,7 @@ def worth(item: Item) -> float:
 
 
 def cost_bytes(item: Item) -> int:
-    """What an item costs the process."""
+    """Estimate an item's memory use in bytes."""
     record = item.record
     size = sys.getsizeof(item) + sys.getsizeof(record) + INDEX_BYTES + VERSION_BYTES + BOXES_BYTES + HEAD_BYTES
     size += sys.getsizeof(item.key) + sys.getsizeof(record.payload)

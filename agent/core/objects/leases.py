@@ -12,8 +12,7 @@ LEASES_MAX: Final = 65_536
 
 
 class Lease:
-    """begun: when it was given. behind: the version that the fill must rank above, where its holder heard of one. shared: it holds for
-    the fleet."""
+    """A fill lease granted at `begun`. The fill must rank above `behind`, if set. `shared` means that it is fleet-wide."""
 
     __slots__ = ("begun", "behind", "shared", "token", "until")
 
@@ -26,24 +25,24 @@ class Lease:
 
 
 class Leases:
-    """Of one agent. Names are octets; `now` is any clock that only rises, in seconds."""
+    """One agent's fill leases. `now` is monotonic seconds."""
 
     def __init__(self, leases_max: int = LEASES_MAX) -> None:
         self._leases: dict[bytes, Lease] = {}
         self._max = leases_max
         self.granted = 0
         self.expired = 0
-        """Leases that nobody used in time: their holders died or were slow."""
+        """Leases that expired unused because their holders died or were slow."""
         self.voided = 0
         """Leases that a write or a deletion ended."""
         self.refused = 0
-        """Fills that came without a valid token."""
+        """Fills rejected for lack of a valid token."""
 
     def __len__(self) -> int:
         return len(self._leases)
 
     def take(self, name: bytes, token: int, now: float, ttl_s: float) -> float:
-        """Take the lease with this token, for so long: 0.0. Or, where another has it, for how many seconds it still has."""
+        """Acquire the lease for `ttl_s` and return 0.0, or return the seconds left on another holder's lease."""
         lease = self._leases.get(name)
         if lease is not None:
             if lease.until > now and lease.token != token:
@@ -58,7 +57,7 @@ class Leases:
         return 0.0
 
     def get(self, name: bytes, token: int, now: float) -> Lease | None:
-        """The lease, while this token may fill."""
+        """Return the lease if this token is valid."""
         lease = self._leases.get(name)
         return lease if lease is not None and lease.token == token and lease.until > now else None
 
@@ -67,7 +66,7 @@ class Leases:
         return self.get(name, token, now) is not None
 
     def use(self, name: bytes, token: int, now: float) -> bool:
-        """End the lease by a fill. False: the token is not valid (any more), and nothing may be stored."""
+        """Consume the lease for a fill. Returns False if the token is invalid, in which case nothing may be stored."""
         if not self.holds(name, token, now):
             self.refused += 1
             return False
@@ -75,7 +74,7 @@ class Leases:
         return True
 
     def give_up(self, name: bytes, token: int) -> bool:
-        """Its holder cannot load: the next who asks gets it."""
+        """Release an unused lease."""
         lease = self._leases.get(name)
         if lease is None or lease.token != token:
             return False
@@ -83,21 +82,21 @@ class Leases:
         return True
 
     def void(self, name: bytes) -> bool:
-        """A write or deletion of the key: nobody's token is valid any more."""
+        """Invalidate the key's lease after a write or deletion."""
         if self._leases.pop(name, None) is None:
             return False
         self.voided += 1
         return True
 
     def sweep(self, now: float) -> int:
-        """Forget those whose time is over."""
-        over = [name for name, lease in self._leases.items() if lease.until <= now]
-        for name in over:
+        """Remove expired leases."""
+        expired = [name for name, lease in self._leases.items() if lease.until <= now]
+        for name in expired:
             del self._leases[name]
-        self.expired += len(over)
-        return len(over)
+        self.expired += len(expired)
+        return len(expired)
 
     def _make_room(self, now: float) -> None:
         if not self.sweep(now):
-            # Dictionaries keep their order: the first is the longest there.
+            # Evict the oldest lease; dictionaries preserve insertion order.
             del self._leases[next(iter(self._leases))]

@@ -5,7 +5,7 @@ from agent.core.objects.version import Version, covers
 
 
 class PendingInvalidation:
-    """One thing to be said. A whole namespace where `version` is None."""
+    """A pending invalidation of one key or, if `version` is None, of the whole namespace."""
 
     __slots__ = ("key", "namespace", "version")
 
@@ -16,20 +16,20 @@ class PendingInvalidation:
 
 
 class WrittenOutbox:
-    """`now` is monotonic seconds."""
+    """The queue of outgoing object invalidations. `now` is monotonic seconds."""
 
     def __init__(self) -> None:
         self.outbox = Outbox()
         self._versions: dict[str, dict[bytes, Version]] = {}
-        """The newest version of each key that waits."""
+        """The newest version of each queued key."""
         self._wide: set[str] = set()
-        """Namespaces of which one word is to be said."""
+        """Namespaces with a pending namespace-wide invalidation."""
 
     def __len__(self) -> int:
         return len(self.outbox)
 
     def put(self, namespace: str, key: bytes, version: Version, now: float) -> None:
-        """There is a write of the key."""
+        """Queue the invalidation for a write."""
         widened = self.outbox.widened
         self.outbox.add(namespace, namespace.encode() + b"\0", key, now)
         if self.outbox.widened != widened:
@@ -43,7 +43,7 @@ class WrittenOutbox:
             waiting[key] = version
 
     def due(self, now: float) -> list[PendingInvalidation]:
-        """What may be said now."""
+        """Remove and return the invalidations that may be sent now."""
         found: list[PendingInvalidation] = []
         for order in self.outbox.due(now):
             if order.wide:
@@ -57,5 +57,5 @@ class WrittenOutbox:
         return found
 
     def wait_s(self, now: float) -> float:
-        """How long until something may be said; -1.0 where nothing waits."""
+        """Return the seconds until the next invalidation is due, or -1.0 if none is queued."""
         return self.outbox.wait_s(now)

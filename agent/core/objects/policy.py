@@ -9,12 +9,12 @@ from agent.core.objects.config import Coherence, DataType, NamespaceConfig, Writ
 LOCAL: Final = "local"
 """An affinity: the object stays in the region that wrote it."""
 RESERVED: Final = "http."
-"""Namespaces of this name hold responses of services, in the same tiers: no application may put anything there."""
+"""Namespaces with this prefix hold HTTP responses in the same tiers, so applications cannot write to them."""
 TTL_S_MAX: Final = 365 * 86_400.0
 
 
 class NamespacePolicy(Struct, frozen=True, kw_only=True):
-    """Seconds and bytes; nothing is left open."""
+    """A fully resolved policy, in seconds and bytes."""
 
     data_type: DataType
     ttl_s: float
@@ -61,25 +61,25 @@ DATA_TYPES: Final[dict[str, NamespacePolicy]] = {
     found.data_type: found
     for found in (
         _type("generic", 300.0, 0.0, 5.0, "through", "invalidate", 4096, BOTH, 1.0),
-        # Read all the time, changed now and then by the user, who wants to see the change.
+        # Read constantly and edited occasionally by a user who expects to see the change.
         _type("user_profile", 900.0, 300.0, 30.0, "through", "read_your_writes", 1024, BOTH, 1.0),
-        # Dear to make anew, changed with every turn of a conversation: never read older than it was written.
+        # Expensive to rebuild and updated on every conversation turn, so reads must reflect earlier writes.
         _type("ai_persona_state", 86_400.0, 3600.0, 0.0, "through", "read_your_writes", 1024, BOTH, 4.0),
-        # Useless once over, and of no use where its user is not: it stays in its region.
+        # Useless after expiry or outside the user's region.
         _type("session", 1800.0, 0.0, 0.0, "through", "read_your_writes", 4096, ("l2",), 2.0, LOCAL),
-        # Changes with a release; an old one does no harm.
+        # Changes only with a release, and staleness is harmless.
         _type("static", 86_400.0, 86_400.0, 60.0, "through", "ttl", 4096, BOTH, 0.5),
-        # Computed from something else: the newest is good enough, a lost one is computed again.
+        # Computed from other data, so a lost write can be recomputed.
         _type("derived", 60.0, 300.0, 5.0, "behind", "ttl", 4096, ("l2",), 1.0),
-        # Read by all, written by few; better old than none.
+        # Read widely and written rarely. A stale value is better than none.
         _type("configuration", 3600.0, 86_400.0, 30.0, "through", "invalidate", 4096, BOTH, 2.0),
     )
 }
-"""Defaults by data type; docs/guides/objects.md shows them, held to this by a test."""
+"""Defaults by data type. A test checks the table in docs/guides/objects.md against them."""
 
 
 def resolve(config: NamespaceConfig) -> NamespacePolicy:
-    """What holds for a namespace that is configured so."""
+    """Fill a namespace's unset fields from its data type."""
     base = DATA_TYPES[config.data_type]
     return NamespacePolicy(
         data_type=config.data_type,
@@ -97,7 +97,7 @@ def resolve(config: NamespaceConfig) -> NamespacePolicy:
 
 
 def typed(policy: NamespacePolicy, data_type: str) -> NamespacePolicy:
-    """Of one object that a put says is of another type than its namespace: how long it lasts and what it is worth are its type's."""
+    """Return the policy for an object whose put overrides the data type. It takes that type's lifetimes and weight."""
     if data_type == policy.data_type:
         return policy
     base = DATA_TYPES[data_type]

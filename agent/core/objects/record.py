@@ -2,17 +2,17 @@
 
     0   0xD0
     1   format, 1
-    2   flags: 1 tombstone, 2 zstd, 4 negative, 8 JSON, 16 msgpack (neither: octets)
+    2   flags: 1 tombstone, 2 zstd, 4 negative, 8 JSON, 16 msgpack (neither: raw bytes)
     3   reserved, 0
     4   version (`version.py`): newest stamp u64, length of its block u16, the block
     …   created, fresh until, stale until: u64 each, milliseconds since 1970
-    …   what it took to load, u32 milliseconds
+    …   load time, u32 milliseconds
     …   data type: length u8, ASCII
     …   affinity: length u8, UTF-8
-    …   tags: count u8, then each: length u8, octets
+    …   tags: count u8, then each: length u8, bytes
     …   the payload, to the end
 
-All numbers are big-endian. The first four octets and the version stand at the front so that the scripts in Redis need read no further.
+All numbers are big-endian. The header and version come first, so that the Redis scripts need to parse nothing else.
 """
 
 from collections.abc import Callable
@@ -40,11 +40,11 @@ _TIMES: Final = Struct(">QQQI")
 
 
 class RecordError(ValueError):
-    """Octets that are no record, or not one that this agent knows."""
+    """A record is malformed or has an unknown format."""
 
 
 class Record:
-    """One version of an object. Never changed once made. Times are milliseconds since 1970."""
+    """One immutable version of an object. Times are milliseconds since 1970."""
 
     __slots__ = (
         "affinity",
@@ -82,17 +82,17 @@ class Record:
         self.tags = tags
         self.data_type = data_type
         self.affinity = affinity
-        """Empty: it may be anywhere; else `local` or its home region (`policy.py`)."""
+        """Empty for any region, otherwise `local` or the home region (`policy.py`)."""
         self.cost_ms = cost_ms
 
     @property
     def tombstone(self) -> bool:
-        """Deleted: the version says since which write."""
+        """Whether this version is a deletion."""
         return self.flags & TOMBSTONE != 0
 
     @property
     def floor(self) -> bool:
-        """A tombstone that says no more than that a value of this version is elsewhere, and older ones do not count."""
+        """Whether this is a version floor: a tombstone that rejects older values because this version exists elsewhere."""
         return self.flags & _FLOOR == _FLOOR
 
     @property
@@ -134,19 +134,19 @@ class Record:
 
 
 def tombstone(version: Version, now_ms: int, ttl_ms: int) -> Record:
-    """The record of a deletion, kept so long."""
+    """Create a deletion record that lasts `ttl_ms`."""
     return Record(version, b"", now_ms, now_ms + ttl_ms, now_ms + ttl_ms, TOMBSTONE)
 
 
 def floor(version: Version, now_ms: int, ttl_ms: int) -> Record:
-    """What stands in a region's tier for a while in place of what another region has replaced."""
+    """Create the temporary marker that replaces a regional copy after another region overwrites the object."""
     return Record(version, b"", now_ms, now_ms + ttl_ms, now_ms + ttl_ms, _FLOOR)
 
 
 def encode(record: Record) -> bytes:
-    """The octets of the layout above. RecordError: it says what the layout cannot."""
-    kind, place = record.data_type.encode(), record.affinity.encode()
-    if not _tags_fit(record.tags) or len(kind) > 255 or len(place) > 255:
+    """Serialize a record. Raises RecordError if a field exceeds the format's limits."""
+    kind, affinity = record.data_type.encode(), record.affinity.encode()
+    if not _tags_fit(record.tags) or len(kind) > 255 or len(affinity) > 255:
         raise RecordError("a record's tags, data type or affinity are too long")
     if not 0 <= record.created_ms <= TIME_MS_MAX or not 0 <= record.fresh_until_ms <= record.stale_until_ms <= TIME_MS_MAX:
         raise RecordError("a record's times are out of order or of range")
@@ -156,8 +156,8 @@ def encode(record: Record) -> bytes:
         _TIMES.pack(record.created_ms, record.fresh_until_ms, record.stale_until_ms, min(max(record.cost_ms, 0), COST_MS_MAX)),
         bytes((len(kind),)),
         kind,
-        bytes((len(place),)),
-        place,
+        bytes((len(affinity),)),
+        affinity,
         bytes((len(record.tags),)),
     ]
     for tag in record.tags:
@@ -168,7 +168,7 @@ def encode(record: Record) -> bytes:
 
 
 def version_of(data: bytes) -> Version:
-    """The version alone of a record's octets. RecordError: they are none."""
+    """Decode only a record's version. Raises RecordError if it is malformed."""
     if len(data) < VERSION_AT or data[0] != MAGIC or data[1] != FORMAT:
         raise RecordError("invalid record header")
     try:
@@ -178,7 +178,7 @@ def version_of(data: bytes) -> Version:
 
 
 def decode(data: bytes) -> Record:
-    """The record that `encode` wrote. RecordError: octets that it cannot have written."""
+    """Deserialize a record. Raises RecordError if it is malformed."""
     if len(data) < VERSION_AT or data[0] != MAGIC or data[1] != FORMAT:
         raise RecordError("invalid record header")
     flags = data[2]
@@ -189,14 +189,14 @@ def decode(data: bytes) -> Record:
         created, fresh, stale, cost = _TIMES.unpack_from(data, at)
         at += _TIMES.size
         kind, at = _short(data, at)
-        place, at = _short(data, at)
+        affinity, at = _short(data, at)
         count = data[at]
         at += 1
         tags: list[bytes] = []
         for _ in range(count):
             tag, at = _short(data, at)
             tags.append(tag)
-        record = Record(version, data[at:], created, fresh, stale, flags, tuple(tags), kind.decode(), place.decode(), cost)
+        record = Record(version, data[at:], created, fresh, stale, flags, tuple(tags), kind.decode(), affinity.decode(), cost)
     except RecordError:
         raise
     except Exception as error:  # struct.error, IndexError, UnicodeDecodeError, VersionError
@@ -220,7 +220,7 @@ def _short(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def packed(record: Record, above: int, compress: Callable[[bytes], bytes]) -> Record:
-    """The record with its payload compressed, where it is greater than `above` (0: never) and that makes it smaller by a tenth."""
+    """Compress the payload if it is larger than `above` (0 disables this) and shrinks by at least 10%."""
     payload = record.payload
     if not above or len(payload) <= above or record.flags & ZSTD:
         return record
@@ -229,7 +229,7 @@ def packed(record: Record, above: int, compress: Callable[[bytes], bytes]) -> Re
 
 
 def unpacked(record: Record, decompress: Callable[[bytes], bytes]) -> Record:
-    """The record with its payload as it was put. RecordError: it cannot be had (`decompress` raises ValueError)."""
+    """Decompress the payload if needed. Raises RecordError if `decompress` raises ValueError."""
     if not record.flags & ZSTD:
         return record
     try:

@@ -17,19 +17,19 @@ HOST: Final = b"h"
 VALUE: Final = b"v"
 
 Entry = tuple[bytes, Sequence[bytes]]
-"""Of XRANGE: an id, then fields and values in turns."""
+"""An XRANGE entry: an ID, then alternating fields and values."""
 
 
-def fields(region: str, word: Invalidation | None) -> tuple[bytes, ...]:
-    """What to XADD. None: nothing but a place to stand on."""
-    if word is None:
+def fields(region: str, message: Invalidation | None) -> tuple[bytes, ...]:
+    """Return the XADD fields for an invalidation or, for None, an empty entry that anchors a cursor."""
+    if message is None:
         return REGION, region.encode()
-    kind, host, value = invalidation.say(word)
+    kind, host, value = invalidation.say(message)
     return REGION, region.encode(), KIND, kind.encode(), HOST, host, VALUE, value
 
 
 def told(given: Sequence[bytes]) -> tuple[str, Invalidation | None]:
-    """The region, and what it says; None: nothing. VersionError: it is no entry of ours."""
+    """Decode an entry into its region and invalidation, if any. Raises VersionError if it is malformed."""
     found = dict(zip(given[::2], given[1::2], strict=False))
     try:
         region = found[REGION].decode()
@@ -40,7 +40,7 @@ def told(given: Sequence[bytes]) -> tuple[str, Invalidation | None]:
 
 
 class StreamCursor:
-    """place: the id of the entry on which a region's reader stands; empty: none."""
+    """A consumer's position: the ID of the last entry read, or empty."""
 
     def __init__(self, place: bytes = b"") -> None:
         self.place = place
@@ -48,12 +48,14 @@ class StreamCursor:
 
     @property
     def start(self) -> bytes:
-        """From where to ask (XRANGE start +)."""
+        """The start argument for XRANGE."""
         return self.place or b"-"
 
     def take(self, entries: Sequence[Entry]) -> tuple[bool, Sequence[Entry]]:
-        """Whether something may have gone unread before these, and what is new among them. The reader stands on the last of them then;
-        on none where there are none, and it has to put down one to stand on."""
+        """Advance to the last entry, and return whether there may be a gap and which entries are new.
+
+        With no entries the cursor is cleared, and the caller must add an anchor entry.
+        """
         gap = not self.place or not entries or entries[0][0] != self.place
         new = entries if gap else entries[1:]
         self.gaps += gap

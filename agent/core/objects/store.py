@@ -13,16 +13,16 @@ from agent.core.objects.version import Version, covers
 
 FRESH: Final = 2
 STALE: Final = 1
-"""Past its time, within its grace."""
+"""Expired, but within its grace period."""
 GONE: Final = 0
 CLOCKS_MAX: Final = 1024
-"""Tags of a namespace whose last purge is remembered here."""
+"""Maximum tags per namespace whose last purge stamp is retained."""
 SHARE_MIN: Final = 1024 * 1024
-"""What all namespaces without a quota have together, at least."""
+"""Minimum capacity shared by the namespaces without a quota."""
 
 
 class Namespace:
-    """A namespace here."""
+    """A namespace's L1 state."""
 
     __slots__ = ("clock", "clocks", "guarded", "items", "label", "name", "policy", "room", "stats", "sweep", "tags")
 
@@ -30,43 +30,43 @@ class Namespace:
         self.name = name
         self.policy = policy
         self.room = room
-        """Who decides what goes: its own where it has a quota, else that of all who have none."""
+        """The eviction policy: dedicated if the namespace has a quota, otherwise shared."""
         self.label = label
-        """Its name in metrics: namespaces that nobody configured share one."""
+        """The metric label. Unconfigured namespaces share one."""
         self.items: dict[bytes, Item] = {}
         self.stats = PartStats()
         self.tags = TagIndex()
         self.sweep = Sweep()
         self.clock = 0
-        """Stamp of the last purge of the whole namespace: what was written before is void."""
+        """Stamp of the last namespace-wide purge, which invalidates all earlier writes."""
         self.clocks: dict[bytes, int] = {}
-        """By tag: the same for what has the tag."""
+        """The last purge stamp of each tag."""
         self.guarded = False
-        """Whether an item needs a seal that holds (`guards.py`) to be answered with."""
+        """Whether items need a valid tracking token (`guards.py`) to be served."""
 
 
 class ObjectStore:
-    """Bounded by bytes. A quota is room set apart: `size_bytes` less all quotas is what the other namespaces share."""
+    """A size-bounded store. Quotas are reserved, and namespaces without one share the rest of `size_bytes`."""
 
     def __init__(self, size_bytes: int, policy: str = "adaptive") -> None:
         self.size_bytes = size_bytes
         self.policy_name = policy
         self.parts: dict[str, Namespace] = {}
         self._shared = make_policy(policy, size_bytes)
-        self._rooms: dict[str, Policy] = {}
-        """Of namespaces with a quota."""
+        self._quota_policies: dict[str, Policy] = {}
+        """Eviction policies of the namespaces with a quota."""
         self._marks = PurgeMarks()
         self.stale_before = 0.0
-        """What was asked for before this moment (`Item.asked_at`) is stale."""
+        """Items read before this time (`Item.asked_at`) are stale."""
         self._swept: list[str] = []
         self.demoted = 0
-        """Items that were found to be from before what was missed, at their use."""
+        """Number of items that `stale_before` made stale on access."""
         self.on_evicted: Callable[[Item], None] | None = None
-        """Told what went for want of room."""
+        """Called for each evicted item."""
 
     @property
     def used_bytes(self) -> int:
-        return self._shared.used + sum([room.used for room in self._rooms.values()])
+        return self._shared.used + sum([room.used for room in self._quota_policies.values()])
 
     @property
     def count(self) -> int:
@@ -74,19 +74,19 @@ class ObjectStore:
 
     @property
     def epoch(self) -> int:
-        """Counts purges. A fill that began before one may bring what the purge was for: see `voided`."""
+        """The purge counter. A fill records it at the start and passes it to `voided`."""
         return self._marks.epoch
 
     # -- namespaces
 
     def open(self, name: str, policy: NamespacePolicy, label: str) -> Namespace:
-        """The namespace of that name, made where it is not there."""
+        """Return a namespace, creating it if needed."""
         part = self.parts.get(name)
         if part is None:
             room = self._shared
             if policy.quota:
                 room = make_policy(self.policy_name, policy.quota)
-                self._rooms[name] = room
+                self._quota_policies[name] = room
             part = Namespace(name, policy, room, label)
             self.parts[name] = part
             if policy.quota:
@@ -94,7 +94,7 @@ class ObjectStore:
         return part
 
     def _share(self) -> None:
-        left = self.size_bytes - sum([room.capacity for room in self._rooms.values()])
+        left = self.size_bytes - sum([room.capacity for room in self._quota_policies.values()])
         self._evict(self._shared.resize(max(left, min(SHARE_MIN, self.size_bytes))))
 
     # -- look-ups
@@ -104,7 +104,7 @@ class ObjectStore:
         item.part.room.hit(item)
 
     def state(self, item: Item, now: float) -> int:
-        """Whether an item may be answered with, at this wall time: FRESH, STALE or GONE."""
+        """Return FRESH, STALE or GONE for an item at wall time `now`."""
         if item.asked_at < self.stale_before:
             self.demoted += 1
             item.asked_at = self.stale_before
@@ -116,7 +116,7 @@ class ObjectStore:
     # -- changes
 
     def put(self, item: Item) -> bool:
-        """Store an item in place of an older one with its key. False: a newer one is there, or it is too large."""
+        """Store an item, replacing an older one. Returns False if a newer one exists or the item is too large."""
         part = item.part
         old = part.items.get(item.key)
         if old is not None:
@@ -147,7 +147,7 @@ class ObjectStore:
                 self.on_evicted(node)
 
     def remove(self, item: Item) -> bool:
-        """Take an item out; False where it was not (or no longer) stored."""
+        """Remove an item. Returns False if it is not stored."""
         if not item.queue:
             return False
         item.part.room.remove(item)
@@ -163,7 +163,7 @@ class ObjectStore:
         part.tags.drop(item.record.tags, item)
 
     def sweep(self, now: float, budget: int = 100) -> int:
-        """Look at up to `budget` items of some namespace for those that no request can use again, and drop them. Returns how many went."""
+        """Examine up to `budget` items of one namespace, remove those that can never be used again, and return their number."""
         if not self._swept:
             self._swept = list(self.parts)
         while self._swept:
@@ -181,10 +181,10 @@ class ObjectStore:
                 return dropped
         return 0
 
-    # -- what must not be used any more
+    # -- invalidation
 
     def invalidate(self, part: Namespace, key: bytes, version: Version | None = None) -> bool:
-        """There is a write to this key: what is stored, or on its way into the store, and has not seen it goes. None: whatever is there."""
+        """Invalidate the key's item and in-flight fills, unless the item already covers `version`. None is unconditional."""
         item = part.items.get(key)
         if item is not None and version is not None and covers(item.record.version, version):
             return False
@@ -195,7 +195,7 @@ class ObjectStore:
         return self.remove(item)
 
     def purge_tag(self, part: Namespace, tag: bytes, stamp: int) -> int:
-        """All that was written up to `stamp` and has the tag goes, also what is still on its way here (`purged`). Returns how many went."""
+        """Purge the tag's objects written up to `stamp`, including those still in flight (`purged`). Returns the number removed."""
         if stamp <= part.clocks.get(tag, 0):
             return 0
         part.clocks.pop(tag, None)
@@ -206,7 +206,7 @@ class ObjectStore:
         return self._purge([node for node in part.tags.of(tag) if isinstance(node, Item)], stamp)
 
     def purge_all(self, part: Namespace, stamp: int) -> int:
-        """`purge_tag` of a whole namespace."""
+        """Like `purge_tag`, for a whole namespace."""
         if stamp <= part.clock:
             return 0
         part.clock = stamp
@@ -224,7 +224,7 @@ class ObjectStore:
         return count
 
     def purged(self, part: Namespace, record: Record) -> bool:
-        """Whether a purge that is known here means this record, wherever it comes from."""
+        """Return whether a known purge covers this record."""
         newest = record.version.newest
         if newest <= part.clock:
             return True
@@ -240,19 +240,21 @@ class ObjectStore:
         return part.clock >= stamp or any(part.clocks.get(tag, 0) >= stamp for tag in tags)
 
     def voided(self, part: Namespace, key: bytes, epoch: int) -> bool:
-        """Whether what a fill that began at `epoch` brings must not be stored: there was a write or a purge of the key meanwhile."""
+        """Return whether the key was written or purged since `epoch`, so that a fill started then must not be stored."""
         marks = self._marks
         if marks.epoch == epoch:
             return False
         return marks.all_since(epoch) or marks.since(epoch, name_of(part.name, key))
 
     def mark_stale(self, older_than: float) -> None:
-        """Writes or purges may have been missed: what was asked for before that moment (monotonic), stored or on its way, is stale from
-        now on. A mark, whatever the store holds: items are judged at their use."""
+        """Mark items and fills read before monotonic time `older_than` as stale, because invalidations may have been missed.
+
+        This takes constant time: items are checked on access.
+        """
         self.stale_before = max(self.stale_before, older_than)
         self._marks.mark_all()
 
-    # -- for people
+    # -- inspection
 
     def stats(self) -> dict[str, Any]:
         """Totals and counts by namespace."""

@@ -11,7 +11,7 @@ AFFINITY_BYTES_MAX: Final = 64
 
 
 def problems(config: ObjectsConfig) -> list[tuple[str, str]]:
-    """Every contradiction: (path within the section, what was found and expected)."""
+    """Return all errors as (path within the section, message)."""
     found: list[tuple[str, str]] = []
     if config.value_bytes_max > config.size:
         found.append(("value_bytes_max", f"found {config.value_bytes_max}, expected at most objects.size"))

@@ -1,20 +1,19 @@
 """Version vectors that order the writes to a key across agents and regions.
 
-A version is a vector: region → the hybrid logical stamp (`core.clocks.hybrid`) of that region's newest write that this value has seen
-or replaced; and `origin`, the agent that wrote the value. A write takes a stamp above every stamp that its writer has seen of the key
-(`succeed`), so the *rank* (newest stamp, origin) orders writes totally and never against causality: what has seen another value ranks
-above it. Rank decides which value stays (last writer wins); the vector says whether the loser had been seen or was lost to a
-concurrent write, which is counted.
+A version maps each region to the hybrid logical stamp (`core.clocks.hybrid`) of its newest write that the value has seen or replaced.
+`origin` is the agent that wrote the value. Each write takes a stamp above all that its writer has seen for the key (`succeed`), so the
+*rank* (newest stamp, origin) is a total order consistent with causality. Rank decides which value is kept (last writer wins). The vector
+shows whether the loser was seen or was lost to a concurrent write, which is counted.
 
-On the wire, and in a record from its fifth octet on, so that a Lua script in Redis can compare ranks without parsing more:
+The encoding starts at a record's fifth byte, so that Lua scripts in Redis can compare ranks without parsing the rest:
 
     0   newest stamp, u64 big-endian
     8   length of the block that follows, u16 big-endian
-    10  origin: length u8, 1…64 octets of UTF-8
-    …   regions: count u8, then each in ascending order of its octets: length u8, 0…64 octets of UTF-8, stamp u64 big-endian
+    10  origin: length u8, 1…64 bytes of UTF-8
+    …   regions: count u8, then each in ascending byte order: length u8, 0…64 bytes of UTF-8, stamp u64 big-endian
 
-Numbers in Redis's Lua are doubles, and its `<` on strings follows the locale: compare stamps as two u32 (`struct.unpack('>I4I4', …)`),
-origins octet by octet.
+Lua numbers in Redis are doubles, and its string `<` depends on the locale. Scripts must compare stamps as two u32 (`struct.unpack('>I4I4',
+…)`), and origins byte by byte.
 """
 
 from collections.abc import Iterable
@@ -30,9 +29,9 @@ AFTER: Final = "after"
 CONCURRENT: Final = "concurrent"
 
 NAME_BYTES_MAX: Final = 64
-"""Of a region's and of an origin's name."""
+"""Maximum length of a region or origin name."""
 REGIONS_MAX: Final = 32
-"""In one vector. Cassandra's largest deployments span some ten; each costs every record some 15 octets."""
+"""Maximum regions per vector. The largest Cassandra deployments span about ten, and each adds about 15 bytes per record."""
 TEXT_LENGTH_MAX: Final = 4096
 
 _HEAD: Final = Struct(">QH")
@@ -41,29 +40,29 @@ HEAD_BYTES: Final = 10
 
 
 class VersionError(ValueError):
-    """Octets or a text that are no version: from a client, a peer or Redis."""
+    """A malformed version from a client, a peer or Redis."""
 
 
 class Version:
-    """Immutable. stamps: pairs (region, stamp), ascending by region's octets, at least one; origin: who wrote the value."""
+    """An immutable version. `stamps` holds at least one (region, stamp) pair, in byte order of region. `origin` is the writer."""
 
     __slots__ = ("newest", "origin", "stamps")
 
     def __init__(self, stamps: Iterable[tuple[str, int]], origin: str) -> None:
-        pairs = tuple(sorted(stamps, key=_octets))
+        pairs = tuple(sorted(stamps, key=_region_bytes))
         _check(pairs, origin)
         self.stamps: Final = pairs
         self.origin: Final = origin
         self.newest: Final = max([stamp for _, stamp in pairs])
-        """The write's own stamp: it is above all that the writer had seen."""
+        """The write's own stamp, which exceeds all that the writer had seen."""
 
     @property
     def rank(self) -> tuple[int, bytes]:
-        """Orders all writes of a key: the newest stamp, then the origin's octets."""
+        """The sort key of a write: its newest stamp, then the origin's bytes."""
         return self.newest, self.origin.encode()
 
     def stamp(self, region: str) -> int:
-        """0 where nothing of that region has been seen."""
+        """Return the region's stamp, or 0 if it has none."""
         for name, stamp in self.stamps:
             if name == region:
                 return stamp
@@ -80,25 +79,28 @@ class Version:
 
 
 def first(region: str, stamp: int, origin: str) -> Version:
-    """The version of a write by one who has seen no value of the key."""
+    """Return the version of a write that has seen no earlier value."""
     return Version(((region, stamp),), origin)
 
 
 def succeed(seen: Version, region: str, stamp: int, origin: str) -> Version:
-    """The version of a write in `region` by one who has seen `seen`: above it, however slow the writer's clock is."""
+    """Return a version in `region` that ranks above `seen`, even if the writer's clock is behind."""
     stamps = dict(seen.stamps)
     stamps[region] = max(stamp, seen.newest + 1)
     return Version(stamps.items(), origin)
 
 
 def descends(a: Version, b: Version) -> bool:
-    """Whether the writer of `a` had seen, or its value has replaced, all that is in `b`."""
+    """Return whether the history of `a` includes everything in `b`."""
     return all(a.stamp(region) >= stamp for region, stamp in b.stamps)
 
 
 def compare(a: Version, b: Version) -> str:
-    """How `a` stands to `b` by causality: BEFORE, SAME, AFTER or CONCURRENT. Equal vectors of two origins (two agents of one region
-    drew the same stamp) are concurrent; beyond that, stamps of one region are told apart only where they differ."""
+    """Return the causal order of `a` relative to `b`: BEFORE, SAME, AFTER or CONCURRENT.
+
+    Equal vectors with different origins (two agents in a region chose the same stamp) are concurrent. Otherwise, writes within a region are
+    ordered by their stamps.
+    """
     forward, backward = descends(a, b), descends(b, a)
     if forward and backward:
         return SAME if a.origin == b.origin else CONCURRENT
@@ -108,18 +110,20 @@ def compare(a: Version, b: Version) -> str:
 
 
 def wins(a: Version, b: Version) -> bool:
-    """Whether the value of `a` is to stand where the value of `b` stands: it ranks above. Never so of one that `b` has seen."""
+    """Return whether `a` ranks above `b` and so replaces it. Never true if `b` has seen `a`."""
     return a.rank > b.rank
 
 
 def covers(a: Version, b: Version) -> bool:
-    """Whether who has seen the value of `a` needs the value of `b` no longer: it is the same write, or ranks above."""
+    """Return whether `a` is the same write as `b` or ranks above it."""
     return a.rank >= b.rank
 
 
 def join(a: Version, b: Version) -> Version:
-    """Of the value that stays, once both are known: the winner's origin, and all that either has seen. Commutative, associative
-    and idempotent for versions that writes made."""
+    """Merge two versions into the winner's origin and their combined history.
+
+    This is commutative, associative and idempotent for versions produced by writes.
+    """
     winner, loser = (a, b) if a.rank >= b.rank else (b, a)
     stamps = dict(loser.stamps)
     for region, stamp in winner.stamps:
@@ -128,7 +132,7 @@ def join(a: Version, b: Version) -> Version:
 
 
 def encode(version: Version) -> bytes:
-    """The octets of the layout above."""
+    """Serialize a version."""
     origin = version.origin.encode()
     parts = [bytes((len(origin),)), origin, bytes((len(version.stamps),))]
     for region, stamp in version.stamps:
@@ -139,7 +143,7 @@ def encode(version: Version) -> bytes:
 
 
 def decode(data: bytes, start: int = 0) -> tuple[Version, int]:
-    """The version that `encode` wrote at `start`, and where it ends. VersionError: anything else is there."""
+    """Decode the version at `start` and return it with its end offset. Raises VersionError if it is malformed."""
     try:
         newest, length = _HEAD.unpack_from(data, start)
         at = start + HEAD_BYTES
@@ -157,7 +161,7 @@ def decode(data: bytes, start: int = 0) -> tuple[Version, int]:
             stamps.append((region, stamp))
     except VersionError:
         raise
-    except Exception as error:  # struct.error, IndexError, UnicodeDecodeError: all say that the octets end or make no sense here
+    except Exception as error:  # struct.error, IndexError or UnicodeDecodeError from truncated or invalid data
         raise VersionError(f"malformed version: {error}") from None
     version = Version(stamps, origin)
     if at != end or version.newest != newest or version.stamps != tuple(stamps):
@@ -172,7 +176,7 @@ def text(version: Version) -> str:
 
 
 def parse(written: str) -> Version:
-    """The version that `text` wrote. VersionError: it is none."""
+    """Parse the output of `text`. Raises VersionError if it is malformed."""
     if len(written) > TEXT_LENGTH_MAX:
         raise VersionError(f"a version of more than {TEXT_LENGTH_MAX} characters")
     vector, at, origin = written.partition("@")
@@ -191,7 +195,7 @@ def parse(written: str) -> Version:
     return version
 
 
-def _octets(pair: tuple[str, int]) -> bytes:
+def _region_bytes(pair: tuple[str, int]) -> bytes:
     try:
         return pair[0].encode()
     except UnicodeEncodeError:
@@ -210,11 +214,11 @@ def _check(pairs: tuple[tuple[str, int], ...], origin: str) -> None:
         raise VersionError(f"a version names 1 to {REGIONS_MAX} regions, not {len(pairs)}")
     previous: bytes | None = None
     for pair in pairs:
-        name = _octets(pair)
+        name = _region_bytes(pair)
         if len(name) > NAME_BYTES_MAX or name == previous:
             raise VersionError(f"the region {pair[0]!r:.80} is named twice, or in more than {NAME_BYTES_MAX} bytes")
         if not 0 < pair[1] <= STAMP_MAX:
             raise VersionError(f"a stamp is of 1 to {STAMP_MAX}, not {pair[1]}")
         previous = name
-    if not 1 <= len(_octets((origin, 0))) <= NAME_BYTES_MAX:
+    if not 1 <= len(_region_bytes((origin, 0))) <= NAME_BYTES_MAX:
         raise VersionError(f"an origin is named in 1 to {NAME_BYTES_MAX} bytes")

@@ -5,14 +5,19 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 ALONE: Final = 100
-"""An outcome of the asker's own (others: agent.core.peer_cache.leases): there is nobody to ask."""
+"""A client-side outcome: there are no peers. `agent.core.peer_cache.leases` defines the owner's outcomes."""
 UNHEARD: Final = 101
-"""Nobody that could be asked has answered."""
+"""A client-side outcome: no peer responded."""
 
 
 class Outcome(Struct, frozen=True, gc=False):
-    """Of a wish for what is not here. FOUND: with the thing (shift_s: what to add to its times to have them by our clock) and from whom;
-    LEASED: load it, then `offer` or `release`; PASS: load it for yourself alone; else: load it, and let as few as possible do the same."""
+    """The result of a peer lookup.
+
+    - FOUND: `peer` returned `body`. Add `shift_s` to its times to convert them to the local clock.
+    - LEASED: load the value, then call `offer` or `release`.
+    - PASS: load it without sharing.
+    - Otherwise: load it, with as few concurrent loads as possible.
+    """
 
     kind: int
     peer: str = ""
@@ -20,26 +25,26 @@ class Outcome(Struct, frozen=True, gc=False):
     shift_s: float = 0.0
     token: int = 0
     before: int = 0
-    """With LEASED: the token of whoever had the lease before and brought nothing, where anybody had."""
+    """With LEASED, the token of a previous holder that delivered nothing, or 0."""
 
 
 class PeerCacheClient(Protocol):
-    """The agents that share what they have cached, ourselves among them (agent.cluster.peer_cache.service). Nothing here raises."""
+    """A client of the cache shared between agents (`agent.cluster.peer_cache.service`). Its methods never raise."""
 
     async def fill(self, space: str, key: bytes, wait_s: float) -> Outcome:
-        """Ask the key's home for it, or for leave to load it; wait there while another does."""
+        """Request the value or a fill lease from the key's owner, waiting while another agent loads it."""
 
     async def look(self, peer: str, space: str, key: bytes) -> Outcome:
-        """Whether one certain peer has it."""
+        """Look up the key at a specific peer."""
 
     async def ask_home(self, space: str, key: bytes) -> Outcome:
-        """Whether the key's home has it: FOUND, or anything else."""
+        """Look up the key at its owner. Any outcome other than FOUND is a miss."""
 
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
-        """What a lease was given for is there."""
+        """Complete a lease with the loaded value."""
 
     def tell_home(self, space: str, key: bytes, body: bytes) -> None:
-        """It came here without a lease."""
+        """Send the key's owner a value that was obtained without a lease."""
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
-        """There is nothing to hand over; unshared: what came is for us alone."""
+        """Release a lease without a value. `unshared` means that the result cannot be shared."""

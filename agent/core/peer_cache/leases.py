@@ -9,30 +9,29 @@ from collections.abc import Callable
 from typing import Final
 
 LEASED: Final = 1
-"""You load it."""
+"""The requester must load the value."""
 WAIT: Final = 2
-"""Another loads it; you will hear."""
+"""Another agent is loading it; a result will follow."""
 PASS: Final = 3
-"""What comes is for whoever asks alone: do not wait for each other."""
+"""The result cannot be shared, so requesters must not wait for each other."""
 BUSY: Final = 4
-"""Too many wait."""
+"""There are too many waiters or leases."""
 FOUND: Final = 5
-"""It has come; ask for it."""
+"""The value is available."""
 OVER: Final = 6
-"""You have waited as long as you wanted; another still loads."""
+"""The wait timed out while another agent was still loading."""
 NOT_MINE: Final = 7
-"""The key has another home by now."""
+"""The key now has another owner."""
 
 PASS_S: Final = 5.0
-"""How long nobody waits for a key whose response was not to be shared; as agents themselves do (agent.proxy.cache.hit_for_pass),
-and shorter."""
+"""Hit-for-pass period after an unshareable response. Shorter than the local one (`agent.proxy.cache.hit_for_pass`)."""
 PASSES_MAX: Final = 10_000
 LEASES_MAX: Final = 65_536
-"""Keys that are being loaded at once; of further ones everybody loads for itself."""
+"""Maximum concurrent leases. Agents load further keys independently."""
 
 
 class Verdict:
-    """For one that asks: `outcome`, and with LEASED the token, and that of whoever had the lease before and brought nothing."""
+    """A requester's `outcome`. With LEASED, it has the `token` and that of any previous holder that delivered nothing (`before`)."""
 
     __slots__ = ("before", "outcome", "token", "waiter")
 
@@ -63,10 +62,9 @@ class _Lease:
 
 
 class FillLeases:
-    """All of one home. lease_s: how long a loader has; waiting_max: of all keys together. tokens: draws a new token, never 0.
+    """One owner's leases. `lease_s` is their duration, `waiting_max` limits all waiters, and `tokens` generates nonzero tokens.
 
-    `waiter` names a question to the caller, who gets the answers of those that waited from `offered`, `released`, `gone`, `expire` and
-    `keep`, in the order in which they had asked.
+    `waiter` is the caller's ID for a request. The methods that end waits return the waiters' verdicts in arrival order.
     """
 
     def __init__(self, lease_s: float, waiting_max: int, tokens: Callable[[], int]) -> None:
@@ -81,7 +79,7 @@ class FillLeases:
         return len(self._leases)
 
     def ask(self, now: float, key: bytes, waiter: int, agent: str, wait_s: float) -> Verdict:
-        """The key is not here. LEASED, WAIT, PASS or BUSY (or OVER, where it does not want to wait)."""
+        """Handle a miss. The outcome is LEASED, WAIT, PASS, BUSY, or OVER if the requester does not wait."""
         until = self._passes.get(key)
         if until is not None:
             if now < until:
@@ -91,7 +89,7 @@ class FillLeases:
         before = 0
         if lease is not None and now >= lease.until and not lease.waiting:
             before = lease.token
-            lease = None  # nobody waited to take it over
+            lease = None  # no waiter took it over
         if lease is None:
             if len(self._leases) >= LEASES_MAX:
                 return Verdict(waiter, BUSY)
@@ -105,23 +103,23 @@ class FillLeases:
         return Verdict(waiter, WAIT)
 
     def valid(self, now: float, key: bytes, token: int) -> bool:
-        """Whether what this token's holder brings is to be taken."""
+        """Return whether this token holds the key's lease."""
         lease = self._leases.get(key)
         return lease is not None and lease.token == token and now < lease.until
 
     def offered(self, key: bytes) -> list[Verdict]:
-        """It has come, from whomever; whoever waits may have it."""
+        """End the key's lease because a value arrived from any agent, and return FOUND for its waiters."""
         self._passes.pop(key, None)
         lease = self._leases.pop(key, None)
         return self._all(lease, FOUND) if lease is not None else []
 
     def released(self, now: float, key: bytes, token: int, *, unshared: bool) -> list[Verdict]:
-        """The loader hands nothing over. unshared: since it is for itself alone, so nobody need wait; else the next one tries."""
+        """End a lease without a value. With `unshared`, all waiters get PASS; otherwise the next one gets the lease."""
         lease = self._leases.get(key)
         if lease is None or lease.token != token:
             return []
         if not unshared:
-            return self._hand_on(now, key, lease)
+            return self._transfer(now, key, lease)
         if len(self._passes) >= PASSES_MAX:
             self._passes.clear()
         self._passes[key] = now + PASS_S
@@ -129,7 +127,7 @@ class FillLeases:
         return self._all(lease, PASS)
 
     def gone(self, now: float, agent: str) -> list[Verdict]:
-        """Nothing more comes from that agent: it waits for nothing, and what it was loading is for others to load."""
+        """Remove a departed agent's waits and pass on its leases."""
         verdicts: list[Verdict] = []
         for key, lease in list(self._leases.items()):
             if any(each.agent == agent for each in lease.waiting):
@@ -137,11 +135,11 @@ class FillLeases:
                 self.waiting -= len(lease.waiting) - len(left)
                 lease.waiting = left
             if lease.agent == agent:
-                verdicts.extend(self._hand_on(now, key, lease))
+                verdicts.extend(self._transfer(now, key, lease))
         return verdicts
 
     def left(self, key: bytes, waiter: int) -> None:
-        """One of those that wait does not any more."""
+        """Remove a waiter."""
         lease = self._leases.get(key)
         if lease is not None:
             left = deque(each for each in lease.waiting if each.name != waiter)
@@ -149,7 +147,7 @@ class FillLeases:
             lease.waiting = left
 
     def expire(self, now: float) -> list[Verdict]:
-        """Leases whose time is up go to the next; who has waited long enough hears so."""
+        """Pass on expired leases and end timed-out waits."""
         verdicts: list[Verdict] = []
         for key, lease in list(self._leases.items()):
             if any(each.until <= now for each in lease.waiting):
@@ -158,15 +156,15 @@ class FillLeases:
                 self.waiting -= len(over)
                 verdicts.extend(Verdict(each.name, OVER) for each in over)
             if lease.until <= now:
-                verdicts.extend(self._hand_on(now, key, lease))
+                verdicts.extend(self._transfer(now, key, lease))
         for key in [key for key, until in self._passes.items() if until <= now]:
             del self._passes[key]
         return verdicts
 
-    def keep(self, ours: Callable[[bytes], bool]) -> list[Verdict]:
-        """Other agents are home to some keys now: their leases are void here, and who waits is to ask there."""
+    def keep(self, is_owned: Callable[[bytes], bool]) -> list[Verdict]:
+        """Drop the leases of keys that now have another owner, and return NOT_MINE for their waiters."""
         verdicts: list[Verdict] = []
-        for key in [key for key in self._leases if not ours(key)]:
+        for key in [key for key in self._leases if not is_owned(key)]:
             verdicts.extend(self._all(self._leases.pop(key), NOT_MINE))
         return verdicts
 
@@ -174,7 +172,7 @@ class FillLeases:
         lease = self._leases[key] = _Lease(self._tokens(), agent, now + self.lease_s)
         return lease
 
-    def _hand_on(self, now: float, key: bytes, lease: _Lease) -> list[Verdict]:
+    def _transfer(self, now: float, key: bytes, lease: _Lease) -> list[Verdict]:
         del self._leases[key]
         if not lease.waiting:
             return []

@@ -8,26 +8,26 @@ from msgspec import Meta, Struct
 from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, NOT_MINE, OVER, PASS, WAIT
 
 BODY_BYTES_MAX: Final = 6 * 1024 * 1024
-"""Of one thing: what holds it must fit a record between peers (agent.runtime.peers.wire)."""
+"""Maximum body size. The enclosing message must fit in a peer record (`agent.runtime.peers.wire`)."""
 KEY_BYTES_MAX: Final = 32_768
 SPACE_BYTES_MAX: Final = 160
 
 LOOK: Final = 0
-"""Have you got it?"""
+"""Look up a key."""
 FILL: Final = 1
-"""Have you got it, or may I load it, or who does?"""
+"""Look up a key and, on a miss, acquire its lease or wait."""
 OFFER: Final = 2
-"""Here it is: I have loaded it."""
+"""Deliver a loaded value."""
 RELEASE: Final = 3
-"""I was to load it, and there is nothing to hand over."""
+"""Release a lease without a value."""
 HOTTEST: Final = 4
-"""What is asked for most at yours? The key says where to go on."""
+"""List the most requested entries. The key is the pagination cursor."""
 KINDS: Final = ("look", "fill", "offer", "release", "hottest")
 
 NOTHING: Final = 0
 STORED: Final = 8
 VOID: Final = 9
-"""What was offered is not taken: its lease is over, or a purge means it."""
+"""The offer was rejected because its lease ended or a purge covers it."""
 OUTCOMES: Final = {
     NOTHING: "nothing",
     LEASED: "leased",
@@ -48,8 +48,11 @@ Natural = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
 class PeerRequest(Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """number: of the question, its asker's own. wait_ms: how long it may be held (FILL). unshared: of a RELEASE, that what came is for the
-    loader alone. stand_in: the key's home cannot be reached, so you are asked in its place. now: the sender's wall clock, seconds."""
+    """A request, identified by the sender's `number`.
+
+    `wait_ms` is how long a FILL may wait. `unshared` marks a RELEASE whose result cannot be shared. `stand_in` means that the recipient
+    substitutes for an unreachable owner. `now` is the sender's wall clock in seconds.
+    """
 
     number: Natural
     kind: Annotated[int, Meta(ge=0, le=4)]
@@ -64,9 +67,11 @@ class PeerRequest(Struct, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class PeerResponse(Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """now: the sender's wall clock (seconds) as it answered; held_ms: how long it had the question. lease_ms: with LEASED. view, owner:
-    with NOT_MINE, whom the sender takes for the key's home, among which members. key: where the next page of HOTTEST begins. before:
-    with LEASED, the token of whoever had it before and brought nothing."""
+    """A response. `now` is the sender's wall clock in seconds, and `held_ms` is how long it held the request.
+
+    LEASED sets `lease_ms`, and `before` to the token of a previous holder that delivered nothing. NOT_MINE sets the `owner` and the
+    membership `view` that the sender uses. For HOTTEST, `key` is the next page's cursor.
+    """
 
     number: Natural
     outcome: Annotated[int, Meta(ge=0, le=9)]
@@ -82,7 +87,7 @@ class PeerResponse(Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Unreadable(Exception):
-    """What a peer sent is no message."""
+    """A peer sent a malformed message."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -104,9 +109,9 @@ def decode(payload: bytes) -> PeerRequest | PeerResponse:
     return message
 
 
-def encode_page(things: list[tuple[bytes, bytes]]) -> bytes:
-    """Keys and what is under them, as one body."""
-    return _encoder.encode(things)
+def encode_page(entries: list[tuple[bytes, bytes]]) -> bytes:
+    """Encode (key, value) pairs as one body."""
+    return _encoder.encode(entries)
 
 
 def decode_page(body: bytes) -> list[tuple[bytes, bytes]]:

@@ -10,31 +10,31 @@ FLOORS_MAX: Final = 8_192
 
 
 class PurgeWatermarks:
-    """Times are wall seconds. Names are octets: the caller's own (`url:…`, `host:…`); prefixes stand apart."""
+    """Purge times in wall-clock seconds, by caller-defined name and, separately, by URL prefix."""
 
     def __init__(self, floors_max: int = FLOORS_MAX) -> None:
         self._max = floors_max
         self._named: dict[bytes, float] = {}
         self._prefixes: dict[bytes, float] = {}
         self.all = 0.0
-        """For everything."""
+        """The watermark that applies to every response."""
 
     def __len__(self) -> int:
         return len(self._named) + len(self._prefixes)
 
     def raise_to(self, name: bytes, at: float) -> None:
-        """What bears this name and was asked for before `at` is worthless."""
+        """Invalidate responses with this name that were requested before `at`."""
         self._put(self._named, name, at)
 
     def raise_prefix(self, prefix: bytes, at: float) -> None:
-        """The same of every URL that begins so."""
+        """Like `raise_to`, for every URL with this prefix."""
         self._put(self._prefixes, prefix, at)
 
     def raise_all(self, at: float) -> None:
         self.all = max(self.all, at)
 
     def void(self, asked_at: float, names: Iterable[bytes], url: bytes) -> bool:
-        """Whether a copy that was asked for then is worthless. names: all that it bears."""
+        """Return whether a purge invalidates a response with these names and URL that was requested at this time."""
         if asked_at <= self.all:
             return True
         named = self._named
@@ -49,7 +49,7 @@ class PurgeWatermarks:
         if at <= table.get(name, 0.0):
             return
         table.pop(name, None)
-        table[name] = at  # the latest last
+        table[name] = at  # keep the newest last
         if len(self) > self._max:
             self._forget_half()
 

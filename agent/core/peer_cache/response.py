@@ -15,14 +15,14 @@ from agent.core.http.fields import SET_COOKIE, parse_line
 
 FORMAT: Final = 1
 _FORBIDDEN: Final = frozenset({b"content-length", b"transfer-encoding", b"connection", b"age"})
-"""What the agent writes itself: it stands in no stored response."""
+"""Headers that the agent generates, which never appear in a stored response."""
 
 Octets = Annotated[bytes, Meta(max_length=65_536)]
 Moment = Annotated[float, Meta(ge=0.0, le=1e11)]
 
 
 class StoredResponse(Struct, frozen=True, array_like=True, gc=False):
-    """A response. asked, stored: when the upstream was asked, and when the response had come. born: when its age was 0."""
+    """A serialized response. `asked` is the upstream request time, `stored` the response time, and `born` the time of age 0."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
     key: Octets
@@ -50,34 +50,37 @@ class StoredResponse(Struct, frozen=True, array_like=True, gc=False):
 
 
 class VaryMarker(Struct, frozen=True, array_like=True, gc=False):
-    """What the responses of a URL vary on."""
+    """The Vary header names of a URL."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
     names: Annotated[tuple[Octets, ...], Meta(min_length=1, max_length=64)]
 
 
 class Unreadable(Exception):
-    """No stored response, or none of a format that is known here."""
+    """A shared response is malformed or has an unknown format."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _written: Final = msgspec.msgpack.Decoder(StoredResponse)
-_signposts: Final = msgspec.msgpack.Decoder(VaryMarker)
+_marker_decoder: Final = msgspec.msgpack.Decoder(VaryMarker)
 _BAD: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, MemoryError)
 _RESPONSE: Final = b"R"
-_SIGNPOST: Final = b"V"
+_VARY_MARKER: Final = b"V"
 
 
 def is_shareable(entry: Entry, bytes_max: int) -> bool:
-    """Whether other agents may have it. That it is stored here at all says that it is for a shared cache (RFC 9111 section 3); what a
-    cookie goes with stays where it is all the same, and so does what is only a part, too large, or would be of use to nobody."""
+    """Return whether an entry may be sent to peers and tiers.
+
+    Every stored entry is valid for a shared cache (RFC 9111 section 3), but those that set a cookie, are partial, are too large or have
+    no-cache stay local.
+    """
     if entry.first >= 0 or entry.length > bytes_max or entry.no_cache:
         return False
     return not any(field.flags & SET_COOKIE for field in entry.fields)
 
 
 def encode(entry: Entry, asked: float) -> bytes:
-    """asked: wall seconds at which the upstream was asked for it."""
+    """Serialize an entry. `asked` is the wall-clock time of its upstream request."""
     return _RESPONSE + _encoder.encode(
         StoredResponse(
             FORMAT,
@@ -108,11 +111,11 @@ def encode(entry: Entry, asked: float) -> bytes:
 
 
 def encode_vary_marker(names: tuple[bytes, ...]) -> bytes:
-    return _SIGNPOST + _encoder.encode(VaryMarker(FORMAT, names))
+    return _VARY_MARKER + _encoder.encode(VaryMarker(FORMAT, names))
 
 
 class Copy:
-    """A response that came: the entry, and when it was asked for (wall seconds of this agent)."""
+    """A received entry and its upstream request time on the local wall clock."""
 
     __slots__ = ("asked", "entry")
 
@@ -122,59 +125,59 @@ class Copy:
 
 
 def decode(data: bytes, shift_s: float = 0.0) -> Copy | tuple[bytes, ...]:
-    """The response, or the names that it varies on. shift_s: what to add to its times to have them by our clock. Raises Unreadable."""
+    """Decode a response or its Vary names. `shift_s` converts its times to the local clock. Raises Unreadable."""
     kind, rest = data[:1], memoryview(data)[1:]
     try:
-        if kind == _SIGNPOST:
-            signpost = _signposts.decode(rest)
+        if kind == _VARY_MARKER:
+            signpost = _marker_decoder.decode(rest)
             if signpost.format != FORMAT:
                 raise Unreadable(f"format {signpost.format}, expected {FORMAT}")
             return signpost.names
         if kind != _RESPONSE:
             raise Unreadable("no stored response")
-        written = _written.decode(rest)
+        stored = _written.decode(rest)
     except _BAD as error:
         raise Unreadable(str(error)) from None
-    if written.format != FORMAT:
-        raise Unreadable(f"format {written.format}, expected {FORMAT}")
-    return Copy(_entry(written, shift_s), max(written.asked + shift_s, 0.0))
+    if stored.format != FORMAT:
+        raise Unreadable(f"format {stored.format}, expected {FORMAT}")
+    return Copy(_entry(stored, shift_s), max(stored.asked + shift_s, 0.0))
 
 
-def _entry(written: StoredResponse, shift_s: float) -> Entry:
-    entry = Entry(written.key, written.service, written.host, written.target, written.status, written.reason)
-    if b"\r" in written.reason or b"\n" in written.reason:
+def _entry(stored: StoredResponse, shift_s: float) -> Entry:
+    entry = Entry(stored.key, stored.service, stored.host, stored.target, stored.status, stored.reason)
+    if b"\r" in stored.reason or b"\n" in stored.reason:
         raise Unreadable("a reason phrase with a line end in it")
     try:
-        entry.fields = [parse_line(line) for line in written.fields]
+        entry.fields = [parse_line(line) for line in stored.fields]
     except BadMessage as error:
         raise Unreadable(error.reason) from None
     if any(field.name in _FORBIDDEN for field in entry.fields):
         raise Unreadable("a field that no stored response has")
-    entry.body = [written.body] if written.body else []
-    entry.length = len(written.body)
-    entry.vary = written.vary
-    entry.variant = written.variant
-    entry.stored_at = written.stored + shift_s
-    entry.age_base = written.born + shift_s
-    entry.fresh_until = written.fresh_until + shift_s
-    entry.stale_while_revalidate_until = _moved(written.revalidate_until, shift_s)
-    entry.stale_if_error_until = _moved(written.error_until, shift_s)
-    entry.stale_if_unreachable_until = _moved(written.unreachable_until, shift_s)
-    entry.must_revalidate = written.must_revalidate
-    entry.no_cache = written.no_cache
-    entry.etag = written.etag
-    entry.last_modified = written.last_modified
-    entry.tags = written.tags
+    entry.body = [stored.body] if stored.body else []
+    entry.length = len(stored.body)
+    entry.vary = stored.vary
+    entry.variant = stored.variant
+    entry.stored_at = stored.stored + shift_s
+    entry.age_base = stored.born + shift_s
+    entry.fresh_until = stored.fresh_until + shift_s
+    entry.stale_while_revalidate_until = _shifted(stored.revalidate_until, shift_s)
+    entry.stale_if_error_until = _shifted(stored.error_until, shift_s)
+    entry.stale_if_unreachable_until = _shifted(stored.unreachable_until, shift_s)
+    entry.must_revalidate = stored.must_revalidate
+    entry.no_cache = stored.no_cache
+    entry.etag = stored.etag
+    entry.last_modified = stored.last_modified
+    entry.tags = stored.tags
     return entry
 
 
-def _moved(until: float, shift_s: float) -> float:
-    """0 means never."""
+def _shifted(until: float, shift_s: float) -> float:
+    """Shift a time, preserving 0, which means never."""
     return until + shift_s if until > 0.0 else 0.0
 
 
 def purge_names(entry: Entry) -> list[bytes]:
-    """All that a purge may mean it by (agent.core.peer_cache.purge_watermarks)."""
+    """Return every name by which a purge can match the entry (`agent.core.peer_cache.purge_watermarks`)."""
     names = [
         b"s:" + entry.service.encode(),
         b"h:" + entry.host,

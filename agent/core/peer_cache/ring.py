@@ -1,8 +1,8 @@
 """Maps keys to owners. Agents with the same member list agree without communicating.
 
-Each member has points on a ring (Karger et al., STOC 1997). The ring is cut into slots, and a slot goes to the first member clockwise
-that has not its share of slots yet, the mean and a tenth: consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2018),
-here of places, since every agent must come to the same table. A look-up is one hash and two list accesses.
+Each member has points on a ring (Karger et al., STOC 1997). The ring is divided into slots, each assigned to the first member clockwise
+that is below 110% of the mean slot count. This is consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam 2018), applied to
+slots so that every agent computes the same table. A lookup is one hash and two list accesses.
 """
 
 from bisect import bisect_left
@@ -14,8 +14,7 @@ from typing import Final
 
 SLOTS: Final = 8_192
 POINTS: Final = 32
-"""Of each member on the ring. A ring is made anew whenever somebody comes or goes, on the loop that answers requests: 3 ms for 20 members,
-20 ms for 1,000."""
+"""Points per member. Each membership change rebuilds the ring on the event loop: 3 ms for 20 members, 20 ms for 1,000."""
 SPARE: Final = 0.1
 """How far above the mean a member's number of slots may be."""
 
@@ -23,14 +22,14 @@ _EIGHT: Final = Struct("<8Q")
 
 
 class Ring:
-    """Of a set of members, in no order."""
+    """The ring of an unordered set of members."""
 
     def __init__(self, members: Iterable[str]) -> None:
         self.members: tuple[str, ...] = tuple(sorted(set(members)))
         self.view = int.from_bytes(blake2b("\n".join(self.members).encode(), digest_size=6).digest(), "big")
-        """Names this set: two agents whose views differ may not agree on an owner."""
+        """A hash of the member set. Agents with different views may disagree about owners."""
         self._next: list[int] = []
-        """By place on the ring, the member whose point it is."""
+        """The member index of each ring point."""
         self._points: list[int] = []
         self._slots: list[int] = []
         if self.members:
@@ -56,13 +55,13 @@ class Ring:
             self._slots.append(member)
 
     def owner(self, key: bytes) -> str:
-        """Who is home to the key; empty where there is nobody."""
+        """Return the key's owner, or an empty string if there are no members."""
         if not self._slots:
             return ""
         return self.members[self._slots[_hash(key) * SLOTS >> 64]]
 
     def second(self, key: bytes) -> str:
-        """Whom it would be home to if its owner were gone, as near as can be told beforehand; empty where there is nobody else."""
+        """Return the likely owner if the current one fails, or an empty string if there is no other member."""
         if len(self.members) < 2:
             return ""
         number = _hash(key)
@@ -75,7 +74,7 @@ class Ring:
         return self.members[self._next[place % count]]
 
     def shares(self) -> dict[str, float]:
-        """The share of the key space that each member is home to."""
+        """Return the fraction of the key space that each member owns."""
         total = len(self._slots) or 1
         held = dict.fromkeys(self.members, 0)
         for index in self._slots:
@@ -89,7 +88,7 @@ def _hash(key: bytes) -> int:
 
 @lru_cache(maxsize=2_048)
 def _points_of(name: str) -> tuple[int, ...]:
-    """A member's points; eight hashes for the price of one."""
+    """Return a member's points, deriving eight from each digest."""
     data = name.encode()
     points: list[int] = []
     for number in range(POINTS // 8):

@@ -10,24 +10,23 @@ from typing import Final
 from agent.core.prefetch.markov import HALVE_AT, SEEN_LEAST, Prediction
 
 MARK: Final = b"\x01"
-"""Stands for the subject."""
+"""The placeholder for the subject."""
 WINDOW: Final = 8
-"""Reads of a subject after which another counts as having followed."""
+"""A read follows another if it occurs within this many reads of the same subject."""
 FOLLOWERS: Final = 16
-"""Kept of each kind."""
+"""Maximum followers tracked per kind."""
 SUBJECT: Final = r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|[0-9A-Za-z]*[0-9][0-9A-Za-z]*"
 """A UUID, or letters and digits with a digit among them."""
 
 
 class Subjects:
-    """Finds whom a key is about. pattern: of the part of the key that says so; its first group where it has one. The longest match is
-    taken, of several the last."""
+    """Extracts a key's subject with `pattern`, using its first group if it has one. The longest match wins, then the last."""
 
     def __init__(self, pattern: str = SUBJECT) -> None:
         self._pattern = re.compile(pattern.encode())
 
     def of(self, key: bytes) -> bytes:
-        """Empty: nobody."""
+        """Return the key's subject, or empty bytes if it has none."""
         best = b""
         for found in self._pattern.finditer(key):
             text = found.group(1) if self._pattern.groups else found.group()
@@ -45,18 +44,18 @@ class _Kind:
 
 
 class Cooccurrence:
-    """In the place of a `Markov`: the probability is that of being read within the next WINDOW reads about the subject."""
+    """An alternative to `Markov` that predicts reads within the subject's next WINDOW reads."""
 
     def __init__(self, kinds_max: int) -> None:
         self.kinds_max = kinds_max
         self._kinds: dict[bytes, _Kind] = {}
-        """The latest met last."""
+        """In LRU order, most recent last."""
 
     def __len__(self) -> int:
         return len(self._kinds)
 
     def learn(self, trail: tuple[bytes, ...], key: bytes) -> None:
-        """After these kinds (the latest last) came this one."""
+        """Record that this kind followed those in `trail`, which is ordered oldest first."""
         own = self._kinds.pop(key, None)
         if own is None:
             if len(self._kinds) >= self.kinds_max:
@@ -70,14 +69,14 @@ class Cooccurrence:
         met: set[bytes] = set()
         for earlier in reversed(trail):
             if earlier == key:
-                break  # what was before that it has followed already
+                break  # earlier kinds were already counted for the previous occurrence
             known = self._kinds.get(earlier)
             if known is not None and earlier not in met:
                 met.add(earlier)
                 _follow(known.followers, key)
 
     def guess(self, trail: tuple[bytes, ...], limit: int = FOLLOWERS) -> list[Prediction]:
-        """What comes soon after the last of these, the most likely first."""
+        """Predict the kinds that follow the last one in `trail`, most likely first."""
         known = self._kinds.get(trail[-1])
         if known is None or known.seen < SEEN_LEAST:
             return []

@@ -9,38 +9,38 @@ from typing import Final
 from agent.core.hot.spacesaving import SpaceSaving
 
 BURST_S: Final = 1.0
-"""What was not spent for so long may be spent at once."""
+"""Burst size, in seconds of budget."""
 KEPT: Final = 0.5
-"""This share of it is kept for those who take little: a crawler asks for more than all others, and would leave them nothing."""
+"""Fraction of the budget reserved for light users, so that a crawler cannot starve them."""
 MUCH: Final = 0.1
-"""Who takes more than this share of the budget takes much."""
+"""A visitor that uses more than this fraction of the budget is a heavy user."""
 TAKERS: Final = 64
 HALF_LIFE_S: Final = 5.0
 
 
 class Price:
-    """In milliseconds of somebody's waiting, the unit of what is saved."""
+    """Prefetch prices in milliseconds of latency, the same unit as the savings."""
 
     __slots__ = ("fetch_ms", "mib_ms")
 
     def __init__(self, fetch_ms: float, mib_ms: float) -> None:
         self.fetch_ms = fetch_ms
-        """Of a fetch, whatever comes of it."""
+        """Fixed price per fetch."""
         self.mib_ms = mib_ms
-        """Of a MiB that is transferred."""
+        """Price per MiB transferred."""
 
     def of(self, size: int) -> float:
-        """Of fetching so many octets."""
+        """Return the price of fetching `size` bytes."""
         return self.fetch_ms + self.mib_ms * size / 1_048_576.0
 
 
 def gain_ms(probability: float, saved_ms: float, size: int, price: Price) -> float:
-    """What is to be expected of a fetch, less its price. Above 0: it is worth it. saved_ms: what a miss costs beyond a hit."""
+    """Return a prefetch's expected saving minus its price. `saved_ms` is the extra latency of a miss over a hit."""
     return probability * saved_ms - price.of(size)
 
 
 class Budget:
-    """So many fetches and octets a second, and so many at once. `now`: monotonic seconds. 0 of anything: none at all."""
+    """Limits fetches per second, bytes per second and concurrency. A limit of 0 allows nothing. `now` is monotonic seconds."""
 
     def __init__(self, fetches_s: float, bytes_s: float, at_once: int) -> None:
         self.fetches_s = fetches_s
@@ -53,16 +53,16 @@ class Budget:
         self._takers = SpaceSaving(TAKERS, HALF_LIFE_S, 0.0)
 
     def take(self, size: int, now: float, who: bytes = b"") -> bool:
-        """Whether a fetch of (as is expected) so many octets may begin, for whom. It is to be followed by `end`."""
-        passed = max(now - self._at, 0.0)
+        """Try to reserve budget for a visitor's fetch of the expected size. On success, `end` must follow."""
+        elapsed = max(now - self._at, 0.0)
         self._at = now
-        fetches_most = max(self.fetches_s * BURST_S, 1.0 if self.fetches_s else 0.0)
-        self._fetches = min(self._fetches + passed * self.fetches_s, fetches_most)
-        self._bytes = min(self._bytes + passed * self.bytes_s, self.bytes_s * BURST_S)
+        fetches_max = max(self.fetches_s * BURST_S, 1.0 if self.fetches_s else 0.0)
+        self._fetches = min(self._fetches + elapsed * self.fetches_s, fetches_max)
+        self._bytes = min(self._bytes + elapsed * self.bytes_s, self.bytes_s * BURST_S)
         kept = KEPT if self._takers.rate(who, now) > self.fetches_s * MUCH else 0.0
         if self.under_way >= self.at_once - int(self.at_once * kept) or self._bytes <= self.bytes_s * BURST_S * kept:
             return False
-        if self._fetches < 1.0 + max(min(fetches_most * kept, fetches_most - 1.0), 0.0):
+        if self._fetches < 1.0 + max(min(fetches_max * kept, fetches_max - 1.0), 0.0):
             return False
         self._takers.add(who, now)
         self._fetches -= 1.0
@@ -71,6 +71,6 @@ class Budget:
         return True
 
     def end(self, expected: int, size: int) -> None:
-        """It has ended. size: the octets that it took; what it was expected to take is corrected, into debt if need be."""
+        """Finish a fetch and correct the byte budget for its actual size, which may make it negative."""
         self.under_way -= 1
         self._bytes += expected - size

@@ -9,15 +9,15 @@ from typing import Final, NamedTuple, Protocol
 
 ORDERS: Final = 2
 SUCCESSORS: Final = 8
-"""Kept of each context."""
+"""Maximum successors tracked per context."""
 SEEN_LEAST: Final = 3
-"""A context that came up less often says nothing."""
+"""Minimum occurrences before a context is used for predictions."""
 HALVE_AT: Final = 512
-"""A context's counts are halved when they come to this together, so that what it learnt long ago fades."""
+"""A context's counts are halved when their total reaches this, so that old patterns fade."""
 
 
 class Prediction(NamedTuple):
-    """probability: that it is the next key. order: of the longest context that says so. seen: how often that came up (fading)."""
+    """A predicted next key. `order` is the length of the longest context that predicts it, and `seen` that context's decayed count."""
 
     key: bytes
     probability: float
@@ -49,7 +49,7 @@ class _Context:
 
 
 class Learner(Protocol):
-    """Learns what follows what."""
+    """Learns access sequences and predicts the next key."""
 
     def __len__(self) -> int: ...
 
@@ -59,18 +59,18 @@ class Learner(Protocol):
 
 
 class Markov:
-    """contexts_max: of all orders together."""
+    """Markov chains with at most `contexts_max` contexts across all orders."""
 
     def __init__(self, contexts_max: int) -> None:
         self.contexts_max = contexts_max
         self._contexts: dict[tuple[bytes, ...], _Context] = {}
-        """The latest met last."""
+        """In LRU order, most recent last."""
 
     def __len__(self) -> int:
         return len(self._contexts)
 
     def learn(self, trail: tuple[bytes, ...], key: bytes) -> None:
-        """After these keys (the latest last; at most ORDERS of them count) came this one."""
+        """Record that `key` followed `trail`. Only the last ORDERS keys of the trail are used."""
         contexts = self._contexts
         for order in range(1, min(len(trail), ORDERS) + 1):
             name = trail[-order:]
@@ -83,14 +83,14 @@ class Markov:
             context.add(key)
 
     def guess(self, trail: tuple[bytes, ...], limit: int = SUCCESSORS) -> list[Prediction]:
-        """What comes after these keys, the most likely first. Probabilities of all of them come to at most 1."""
+        """Predict the next keys, most likely first. The probabilities sum to at most 1."""
         found: dict[bytes, Prediction] = {}
         left = 1.0
         for order in range(min(len(trail), ORDERS), 0, -1):
             context = self._contexts.get(trail[-order:])
             if context is None or context.total < SEEN_LEAST:
                 continue
-            # As much is left to shorter contexts as new successors would get by Laplace's rule of succession (PPM's method C).
+            # Reserve the escape probability for shorter contexts (PPM method C).
             unit = left / (context.total + len(context.counts))
             for key, count in context.counts.items():
                 known = found.get(key)
@@ -104,21 +104,20 @@ class Markov:
 
 
 class VisitorHistories:
-    """The last keys of each visitor. A visitor that was silent for `gap_s` begins anew; `visitors_max` of them are remembered.
-    keys: how many."""
+    """The last `keys` keys of up to `visitors_max` visitors. A visitor's history resets after `gap_s` of inactivity."""
 
     def __init__(self, visitors_max: int, gap_s: float, keys: int = ORDERS + 1) -> None:
         self.keys = keys
         self.visitors_max = visitors_max
         self.gap_s = gap_s
         self._trails: dict[bytes, tuple[float, tuple[bytes, ...]]] = {}
-        """The latest heard last."""
+        """In LRU order, most recent last."""
 
     def __len__(self) -> int:
         return len(self._trails)
 
     def step(self, visitor: bytes, key: bytes, now: float) -> tuple[bytes, ...] | None:
-        """The visitor asked for a key. What it had asked for before it, the latest last; None where it asked for the same once more."""
+        """Record a request and return the visitor's previous keys, oldest first, or None if it repeats the last key."""
         at, trail = self._trails.pop(visitor, (now, ()))
         if now - at > self.gap_s:
             trail = ()

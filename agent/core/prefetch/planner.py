@@ -16,50 +16,50 @@ from agent.core.prefetch.markov import Learner, Markov, VisitorHistories
 from agent.core.prefetch.samples import Calibration, Features, PredictorComparison, Reservoir
 
 WATCHED_MAX: Final = 4_096
-"""Guesses that are watched at a time, and fetched objects that nobody has used yet."""
+"""Maximum tracked predictions, and maximum prefetched objects awaiting use."""
 SHADOW: Final = 8
-"""Of the guesses that are not acted on, one in so many is watched."""
+"""One in this many predictions that are not prefetched is still tracked."""
 BANNED_MAX: Final = 4_096
 SMOOTHING: Final = 0.25
-"""The weight of what a key's last visit says of its size and cost."""
+"""Weight of the latest visit in a key's average size and cost."""
 PACED: Final = 64
 PACE_HALF_LIFE_S: Final = 10.0
 PACE_MOST: Final = 5.0
-"""Visits a second that count, of one visitor…"""
+"""Maximum visits per second that one visitor contributes to training."""
 SHARE_MOST: Final = 0.1
-"""…or this share of all, where that is more."""
+"""Alternatively, this fraction of all visits, if that is greater."""
 FADE_S: Final = 60.0
-"""How often a key is asked for fades by e in this time."""
+"""Time constant for the decay of a key's request count."""
 
 
 class PrefetchStats:
-    """Counts. used, wasted: of what was fetched, what somebody asked for while it was there, and what nobody did."""
+    """Prefetch counters. A prefetched object is `used` if it is requested while cached, and `wasted` if it is never requested."""
 
     def __init__(self) -> None:
         self.visits = 0
         self.guesses = 0
-        """Keys that were guessed and not held."""
+        """Predicted keys that were not cached."""
         self.unknown = 0
-        """Of them: nothing is known of what they cost."""
+        """Predictions skipped because their cost is unknown."""
         self.unworthy = 0
-        """Their price is above what they are expected to save."""
+        """Predictions skipped because their price exceeds the expected saving."""
         self.over_budget = 0
         self.fetched = 0
         self.fetched_bytes = 0
         self.failed = 0
-        """What came could not be kept."""
+        """Prefetches whose result could not be cached."""
         self.used = 0
         self.saved_ms = 0.0
         self.late = 0
-        """It was asked for before it had come, or after it had gone."""
+        """Prefetched keys requested before they arrived or after they were evicted."""
         self.wasted = 0
         self.wasted_bytes = 0
         self.dismissed = 0
         """Rankers that did worse than the chain."""
 
 
-class _Known:
-    """Of a key."""
+class _KeyStats:
+    """A key's observed size, cost and popularity."""
 
     __slots__ = ("asked", "at", "cost_ms", "size")
 
@@ -75,14 +75,15 @@ class _Watched(NamedTuple):
     probability: float
     row: tuple[float, ...]
     ranker: Forest | None
-    """Whose word that is."""
+    """The ranker that scored this prediction."""
 
 
 class Planner:
-    """holds(key): it is here and fresh. keep_s: how long what is fetched ahead is expected to be of use. Times are monotonic seconds.
+    """Selects keys to prefetch. Times are monotonic seconds.
 
-    named: visitors are those that keys are about (`company`), so that what is learnt and known is of kinds of keys. likely_least: what is
-    believed to be less likely is not fetched, whatever it would save."""
+    `holds(key)` returns whether a key is cached and fresh. `keep_s` is how long a prefetched object stays useful. With `named`, visitors
+    are the subjects of keys, and learning applies to key kinds (`cooccurrence`). Predictions below `likely_least` are never fetched.
+    """
 
     def __init__(
         self,
@@ -104,8 +105,8 @@ class Planner:
         self.stats = PrefetchStats()
         self.samples = Reservoir(samples_max, random_below)
         self.use(ranker)
-        self._believed = Calibration()
-        """What the chain says."""
+        self._chain_calibration = Calibration()
+        """Calibrates the chain's probabilities."""
         self.chain: Learner = Cooccurrence(contexts_max) if named else Markov(contexts_max)
         self.trails = VisitorHistories(visitors_max, gap_s, WINDOW) if named else VisitorHistories(visitors_max, gap_s)
         self.budget = budget
@@ -116,33 +117,36 @@ class Planner:
         self._holds = holds
         self._random_below = random_below
         self._keys_max = keys_max
-        self._known: dict[bytes, _Known] = {}
+        self._known: dict[bytes, _KeyStats] = {}
         self._watched: dict[bytes, _Watched] = {}
         self._fetched: dict[bytes, tuple[float, int]] = {}
-        """Not used yet → until when, and its octets."""
+        """The expiry and size of each prefetched key that has not been used yet."""
         self._banned: dict[bytes, float] = {}
         self._pace = SpaceSaving(PACED, PACE_HALF_LIFE_S, 0.0)
-        """Visits of each visitor, and of all together (the empty name)."""
+        """Visit rates per visitor, with the total under the empty name."""
 
     def use(self, ranker: Forest | None) -> None:
-        """Whose word stands from now on; None: the chain's. A ranker that does worse is dismissed."""
+        """Switch to a ranker, or to the chain if None. A ranker that performs worse than the chain is dismissed."""
         self.ranker = ranker
         self.contest = PredictorComparison()
-        self._ranked = Calibration()
+        self._ranker_calibration = Calibration()
 
     def expects(self, key: bytes) -> bool:
-        """Whether it was fetched ahead and nobody has used it yet."""
+        """Return whether the key was prefetched and has not been used yet."""
         return key in self._fetched
 
     def visit(self, visitor: bytes, key: bytes, now: float, *, held: bool, size: int, cost_ms: float, learn: bool = True) -> list[bytes]:
-        """Somebody asked for a key. held: it was here. size, cost_ms: octets, and what a miss costs; 0 where that is not known. learn: all
-        that the visitor asks for is told of. What is to be fetched ahead now, each of which is to be followed by `fetched`."""
+        """Record a request and return the keys to prefetch. Call `fetched` for each of them.
+
+        `held` means a cache hit. `size` (bytes) and `cost_ms` (miss cost) are 0 if unknown. Set `learn` only if all of this visitor's
+        requests are reported.
+        """
         stats = self.stats
         stats.visits += 1
-        self._settle(now)
+        self._expire(now)
         watched = self._watched.pop(key, None)
         if watched is not None:
-            self._came(watched, True)
+            self._record_outcome(watched, True)
         fetched = self._fetched.pop(key, None)
         kind = key.replace(visitor, MARK, 1) if self._named else key
         if fetched is not None:
@@ -163,21 +167,21 @@ class Planner:
             if counts:
                 self.chain.learn(trail, kind)
         if held and self._named:
-            return []  # where one object about somebody is held the others mostly are, and hits are to stay cheap
+            return []  # keep hits cheap: if one of a subject's objects is cached, the others usually are
         wanted = []
-        for rank, guess in enumerate(self.chain.guess((*trail, kind))):
-            likely = guess.key.replace(MARK, visitor, 1) if self._named else guess.key
+        for rank, prediction in enumerate(self.chain.guess((*trail, kind))):
+            likely = prediction.key.replace(MARK, visitor, 1) if self._named else prediction.key
             if likely == key or likely in self._fetched or self._holds(likely):
                 continue
             stats.guesses += 1
-            known = self._known.get(guess.key)
+            known = self._known.get(prediction.key)
             if known is None or known.cost_ms <= 0.0:
                 stats.unknown += 1
                 continue
             features = Features(
-                guess.probability,
-                guess.order,
-                guess.seen,
+                prediction.probability,
+                prediction.order,
+                prediction.seen,
                 rank,
                 known.size,
                 known.cost_ms,
@@ -190,8 +194,7 @@ class Planner:
         return wanted
 
     def _counts(self, visitor: bytes, now: float) -> bool:
-        """Whether there is something to learn from this visit: of one that makes far more of them than others, such as a crawler, only from
-        some, since what it does would else be taken for what all do."""
+        """Return whether to learn from this visit. Very active visitors such as crawlers are sampled, so that they do not dominate."""
         self._pace.add(visitor, now)
         self._pace.add(b"", now)
         rate = self._pace.rate(visitor, now)
@@ -203,7 +206,7 @@ class Planner:
     def _worth(self, key: bytes, features: Features, now: float, visitor: bytes, counts: bool) -> bool:
         row = features.row()
         likely = features.probability if self.ranker is None else min(max(self.ranker.predict(row), 0.0), 1.0)
-        believed = (self._believed if self.ranker is None else self._ranked).of(likely)
+        believed = (self._chain_calibration if self.ranker is None else self._ranker_calibration).of(likely)
         gain = gain_ms(believed, features.cost_ms, features.size, self.price)
         banned = self._banned.get(key, 0.0) > now
         pays = gain > 0.0 and believed >= self._likely_least and not banned
@@ -219,7 +222,7 @@ class Planner:
         return act
 
     def fetched(self, key: bytes, now: float, size: int, kept: bool) -> None:
-        """It came (or did not: size 0). kept: it can be answered with; what cannot is not fetched ahead again for a while."""
+        """Record a finished prefetch; `size` is 0 on failure. A key that could not be `kept` is not prefetched again for a while."""
         expected = self._fetched.get(key)
         self.budget.end(expected[1] if expected is not None else size, size)
         self.stats.fetched += 1
@@ -239,7 +242,7 @@ class Planner:
         if known is None:
             if len(self._known) >= self._keys_max:
                 del self._known[next(iter(self._known))]
-            known = _Known(size, cost_ms, now)
+            known = _KeyStats(size, cost_ms, now)
         else:
             known.asked = 1.0 + known.asked * exp((known.at - now) / FADE_S)
             known.at = now
@@ -249,14 +252,14 @@ class Planner:
                 known.cost_ms += (cost_ms - known.cost_ms) * SMOOTHING if known.cost_ms > 0.0 else cost_ms
         self._known[key] = known
 
-    def _settle(self, now: float) -> None:
-        """What was watched, or fetched, for as long as it should, in vain. Oldest first: all have the same time."""
+    def _expire(self, now: float) -> None:
+        """Expire unused predictions and prefetches. All have the same lifetime, so insertion order is expiry order."""
         while self._watched:
             key, watched = next(iter(self._watched.items()))
             if watched.until > now:
                 break
             del self._watched[key]
-            self._came(watched, False)
+            self._record_outcome(watched, False)
         while self._fetched:
             key, (until, size) = next(iter(self._fetched.items()))
             if until > now:
@@ -265,13 +268,13 @@ class Planner:
             self.stats.wasted += 1
             self.stats.wasted_bytes += size
 
-    def _came(self, watched: _Watched, came: bool) -> None:
+    def _record_outcome(self, watched: _Watched, requested: bool) -> None:
         chain = watched.row[0]
         if self.ranker is not None and watched.ranker is self.ranker:
-            self.contest.add(self._believed.of(chain), self._ranked.of(watched.probability), came)
-            self._ranked.learn(watched.probability, came)
+            self.contest.add(self._chain_calibration.of(chain), self._ranker_calibration.of(watched.probability), requested)
+            self._ranker_calibration.learn(watched.probability, requested)
             if self.contest.lost:
                 self.use(None)
                 self.stats.dismissed += 1
-        self._believed.learn(chain, came)
-        self.samples.add(watched.row, came)
+        self._chain_calibration.learn(chain, requested)
+        self.samples.add(watched.row, requested)

@@ -11,19 +11,22 @@ from typing import Final, NamedTuple
 FEATURES: Final = ("probability", "order", "seen", "rank", "size", "cost_ms", "idle_s", "asked", "trail")
 BUCKETS: Final = 12
 PRIOR: Final = 4.0
-"""So many guesses' worth of belief in the probability that was named, before what was seen counts."""
+"""Weight of the predicted probability, in pseudo-observations."""
 FADE: Final = 0.999
 HORIZON: Final = 20
-"""A new row counts as one of so many times the rows that are kept: what became of guesses long ago gives way."""
+"""Caps the reservoir's effective history at this multiple of its size, so that old outcomes are replaced."""
 JUDGED_LEAST: Final = 1_000
-"""Guesses before a ranker's word is judged…"""
+"""Minimum predictions before a ranker is evaluated."""
 WORSE: Final = 1.02
-"""…and dismissed, where its loss is so much greater than the chain's."""
+"""A ranker is dismissed if its loss exceeds the chain's by this factor."""
 
 
 class Features(NamedTuple):
-    """Of one guess; in the order of FEATURES. idle_s: since the key was asked for last, by anybody. asked: how often it was, fading.
-    rank: 0 for the likeliest. trail: keys that the visitor had asked for."""
+    """One prediction's features, in the order of FEATURES.
+
+    `idle_s` is the time since the key's last request by any visitor, and `asked` its decayed request count. `rank` is 0 for the most likely
+    key. `trail` is the length of the visitor's history.
+    """
 
     probability: float
     order: int
@@ -36,7 +39,7 @@ class Features(NamedTuple):
     trail: int
 
     def row(self) -> tuple[float, ...]:
-        """For a forest: sizes and times by their logarithm."""
+        """Return the model input, with sizes and times on a logarithmic scale."""
         return (
             self.probability,
             float(self.order),
@@ -51,50 +54,50 @@ class Features(NamedTuple):
 
 
 class Calibration:
-    """From the probability that was named to the share of such guesses that came true, in buckets that are finer where it is small."""
+    """Maps predicted probabilities to observed frequencies, with finer buckets for small probabilities."""
 
     def __init__(self) -> None:
         self._true = [0.0] * BUCKETS
         self._all = [0.0] * BUCKETS
-        self._named = [0.0] * BUCKETS
+        self._predicted = [0.0] * BUCKETS
 
-    def learn(self, probability: float, came: bool) -> None:
+    def learn(self, probability: float, requested: bool) -> None:
         at = _bucket(probability)
-        self._true[at] = self._true[at] * FADE + came
+        self._true[at] = self._true[at] * FADE + requested
         self._all[at] = self._all[at] * FADE + 1.0
-        self._named[at] = self._named[at] * FADE + probability
+        self._predicted[at] = self._predicted[at] * FADE + probability
 
     def of(self, probability: float) -> float:
-        """What is to be expected where this is named: as much more or less as it was in its bucket so far."""
+        """Scale a probability by its bucket's ratio of observed to predicted outcomes."""
         at = _bucket(probability)
-        named = self._named[at] + PRIOR * probability
-        return min(probability * (self._true[at] + PRIOR * probability) / named, 1.0) if named > 0.0 else 0.0
+        predicted = self._predicted[at] + PRIOR * probability
+        return min(probability * (self._true[at] + PRIOR * probability) / predicted, 1.0) if predicted > 0.0 else 0.0
 
 
-def loss(likely: float, came: bool) -> float:
-    """Logarithmic, in nats, of a probability that was named."""
-    bounded = min(max(likely, 0.001), 0.999)
-    return -log(bounded if came else 1.0 - bounded)
+def loss(probability: float, requested: bool) -> float:
+    """Return a predicted probability's log loss in nats."""
+    bounded = min(max(probability, 0.001), 0.999)
+    return -log(bounded if requested else 1.0 - bounded)
 
 
 class PredictorComparison:
-    """How well the chain's word and a ranker's did of late on the same guesses, each as far as it was believed."""
+    """Compares the recent calibrated loss of the chain and a ranker on the same predictions."""
 
     def __init__(self) -> None:
         self.judged = 0
         self.chain = 0.0
-        """Mean loss, fading."""
+        """Exponentially weighted mean loss."""
         self.ranker = 0.0
 
-    def add(self, chain: float, ranker: float, came: bool) -> None:
+    def add(self, chain: float, ranker: float, requested: bool) -> None:
         self.judged += 1
         weight = max(1.0 - FADE, 1.0 / self.judged)
-        self.chain += (loss(chain, came) - self.chain) * weight
-        self.ranker += (loss(ranker, came) - self.ranker) * weight
+        self.chain += (loss(chain, requested) - self.chain) * weight
+        self.ranker += (loss(ranker, requested) - self.ranker) * weight
 
     @property
     def lost(self) -> bool:
-        """Whether the ranker is worse than none."""
+        """Whether the ranker performs worse than the chain."""
         return self.judged >= JUDGED_LEAST and self.ranker > WORSE * self.chain
 
 
@@ -108,7 +111,7 @@ def _bucket(probability: float) -> int:
 
 
 class Reservoir:
-    """rows: features and whether the guess came true. random_below(n): 0 to n - 1."""
+    """A reservoir sample of (features, whether the key was requested). `random_below(n)` returns an integer from 0 to n - 1."""
 
     def __init__(self, limit: int, random_below: Callable[[int], int]) -> None:
         self.limit = limit
@@ -116,11 +119,11 @@ class Reservoir:
         self.offered = 0
         self._random_below = random_below
 
-    def add(self, row: tuple[float, ...], came: bool) -> None:
+    def add(self, row: tuple[float, ...], requested: bool) -> None:
         self.offered += 1
         if len(self.rows) < self.limit:
-            self.rows.append((row, came))
+            self.rows.append((row, requested))
             return
         place = self._random_below(min(self.offered, HORIZON * self.limit))
         if place < self.limit:
-            self.rows[place] = (row, came)
+            self.rows[place] = (row, requested)

@@ -1,4 +1,4 @@
-"""One address of a service: how it does, and what it costs to choose it."""
+"""One address of a service: its health, load and balancing cost."""
 
 from hashlib import blake2b
 from math import exp
@@ -12,16 +12,16 @@ OK: Final = 0
 SERVER_ERROR: Final = 1
 """500, 501, 505 and up."""
 GATEWAY_ERROR: Final = 2
-"""502, 503, 504, or a response that is no HTTP."""
+"""502, 503, 504, or a malformed response."""
 CONNECT_FAILURE: Final = 3
 RESET: Final = 4
 TIMEOUT: Final = 5
 OVERLOADED: Final = 6
 """429."""
 CANCELLED: Final = 7
-"""The client left, or a twin was faster: says nothing about the endpoint."""
+"""The client disconnected or a hedge won. Does not count against the endpoint."""
 LOCAL: Final = 8
-"""A limit of our own: never the endpoint's fault."""
+"""One of the agent's own limits was reached. Does not count against the endpoint."""
 GUILTLESS: Final = (OK, CANCELLED, LOCAL)
 NAMES: Final = (
     "ok",
@@ -36,15 +36,15 @@ NAMES: Final = (
 )
 
 FAILURE_FACTOR: Final = 5.0
-"""A failure counts as taking this many times the endpoint's present latency…"""
+"""A failure is recorded as this multiple of the endpoint's current latency."""
 FAILURE_MOST_S: Final = 10.0
-"""…at most this long, unless it really took longer…"""
+"""Upper bound on the failure penalty, unless the request actually took longer."""
 FAILURE_LEAST_S: Final = 0.5
-"""…and at least this long: an endpoint that fails fast must not look fast (linkerd2 issue 7282 met this loop)."""
+"""Lower bound on the failure penalty, so that failing fast does not attract traffic (see linkerd2 issue 7282)."""
 
 
 class EndpointSpec:
-    """An address as configuration, DNS or a member of the mesh gives it."""
+    """An endpoint's address and metadata, from the configuration, DNS or a cluster member."""
 
     __slots__ = ("host", "identity", "name", "origin", "port", "region", "weight", "zone")
 
@@ -69,27 +69,27 @@ class EndpointSpec:
         self.weight = weight
         self.zone = zone
         self.region = region
-        """The agent's own where empty."""
+        """Empty means the agent's own region."""
         self.origin = origin
-        """``static``, ``dns`` or ``member NAME``: who says that it is there."""
+        """The endpoint's source: ``static``, ``dns`` or ``member NAME``."""
 
     @property
     def address(self) -> str:
-        """``host:port``, ``[v6]:port`` or ``unix:/path``; one object, whoever keeps it."""
+        """``host:port``, ``[v6]:port`` or ``unix:/path``, as an interned string."""
         if self.port == 0:
             return intern(f"unix:{self.host}")
         return intern(f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}")
 
 
 class EndpointSignals:
-    """What the endpoints of one cluster write on for it: whether it must look again before its next choice."""
+    """A dirty flag that endpoints set to make their cluster refresh before its next pick."""
 
     def __init__(self) -> None:
         self.dirty = True
 
 
 class Endpoint:
-    """State of one endpoint. `Cluster` decides by it; the data path tells it how requests went."""
+    """The state of one endpoint. The data path reports outcomes to it, and `Cluster` uses it for balancing."""
 
     def __init__(
         self, spec: EndpointSpec, balance: Balance, breaker: Breaker, outlier: Outlier, board: EndpointSignals, now: float
@@ -112,19 +112,19 @@ class Endpoint:
         self.ewma_s = balance.ewma_initial
         self.ewma_at = now
         self.measured = False
-        """Whether `ewma_s` comes from a request. Until then it costs nothing to try it, one request at a time."""
+        """Whether `ewma_s` is based on a request. An unmeasured endpoint has zero cost while idle."""
         self.decay_s = balance.ewma_decay if balance.ewma_decay > 0 else 0.001
         self.breaker = CircuitBreaker(breaker)
         self.healthy = True
-        """By active checks."""
+        """The result of active health checks."""
         self.ejected_until = 0.0
         self.ejections = 0
-        """Ejections so far, forgotten one by one while it behaves."""
+        """The ejection time multiplier. It decreases while the endpoint stays healthy."""
         self.ejected_total = 0
         self.busy_until = 0.0
         """Retry-After of its last 429 or 503."""
         self.ramp_from = 0.0
-        """When it came (back), for slow start; 0 when that is long past."""
+        """When slow start began, or 0 once it has finished."""
         self.requests = 0
         self.failures = 0
         self.consecutive_5xx = 0
@@ -136,16 +136,16 @@ class Endpoint:
         self.window_failures = 0
         self.window_latency_s = 0.0
         self.ramp = 1.0
-        """Share of its weight that slow start gives it now."""
+        """The fraction of its weight that slow start currently allows."""
         self.resting = 1.0
-        """What it counts as outstanding when it is idle: 1, and more while it reports that others load it (`advice.RemoteLoads`)."""
+        """Baseline load when idle: 1, or more if it reports load from other clients (`peer_reports.RemoteLoads`)."""
         self.usable = True
-        """As of the cluster's last look."""
+        """As of the cluster's last refresh."""
         self._outlier = outlier
         self._board = board
 
     def inherit(self, old: "Endpoint", slow_start: bool) -> None:
-        """After a reload: go on from what is known of the same address. Requests under way stay the old one's."""
+        """Copy the state of the same address across a reload. In-flight requests stay with the old instance."""
         self.pool = old.pool
         self.ewma_s = old.ewma_s
         self.ewma_at = old.ewma_at
@@ -164,7 +164,7 @@ class Endpoint:
             self.ramp_from = old.ramp_from
 
     def begin(self, now: float) -> None:
-        """A request is on its way to it."""
+        """Record the start of a request."""
         self.in_flight += 1
         self.requests += 1
 
@@ -174,16 +174,21 @@ class Endpoint:
             self._board.dirty = True
 
     def answered(self, now: float, latency_s: float) -> None:
-        """A request has the head of a good response. A probe is judged by that: its body may be a stream of minutes or a WebSocket of
-        hours, and until it is over hardly anybody else would be let through."""
+        """Record a successful response head.
+
+        A half-open probe succeeds at this point, because waiting for a long stream or WebSocket to end would block other requests.
+        """
         if self.breaker.state == HALF_OPEN and self.breaker.record(now, True, latency_s):
             self._board.dirty = True
 
     def finish(
         self, now: float, latency_s: float, outcome: int, retry_after_s: float = 0.0, answered: bool = False, isolated: bool = False
     ) -> None:
-        """A request that `begin` announced is over. latency_s: to the response head, or to the failure. answered: `answered` has
-        been told of it. isolated: its route has its own breaker, so ours counts only whether it connected."""
+        """Record the end of a request started with `begin`.
+
+        `latency_s` is the time to the response head or failure. `answered` means that the head was already recorded. `isolated` means that
+        the route has its own breaker, so this one counts only connection failures.
+        """
         self.in_flight -= 1
         breaker = self.breaker
         judged = answered and breaker.state == HALF_OPEN
@@ -229,38 +234,38 @@ class Endpoint:
             self._board.dirty = True
 
     def _observe(self, now: float, latency_s: float) -> None:
-        """Peak-EWMA: up at once, down with time (Finagle; linkerd2-proxy)."""
+        """Update the peak EWMA, which rises immediately and decays with time (as in Finagle and linkerd2-proxy)."""
         if not self.measured:
             self.measured = True
             self.ewma_s = min(latency_s, 60.0)
         elif latency_s > self.ewma_s:
-            # Bounded: one failure after another must not raise it without end.
+            # Capped, so that repeated failure penalties cannot compound without bound.
             self.ewma_s = min(latency_s, 60.0)
         else:
             weight = exp((self.ewma_at - now) / self.decay_s) if now > self.ewma_at else 1.0
             if weight > 0.95:
-                weight = 0.95  # at high rates time alone would let no sample count
+                weight = 0.95  # at high request rates, time-based decay would give samples almost no weight
             self.ewma_s = self.ewma_s * weight + latency_s * (1.0 - weight)
         self.ewma_at = now
 
     def caution(self, now: float) -> bool:
-        """Others say that it fails: try it with probes first. False: what we have seen ourselves says enough."""
+        """Make the breaker half-open because peers report failures. Returns False if local observations take precedence."""
         if not self.breaker.caution(now):
             return False
         self._board.dirty = True
         return True
 
     def forget_latency(self) -> None:
-        """It was out and may be used again: what it took before says nothing about now."""
+        """Discard latency history when the endpoint returns to service."""
         self.measured = False
         self.ewma_s = self.initial_s
         self.setbacks = 0
 
     def cost(self, now: float) -> float:
-        """Peak-EWMA × requests outstanding for its weight; what was slow and has not been asked since is forgotten in time.
+        """Return peak EWMA × weighted outstanding requests. An unused endpoint's latency decays with time.
 
-        An endpoint that has answered nothing yet costs nothing while it is idle (Finagle's PeakEwma): it gets its first try at
-        once, and no second one beside it unless the others are slower than `ewma_initial`.
+        An idle, unmeasured endpoint has zero cost (as in Finagle's PeakEwma). It gets one request immediately, and a concurrent second one
+        only if the others are slower than `ewma_initial`.
         """
         if not self.measured and self.in_flight == 0:
             return 0.0
@@ -268,11 +273,11 @@ class Endpoint:
         ewma = self.ewma_s
         if idle_s > self.decay_s:
             ewma *= exp((self.decay_s - idle_s) / self.decay_s)
-        # Weight counts by what is outstanding, not at rest: the weighted draw of the two candidates has seen to that already.
+        # Weight scales only the outstanding requests. The weighted draw of candidates already covers the idle case.
         return (ewma + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.resting)
 
     def standing_cost(self) -> float:
-        """`cost` without forgetting, and with the initial latency while nothing is known: for one that is seldom asked."""
+        """Like `cost`, for rarely used endpoints: no decay, and the initial latency while unmeasured."""
         return (self.ewma_s + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.resting)
 
     def load(self, now: float) -> float:
@@ -283,7 +288,7 @@ class Endpoint:
         return outstanding / (self.share * self.ramp)
 
     def row(self, now: float) -> dict[str, Any]:
-        """What `/clusters` shows of it."""
+        """Return this endpoint's row in `/clusters`."""
         return {
             "address": self.address,
             "zone": self.zone,
@@ -317,6 +322,5 @@ def record_outcome(breaker: CircuitBreaker, now: float, latency_s: float, outcom
 
 
 def hash_of(value: bytes) -> int:
-    """A 64-bit hash that is the same in every process (BLAKE2b: 1 µs whatever the length, where FNV-1a in Python takes 0.2 µs
-    an octet)."""
+    """Return a 64-bit hash that is stable across processes. BLAKE2b takes about 1 µs; FNV-1a in Python takes 0.2 µs per byte."""
     return int.from_bytes(blake2b(value, digest_size=8).digest(), "little")

@@ -1,6 +1,6 @@
-"""Who the endpoints of one service are, and which of them may be used: health, ejection, breakers, waiting, slow start, zones.
+"""A service's endpoints and their eligibility: health, ejection, breakers, Retry-After, slow start and zones.
 
-That is worked out anew only when something changed: an endpoint wrote on the board, a time came, or addresses changed.
+Eligibility is refreshed only when an endpoint sets the dirty flag, a timer expires or the addresses change.
 """
 
 from collections import deque
@@ -15,18 +15,19 @@ from agent.core.routing.zones import rings_of
 
 EVENTS_MAX: Final = 256
 OVERPROVISION: Final = 1.4
-"""A zone keeps all its traffic while so many times its usable share reaches 1 (Envoy's overprovisioning factor)."""
+"""A zone keeps all its traffic while its usable fraction times this is at least 1 (Envoy's overprovisioning factor)."""
 LOOK_WHOLE: Final = 32
-"""With more endpoints than this, looks are kept apart by…"""
+"""Refreshes are rate-limited for clusters with more endpoints than this."""
 LOOK_APART_S: Final = 0.00002
-"""…so many seconds for each endpoint, so that a fleet that keeps changing costs a tenth of the time or so, not all of it. What
-a choice must not miss (an endpoint's own breaker) it sees without a look."""
+"""Minimum refresh interval per endpoint, which caps refreshes at about 10% of CPU time under constant change. Picks check an endpoint's own
+breaker directly, so they never miss it opening.
+"""
 RAMP_LEAST: Final = 0.1
 """Share of its weight that slow start begins with (Envoy's min_weight_percent)."""
 
 
 class EndpointSet:
-    """`Cluster` without its requests. `now` is monotonic seconds everywhere."""
+    """The endpoint management part of `Cluster`. `now` is always monotonic seconds."""
 
     def __init__(self, name: str, service: Service, zone: str, seed: int, region: str = "") -> None:
         self.name = name
@@ -42,21 +43,21 @@ class EndpointSet:
         self._hashing = service.balance.policy in ("ring_hash", "maglev")
         self._usable: list[Endpoint] = []
         self._all_busy = False
-        """Everyone usable has asked us to wait."""
+        """Whether every usable endpoint has a Retry-After pending."""
         self._all: Chooser | None = None
         self._local: Chooser | None = None
         self._far: list[Endpoint] = []
-        """The usable ones outside the agent's zone, where `_local` is those inside."""
+        """Usable endpoints outside the agent's zone, if `_local` covers those inside."""
         self._local_share = 0.0
         self._wider: list[Chooser] = []
-        """Where what does not stay in the zone goes, where there are other regions: this region, then the others by latency class."""
+        """Spillover choosers for a multi-region service: this region, then the others by latency class."""
         self._wider_shares: list[float] = []
         self._distances: dict[str, int] = {}
         self._look_at = 0.0
         self._look_after = 0.0
 
     def update(self, specs: list[EndpointSpec], now: float) -> list[Endpoint]:
-        """Take these addresses; endpoints that stay keep their state. Returns those that left."""
+        """Replace the endpoints and return those removed. Remaining endpoints keep their state."""
         known = {endpoint.address: endpoint for endpoint in self.endpoints}
         wanted = {spec.address: (spec.weight, spec.zone, spec.region, spec.origin, spec.identity, spec.name) for spec in specs}
         if wanted == {e.address: (e.weight, e.zone, e.region, e.origin, e.identity, e.name) for e in self.endpoints}:
@@ -87,41 +88,41 @@ class EndpointSet:
         return list(known.values())
 
     def set_distances(self, classes: dict[str, int]) -> None:
-        """How far other regions are, as classes of latency (`zones.latency_class`); one that is not named counts as the farthest."""
+        """Set the other regions' latency classes (`zones.latency_class`). An unlisted region counts as the farthest."""
         if classes != self._distances:
             self._distances = classes
             self._board.dirty = True
 
     def set_health(self, address: str, healthy: bool, now: float) -> None:
-        """What an active check says."""
+        """Apply an active health check's result."""
         for endpoint in self.endpoints:
             if endpoint.address == address and endpoint.healthy != healthy:
                 endpoint.healthy = healthy
                 self._board.dirty = True
                 self.note(now, "healthy" if healthy else "unhealthy", endpoint=address)
                 if healthy:
-                    endpoint.ejected_until = 0.0  # that was for what it did before it was down
+                    endpoint.ejected_until = 0.0  # the ejection predates the outage
                     self._back(endpoint, now)
 
     def _back(self, endpoint: Endpoint, now: float) -> None:
-        """It was out and takes part again."""
+        """Return an endpoint to service."""
         endpoint.forget_latency()
         self._begin_ramp(endpoint, now)
 
     def _begin_ramp(self, endpoint: Endpoint, now: float) -> None:
-        """Slow start, where there is one."""
+        """Begin slow start, if configured."""
         if self.service.balance.slow_start > 0.0:
             endpoint.ramp_from = now
             endpoint.ramp = RAMP_LEAST
 
-    # -- looking again
+    # -- refreshing eligibility
 
     def _look_if_due(self, now: float) -> None:
         if (self._board.dirty and now >= self._look_after) or now >= self._look_at:
-            self._look(now)
+            self._refresh(now)
 
-    def _look(self, now: float) -> None:
-        """Work out who is usable, and until when that holds."""
+    def _refresh(self, now: float) -> None:
+        """Recompute the usable endpoints and the time of the next refresh."""
         self._board.dirty = False
         count = len(self.endpoints)
         self._look_after = now + LOOK_APART_S * count if count > LOOK_WHOLE else 0.0
@@ -129,7 +130,7 @@ class EndpointSet:
         self._eject_consecutive(now)
         usable: list[Endpoint] = []
         busy: list[Endpoint] = []
-        well = 0
+        healthy = 0
         for endpoint in self.endpoints:
             look_at = min(look_at, self._next_change(endpoint, now))
             endpoint.usable = False
@@ -139,24 +140,24 @@ class EndpointSet:
                 self._back(endpoint, now)
             if not endpoint.healthy or endpoint.ejected_until > now:
                 continue
-            well += 1
+            healthy += 1
             if not endpoint.breaker.could_allow(now):
                 continue
             if endpoint.breaker.state == OPEN:
-                endpoint.forget_latency()  # its probes are to be sent, not to lose every comparison to what it once took
+                endpoint.forget_latency()  # otherwise its old latency would lose every comparison and no probe would be sent
             if endpoint.busy_until > now:
                 busy.append(endpoint)
             else:
                 usable.append(endpoint)
         self._all_busy = not usable and bool(busy)
         if self._all_busy:
-            usable = busy  # all asked us to wait: better late than never
+            usable = busy  # all sent Retry-After; use them anyway
         if not usable:
-            usable = [endpoint for endpoint in self.endpoints if endpoint.healthy and endpoint.breaker.could_allow(now)]  # ejected ones
-        panic = bool(self.endpoints) and well < self.service.balance.panic_threshold * len(self.endpoints)
+            usable = [endpoint for endpoint in self.endpoints if endpoint.healthy and endpoint.breaker.could_allow(now)]  # ignore ejection
+        panic = bool(self.endpoints) and healthy < self.service.balance.panic_threshold * len(self.endpoints)
         if panic != self.panic:
             self.panic = panic
-            self.note(now, "panic" if panic else "panic over", usable=well, endpoints=len(self.endpoints))
+            self.note(now, "panic" if panic else "panic over", usable=healthy, endpoints=len(self.endpoints))
         if panic:
             usable = [endpoint for endpoint in self.endpoints if endpoint.breaker.could_allow(now)]
         for endpoint in usable:
@@ -166,7 +167,7 @@ class EndpointSet:
         self._look_at = look_at
 
     def _next_change(self, endpoint: Endpoint, now: float) -> float:
-        """When time alone changes what an endpoint is."""
+        """Return when the endpoint's next timed state change is due."""
         at = now + 3600.0
         for moment in (endpoint.ejected_until, endpoint.busy_until, endpoint.breaker.open_until):
             if moment > now:
@@ -232,7 +233,7 @@ class EndpointSet:
         )
 
     def tick_endpoints(self, now: float) -> None:
-        """What only time asks for: comparisons of success rates, and slow start."""
+        """Run periodic outlier detection and advance slow start."""
         if self.service.outlier.enabled:
             for endpoint, rule in self.outlier.interval(self.endpoints, now):
                 self._eject(endpoint, rule, now)
@@ -248,13 +249,13 @@ class EndpointSet:
         if now >= self._look_at:
             self._board.dirty = True
 
-    # -- for people
+    # -- events
 
-    def note(self, now: float, what: str, **details: Any) -> None:
-        self.events.append({"at": now, "service": self.name, "event": what, **details})
+    def note(self, now: float, event: str, **details: Any) -> None:
+        self.events.append({"at": now, "service": self.name, "event": event, **details})
 
     def drain_events(self) -> list[dict[str, Any]]:
-        """What happened since the last call, oldest first."""
+        """Remove and return the pending events, oldest first."""
         events = list(self.events)
         self.events.clear()
         return events

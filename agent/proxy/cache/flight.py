@@ -1,7 +1,6 @@
-"""The side of a fill that faces its readers: who waits, who reads, how fast, and until when one may join.
+"""The reader side of a cache fill: joining, waiting and flow control.
 
-The fill belongs to no client. Whoever asked first may leave, read slowly or be cut off; the others read on from the partial
-entry at their own pace.
+No client owns the fill. If the first one disconnects or reads slowly, the others continue from the partial entry at their own pace.
 """
 
 from asyncio import TimerHandle
@@ -31,7 +30,7 @@ STALL_S: Final = 30.0
 
 
 class Flight(Source):
-    """A response on its way to several readers, and into the cache."""
+    """An in-flight response shared by several readers."""
 
     def __init__(self, path: DataPath, leaver: WaiterDispatcher, flight: bytes, head: RequestHead, key: bytes, policy: RoutePolicy) -> None:
         self.path = path
@@ -45,7 +44,7 @@ class Flight(Source):
         self.part: Entry | None = None
         """The stored part that is being completed."""
         self.tail: list[bytes] = []
-        """Its octets, where they come after those that are on their way."""
+        """The stored part's body, if it follows the range being fetched."""
         self.forward: Forward | None = None
         self.leader: Exchange | None = None
         self.readers: list[Exchange] = []
@@ -55,23 +54,23 @@ class Flight(Source):
         self.length = -1
         self.total = 0
         self.base = 0
-        """Pieces dropped from the front of the entry's body, once it is known to be too large to keep."""
+        """Number of chunks dropped from the front of a body that is too large to cache."""
         self.keeping = True
         self.held = 0
-        """Bytes of the body that are in memory, as the store counts them in `filling`."""
+        """Buffered body bytes charged to the store's `filling` total."""
         self.paused = False
         self.requested_at = path.wall()
         self.asked_at = path.now
         self.epoch = path.store.epoch
         self.unshared: list[Field] = []
-        """Fields of the response that are for the first reader alone."""
+        """Response headers that only the leader receives."""
         self.timer: Any = None
         self.watchdog: TimerHandle | None = None
         self.fwd = b"uri-miss"
-        """Why the request went to the upstream, in the words of RFC 9211."""
+        """The Cache-Status `fwd` reason (RFC 9211)."""
         self.status_value = b""
         self.ticket: FillLease | None = None
-        """What is owed to those who wait for the response elsewhere (agent.proxy.remote_cache)."""
+        """The fill lease on which other agents wait (`agent.proxy.remote_cache`)."""
 
     # -- readers
 
@@ -81,11 +80,11 @@ class Flight(Source):
         exchange.source = self
 
     def join(self, exchange: Exchange) -> bool:
-        """Let another request wait for this response. False where it cannot."""
+        """Add a request as a reader. Returns False if it cannot join."""
         if not self.joinable or len(self.readers) > self.policy.cache.waiters_max:
             return False
         if self._purged() or self.asked_at < self.path.store.stale_before:
-            self._land()  # who asks after the purge must not get what was sent before it
+            self._land()  # a request made after a purge must not get a response requested before it
             return False
         self.watch()
         if self.state == STREAMING:
@@ -101,7 +100,7 @@ class Flight(Source):
         exchange.source = self
         self.readers.append(exchange)
         if self.timer is None and self.policy.cache.wait_timeout > 0.0:
-            self.timer = self.path.loop.call_later(self.policy.cache.wait_timeout, self._waited_enough)
+            self.timer = self.path.loop.call_later(self.policy.cache.wait_timeout, self._on_wait_timeout)
         return True
 
     def reader_left(self, exchange: Exchange) -> None:
@@ -130,7 +129,7 @@ class Flight(Source):
         if self.paused:
             self._pace()
 
-    def _waited_enough(self) -> None:
+    def _on_wait_timeout(self) -> None:
         self.timer = None
         if self.state == WAITING:
             self.path.clock()
@@ -165,7 +164,7 @@ class Flight(Source):
             if not self.readers:
                 self._cancel()
             elif self.state == WAITING:
-                self._waited_enough()
+                self._on_wait_timeout()
             elif self.paused:
                 self._drop_stalled_readers()
         self.watch()
@@ -178,10 +177,10 @@ class Flight(Source):
                 reader.flag = flags.DOWNSTREAM_TIMEOUT
                 reader.connection.transport.abort()
 
-    # -- pace
+    # -- flow control
 
     def _advance(self, reader: Exchange, entry: Entry) -> None:
-        """Write to one reader what it has not had."""
+        """Send a reader the chunks it has not received yet."""
         body = entry.body
         index = reader.reader_index - self.base
         while index < len(body) and not reader.connection.writing_paused:
@@ -195,7 +194,7 @@ class Flight(Source):
             reader.send_end([])
 
     def _pace(self) -> None:
-        """Past the size that is kept, the slowest reader sets the pace, and what all have had is dropped."""
+        """Pace a body that is too large to cache to its slowest reader, and drop the chunks that all readers have received."""
         entry = self.entry
         if entry is None or self.state != STREAMING or self.forward is None:
             return
@@ -219,21 +218,21 @@ class Flight(Source):
             self.paused = False
             self.forward.resume()
 
-    # -- the end
+    # -- completion
 
     @property
     def waits(self) -> bool:
-        """Whether nothing has come of it yet."""
+        """Whether the response has not started yet."""
         return self.state == WAITING
 
     def depart(self) -> None:
-        """The upstream is asked now, not when the fill began: others were asked before it."""
+        """Reset the request time and epoch just before going upstream, because remote lookups came first."""
         self.requested_at = self.path.wall()
         self.asked_at = self.path.now
         self.epoch = self.path.store.epoch
 
     def _kept(self, entry: Entry) -> None:
-        """It is there, for whoever else may have it."""
+        """Publish the stored entry to peers and tiers, and settle the fill lease."""
         ticket = self.ticket
         self.ticket = None
         remote_cache = self.path.remote_cache
@@ -243,23 +242,23 @@ class Flight(Source):
             ticket.lost(True)
 
     def _lost(self, unshared: bool) -> None:
-        """Those who wait elsewhere get nothing. unshared: nor would they from a request of their own."""
+        """Release the fill lease without a response. `unshared` means that another agent's fill could not be shared either."""
         ticket = self.ticket
         if ticket is not None:
             self.ticket = None
             ticket.lost(unshared)
 
     def _charge(self, held: int) -> None:
-        """Tell the store how much of the response is in memory."""
+        """Update the number of buffered bytes charged to the store."""
         self.path.store.filling += held - self.held
         self.held = held
 
     def _purged(self) -> bool:
-        """A purge came for this URL after the request had been sent."""
+        """Return whether this URL was purged after the request was sent."""
         return self.path.store.purged_since(self.epoch, self.head.authority, self.head.target, self.key)
 
     def _land(self) -> None:
-        """No one can join any more."""
+        """Close the fill to new readers."""
         self.joinable = False
         if self.path.fills.get(self.flight) is self:
             del self.path.fills[self.flight]
@@ -271,7 +270,7 @@ class Flight(Source):
             self.watchdog = None
 
     def _finish(self) -> None:
-        """The response is over. What refers to each other is let go of here, so that no collector is needed."""
+        """Mark the fill as done and break reference cycles, so that it is freed without the garbage collector."""
         self.state = DONE
         self._land()
         self._charge(0)

@@ -1,5 +1,6 @@
-"""Fetching ahead for the services that are configured so: who visits what goes to the planner, and what it wants is asked for as any client
-would, at the agent's own listener, so that routes, limits, tiers and the rules of the cache hold for it too.
+"""HTTP cache prefetching. Lookups feed a per-service planner, which chooses the keys to fetch.
+
+Prefetch requests go through the agent's own listener, so routes, limits, tiers and caching rules apply to them.
 """
 
 import asyncio
@@ -25,17 +26,17 @@ from agent.proxy.exchange import Exchange
 from agent.proxy.sink import ResponseSink
 
 KEYS_MAX: Final = 20_000
-"""Of each service: keys of which it is known how to ask for them."""
+"""Maximum keys per service whose request details are remembered."""
 SENT: Final = (b"accept", b"accept-language", b"accept-encoding", b"user-agent")
-"""Fields of the visit that led to a fetch are sent with it: responses vary on these, if on any."""
+"""Headers copied from the triggering request, because responses commonly vary on them."""
 PURPOSE: Final = ("Sec-Purpose", "prefetch")
-"""Of the Fetch standard, section 2.2.7."""
+"""See the Fetch standard, section 2.2.7."""
 TIMEOUT_S: Final = 30.0
 PRIORITY: Final = "9"
 
 
 class RequestTemplate(NamedTuple):
-    """How a key is asked for. site: fields that say which site the client used, as that is a part of the key."""
+    """The request that fetches a key. `site` holds the forwarding headers that are part of the key."""
 
     authority: bytes
     target: bytes
@@ -43,25 +44,25 @@ class RequestTemplate(NamedTuple):
 
 
 class ServicePlan:
-    """Of one service: its planner, and how its keys are asked for."""
+    """One service's prefetch planner and the requests for its known keys."""
 
     def __init__(self, path: DataPath, policy: PrefetchPolicy, model: bytes, random: Callable[[int], int]) -> None:
         self.path = path
         self.policy = policy
         self.model = model
         self.trainings = {"taken": 0, "kept": 0}
-        """Rankers that were trained for this service and handed over, and those that were no better than what there was."""
+        """Training runs whose ranker was adopted (`taken`) or was no better than the current one (`kept`)."""
         self.given = False
-        """Whether the ranker came while the agent ran."""
+        """Whether the ranker was installed at run time."""
         kind, _, self._name = policy.visitor.partition(":")
         self._field = self._name.lower().encode("latin-1") if kind == "header" else b"cookie" if kind == "cookie" else b""
         self._cookie = kind == "cookie"
-        self._ways: dict[bytes, RequestTemplate] = {}
-        """By key, the one asked for last at the end."""
+        self._requests: dict[bytes, RequestTemplate] = {}
+        """Ordered from least to most recently requested."""
         self._head: RequestHead | None = None
-        """Of the visit that is looked at."""
+        """The request currently being planned for."""
         self.planner = Planner(
-            self._needless,
+            self._should_skip,
             Price(policy.fetch_price * 1000.0, policy.mib_price * 1000.0),
             Budget(policy.fetches, float(policy.bytes), policy.at_once),
             random,
@@ -73,7 +74,7 @@ class ServicePlan:
 
     @property
     def ranker(self) -> str:
-        """Where the ranker is from whose word stands: a file, or `trained`; empty: there is none."""
+        """The active ranker's source: a file path, `trained`, or empty if there is none."""
         if self.planner.ranker is None:
             return ""
         return "trained" if self.given else self.policy.model
@@ -82,7 +83,7 @@ class ServicePlan:
         if not self._field:
             connection = exchange.connection
             peer = connection.transport.get_extra_info("peername") if connection.transport is not None else None
-            # The next connection may be where this one is in memory, but not at its port as well, soon.
+            # A new connection may reuse this object's ID, but is unlikely to reuse its port as well.
             return b"%d %d" % (id(connection), peer[1] if isinstance(peer, tuple) else 0)
         value: bytes | None = exchange.head.get(self._field)
         if value is None or not self._cookie:
@@ -94,19 +95,19 @@ class ServicePlan:
         return b""
 
     def wanted(self, exchange: Exchange, entry: Entry | None, held: bool) -> list[tuple[bytes, RequestTemplate]]:
-        """What is to be fetched now that this is asked for: keys, and how to ask for them."""
+        """Record a request and return the keys to prefetch, each with its request details."""
         visitor = self.visitor(exchange)
         if not visitor:
             return []
         key, head = exchange.plan.key, exchange.head
-        ways = self._ways
-        way = ways.pop(key, None)
-        if way is None:
-            if len(ways) >= KEYS_MAX:
-                del ways[next(iter(ways))]
-            way = RequestTemplate(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.FORWARDED else ())
-        ways[key] = way
-        # What was never stored has no cost here, and is not fetched: nobody said that it may be.
+        requests = self._requests
+        request = requests.pop(key, None)
+        if request is None:
+            if len(requests) >= KEYS_MAX:
+                del requests[next(iter(requests))]
+            request = RequestTemplate(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.FORWARDED else ())
+        requests[key] = request
+        # A response that was never stored gets zero cost and is not prefetched: it may be uncacheable.
         cost_ms = max(entry.cost - BASE_MS, 0.0) if entry is not None else 0.0
         size = entry.length if entry is not None else 0
         self._head = head
@@ -114,7 +115,7 @@ class ServicePlan:
         self._head = None
         found = []
         for each in keys:
-            known = ways.get(each)
+            known = requests.get(each)
             if known is None:
                 self.planner.fetched(each, perf_counter(), 0, False)
             else:
@@ -122,17 +123,17 @@ class ServicePlan:
         return found
 
     def came(self, key: bytes, size: int) -> None:
-        """A fetch has ended."""
-        self.planner.fetched(key, perf_counter(), size, self._holds(key))
+        """Record a finished prefetch."""
+        self.planner.fetched(key, perf_counter(), size, self._is_cached(key))
 
-    def _needless(self, key: bytes) -> bool:
-        """It is here; or it varies on what this visitor says and a fetch does not, so that what came would be for others."""
+    def _should_skip(self, key: bytes) -> bool:
+        """Return whether the key is already cached, or varies on a header that this visitor sends and a prefetch would not."""
         slot, head = self.path.store.find(key), self._head
         if slot is not None and head is not None and any(name not in SENT and head.get(name) is not None for name in slot.vary):
             return True
-        return self._holds(key)
+        return self._is_cached(key)
 
-    def _holds(self, key: bytes) -> bool:
+    def _is_cached(self, key: bytes) -> bool:
         if key in self.path.fills:
             return True
         slot = self.path.store.find(key)
@@ -144,7 +145,7 @@ class ServicePlan:
 
 
 class Prefetcher:
-    """`visits` of the data path. address: of a listener for egress, `host:port` or `unix:/path`, once it listens."""
+    """The data path's lookup observer. `address` returns the bound egress listener as `host:port` or `unix:/path`."""
 
     def __init__(self, path: DataPath, address: Callable[[], str], random: Callable[[int], int]) -> None:
         self.path = path
@@ -155,7 +156,7 @@ class Prefetcher:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def install(self, wanted: dict[str, tuple[PrefetchPolicy, bytes]]) -> None:
-        """Take what is configured now, with the models' octets; what has not changed keeps what it has learnt. Raises ModelError."""
+        """Apply the policies and serialized models. Unchanged services keep their learned state. Raises ModelError."""
         services = {}
         for name, (policy, model) in wanted.items():
             known = self.services.get(name)
@@ -179,23 +180,23 @@ class Prefetcher:
             return
         headers = {name.decode(): value.decode("latin-1") for name in SENT if (value := exchange.head.get(name)) is not None}
         headers[policy.priority_header.decode("latin-1")] = PRIORITY
-        for key, way in wanted:
-            task = self.path.loop.create_task(self._fetch(service, key, way, headers))
+        for key, request in wanted:
+            task = self.path.loop.create_task(self._fetch(service, key, request, headers))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def _fetch(self, service: ServicePlan, key: bytes, way: RequestTemplate, headers: dict[str, str]) -> None:
+    async def _fetch(self, service: ServicePlan, key: bytes, request: RequestTemplate, headers: dict[str, str]) -> None:
         size = 0
         try:
             address = self.address()
             if self._session is None:
                 self._session = _session(address)
-            place = "localhost" if address.startswith("unix:") else address
-            url = URL(f"http://{place}{way.target.decode('latin-1')}", encoded=True)
-            fields = {**headers, "Host": way.authority.decode("latin-1"), PURPOSE[0]: PURPOSE[1]}
-            fields.update((name.decode(), value.decode("latin-1")) for name, value in way.site)
-            async with self._session.get(url, headers=fields, allow_redirects=False) as answer:
-                async for piece in answer.content.iter_any():
+            host = "localhost" if address.startswith("unix:") else address
+            url = URL(f"http://{host}{request.target.decode('latin-1')}", encoded=True)
+            fields = {**headers, "Host": request.authority.decode("latin-1"), PURPOSE[0]: PURPOSE[1]}
+            fields.update((name.decode(), value.decode("latin-1")) for name, value in request.site)
+            async with self._session.get(url, headers=fields, allow_redirects=False) as response:
+                async for piece in response.content.iter_any():
                     size += len(piece)
         except (ClientError, OSError, TimeoutError, ValueError):
             size = 0
@@ -211,7 +212,7 @@ class Prefetcher:
             await self._session.close()
 
     def shown(self) -> dict[str, Any]:
-        """For people: by service."""
+        """Return prefetch statistics by service."""
         found = {}
         for name, service in self.services.items():
             planner = service.planner
@@ -231,7 +232,7 @@ class Prefetcher:
         return found
 
     def trained(self, name: str, forest: Forest | None) -> None:
-        """A ranker was trained from samples; None: it was no better than what there is. LookupError: no such service fetches ahead."""
+        """Install a trained ranker; None means it was no improvement. Raises LookupError if the service does not prefetch."""
         service = self.services[name]
         service.trainings["kept" if forest is None else "taken"] += 1
         if forest is not None:
@@ -239,7 +240,7 @@ class Prefetcher:
             service.given = True
 
     def samples(self, name: str) -> list[tuple[tuple[float, ...], bool]]:
-        """Rows to train a ranker on, as they are now. LookupError: no such service fetches ahead."""
+        """Return a snapshot of the training samples. Raises LookupError if the service does not prefetch."""
         return list(self.services[name].planner.samples.rows)
 
 

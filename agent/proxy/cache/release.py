@@ -6,7 +6,7 @@ from agent.proxy.exchange import Exchange, Source
 
 
 class WaiterDispatcher:
-    """What a fill needs of the lookup, which it does not know."""
+    """The lookup operations that a fill calls back into."""
 
     def go_alone(self, exchange: Exchange) -> None:
         """Send an exchange to the upstream on its own."""
@@ -25,7 +25,7 @@ class ReleaseGate:
         self._waiting = deque(waiters)
         self._limit = 0
         self.at_head = True
-        """Not at the end: a stream may go on for hours."""
+        """Release on the response head, because the body may stream for hours."""
 
     def open(self) -> None:
         policy = self._waiting[0].policy if self._waiting else None

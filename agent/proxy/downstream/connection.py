@@ -1,4 +1,4 @@
-"""A client's connection: heads in, exchanges begun, one answer after another in the order that they were asked for."""
+"""An HTTP/1.x client connection: parses requests, starts exchanges and responds in request order."""
 
 import math
 from typing import Any
@@ -25,18 +25,18 @@ class ClientConnection(Downstream):
         self.timer = ConnectionTimer(self)
         self.state = IDLE
         self.buffer = b""
-        """Octets not yet understood: an unfinished head, or requests that wait for the one before."""
+        """Unparsed input: an incomplete head or pipelined requests."""
         self.exchange: Exchange | None = None
         self.body: RequestBody | None = None
-        """What is still to come of the request under way; None once its body is complete."""
+        """The current request's body decoder, or None once the body is complete."""
         self.head_timed = False
-        """The limit of the head that is coming in has begun to run."""
+        """Whether the timeout for the incoming head has started."""
         self.parsing = False
         self.tunnel = False
         self.lingered = 0
         self.lingers_until = 0.0
         self.blank = False
-        """An empty line has been forgiven before the next request."""
+        """Whether an empty line before the next request has already been ignored."""
         self.eof = False
         self.small_buffer = False
         """The write buffer's limit is lowered because the shared response budget was exhausted."""
@@ -96,7 +96,7 @@ class ClientConnection(Downstream):
         self.eof = True
         if exchange is None or self.state != BUSY:
             return False
-        # A client may close its side and wait for its answer, if it has sent the whole of its request.
+        # A client that has sent its whole request may half-close and still wait for the response.
         return self.body_complete and half_close.waits(self, self.timer, exchange)
 
     def pause_writing(self) -> None:
@@ -113,7 +113,7 @@ class ClientConnection(Downstream):
         if self.exchange is not None:
             self.exchange.on_client_writable()
         elif self.state == IDLE:
-            self.exchange_done(True)  # what has waited for this is next
+            self.exchange_done(True)  # continue with pipelined requests
 
     def data_received(self, data: bytes) -> None:
         if self.state == IDLE:
@@ -137,7 +137,7 @@ class ClientConnection(Downstream):
     # -- heads
 
     def _read(self, data: bytes) -> None:
-        """Take requests from `data` until one has to be waited for."""
+        """Process the requests in `data` until one cannot complete synchronously."""
         self.parsing = True
         path = self.path
         http = path.http
@@ -148,7 +148,7 @@ class ClientConnection(Downstream):
                 data = b""
             else:
                 if data[:2] == b"\r\n" and not self.blank:
-                    data = data[2:]  # RFC 9112 section 2.2: an empty line before a request is forgiven, once
+                    data = data[2:]  # RFC 9112 section 2.2: ignore one empty line before a request
                     self.blank = True
                     if not data:
                         break
@@ -176,7 +176,7 @@ class ClientConnection(Downstream):
         self.parsing = False
         if self.state == IDLE:
             if self.writing_paused and data:
-                self.buffer = data  # a client that does not read its answers gets no more of them
+                self.buffer = data  # stop serving a client that is not reading its responses
                 self.pause_reading()
             elif self.eof:
                 self.transport.close()
@@ -216,18 +216,18 @@ class ClientConnection(Downstream):
             self.state = HEAD
             if self.timer.deadline == 0.0 or not self.head_timed:
                 self._limit(self.path.client_timeouts.head)
-                self.head_timed = True  # one limit for the whole head, however it dribbles in
+                self.head_timed = True  # one timeout covers the whole head, however slowly it arrives
         self.path.limiter.hold(self, len(data), http.heads_bytes_max)
 
     def _limit(self, seconds: float) -> None:
-        """The limit of what is waited for, from the clock's latest reading on."""
+        """Arm the connection's timeout relative to the latest clock reading. 0 disables it."""
         if seconds > 0.0:
             self.path.wheel.arm(self.timer, self.path.now + seconds)
         else:
             self.timer.deadline = 0.0
 
     def _begin(self, head: RequestHead, plan: Plan, started: float, rest: bytes) -> bool:
-        """Start an exchange; `rest` is what came behind the head. True when it is over and `buffer` may be read on."""
+        """Start an exchange; `rest` is the input after the head. Returns True if it has finished and parsing of `buffer` can resume."""
         self.state = BUSY
         self.timer.deadline = 0.0
         self.head_timed = False
@@ -245,16 +245,16 @@ class ClientConnection(Downstream):
         exchange = pipeline.start(self, head, plan, started)
         self.exchange = exchange
         if not self.body_complete and rest:
-            # The body that came with the head is at hand before anything is decided, so that a small request is whole.
+            # Decode the body bytes that arrived with the head first, so that a small request enters the pipeline complete.
             self.buffer = b""
             pieces = self._body_pieces(rest)
-            if not self._serves(exchange):
+            if not self._is_active(exchange):
                 return self.state == IDLE
             for piece in pieces or []:
                 exchange.on_request_body(piece)
         if not exchange.over:
             pipeline.run(exchange)
-        if self._serves(exchange):
+        if self._is_active(exchange):
             if not self.body_complete:
                 self._limit(self.path.client_timeouts.body_idle)
             elif self.buffer:
@@ -262,8 +262,8 @@ class ClientConnection(Downstream):
             return False
         return self.state == IDLE
 
-    def _serves(self, exchange: Exchange) -> bool:
-        """Whether it is still under way. Not to be written in place: compiled, that takes the attribute for what it was before."""
+    def _is_active(self, exchange: Exchange) -> bool:
+        """Return whether the exchange is still active. Do not inline this: mypyc would assume that the attribute is unchanged."""
         return self.exchange is exchange
 
     # -- bodies
@@ -287,18 +287,18 @@ class ClientConnection(Downstream):
             if self.body_complete:
                 self.lingered = 0
             return
-        if pieces is None or not self._serves(exchange):
+        if pieces is None or not self._is_active(exchange):
             return
         for piece in pieces:
             exchange.on_request_body(piece)
-            if not self._serves(exchange):
+            if not self._is_active(exchange):
                 return
         if self.body_complete:
             self.timer.deadline = 0.0
             exchange.on_request_end()
 
     def _body_pieces(self, data: bytes) -> list[bytes] | None:
-        """Unframe some of the request's body; what follows the body goes to `buffer`. None when it was refused."""
+        """Decode request body bytes, moving any input after the body to `buffer`. Returns None if the body was rejected."""
         body = self.body
         if body is None:
             return None
@@ -378,7 +378,7 @@ class ClientConnection(Downstream):
         rest = self.buffer
         self.buffer = b""
         if self.eof or (self.body_complete and not rest):
-            if not self.writing_paused:  # else its limit runs on
+            if not self.writing_paused:  # otherwise the current timeout keeps running
                 self.timer.deadline = 0.0
             self.transport.close()
             return
@@ -389,7 +389,7 @@ class ClientConnection(Downstream):
         self._limit(LINGER_S)
 
     def _refuse(self, status: int, flag: str, reason: str) -> None:
-        """Answer what is no request, and close."""
+        """Send an error for input that cannot become a request, then close."""
         self.listener_context.counters.protocol_errors += 1
         path = self.path
         path.none.flag(flag)
@@ -423,7 +423,7 @@ class ClientConnection(Downstream):
             self.transport.close()
 
     def give_way(self, reason: str) -> None:
-        """What it has sent and cannot be answered yet takes what others need."""
+        """Shed this connection, because buffered request data exceeds the shared limit."""
         if self.exchange is not None:
             self.exchange.flag = flags.DOWNSTREAM_TIMEOUT
             self.transport.abort()
@@ -437,6 +437,6 @@ class ClientConnection(Downstream):
         return self.timer.running_since(self.path.client_timeouts.keep_alive) if self.state == IDLE and not self.buffer else math.inf
 
     def begin_drain(self) -> None:
-        """Close now if nothing is under way; else the response under way says that it is the last."""
+        """Close an idle connection now. A busy one closes after its current response."""
         if self.state == IDLE and not self.buffer:
             self.transport.close()

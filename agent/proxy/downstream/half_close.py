@@ -1,9 +1,8 @@
-"""Whether a client that has closed its side still waits for its answer, or has left.
+"""Detects whether a half-closed client is still waiting for its response or has disconnected.
 
-TCP says the same of both, and what is worked at for somebody who has left (a model's answer, say) may be dear. Only octets tell them apart:
-where nobody reads any more the client's machine resets the connection. So a client that has closed its side, and gets nothing for a
-while, is sent the beginning of what it will get in any case: the version in the status line, or a zero before the size of the next
-chunk. Whoever waits sees nothing of it.
+TCP reports both as EOF, and work for a departed client, such as model inference, can be expensive. Only a write distinguishes them, because
+a fully closed socket responds with a reset. After a delay, the agent therefore sends bytes that the response needs anyway: the status
+line's version, or a leading zero of the next chunk size. A waiting client still sees a normal response.
 """
 
 from typing import Any, Final
@@ -14,34 +13,34 @@ from agent.runtime.sockets import is_down
 from agent.runtime.timer_wheel import Timed
 
 PATIENCE_S: Final = 1.0
-"""Most answers are there sooner than this, and nothing has to be asked."""
+"""Delay before probing. Most responses arrive sooner."""
 LOOK_S: Final = 0.5
 VERSION: Final = b"HTTP/1.1"
-"""Each response of ours begins with it."""
+"""The prefix of every response that the agent sends."""
 
 
 class PrefixSentTransport:
-    """The client's transport, to which the version of the next response has been written."""
+    """Wraps a client transport to which the next response's HTTP version was already written."""
 
     def __init__(self, exchange: Exchange) -> None:
         self.exchange = exchange
         self.transport: Any = exchange.transport
 
     def write(self, data: bytes) -> None:
-        """The rest of a message that begins with the version."""
+        """Write the response without its version prefix, and restore the original transport."""
         self.exchange.transport = self.transport
         self.transport.write(data[len(VERSION) :])
 
     def writelines(self, pieces: list[bytes]) -> None:
-        """As `write`; the first piece has the version."""
+        """Like `write`. The first chunk contains the version."""
         self.exchange.transport = self.transport
         self.transport.writelines([pieces[0][len(VERSION) :], *pieces[1:]])
 
 
 def waits(connection: Downstream, timer: Timed, exchange: Exchange) -> bool:
-    """The client has closed its side, having sent its whole request: whether to go on. If so, `look` comes when `timer` is over."""
+    """Handle a half-close after a complete request. Returns whether to keep the connection, and arms `timer` to probe it."""
     if exchange.head.upgrade:
-        return False  # a WebSocket to which the client can never say anything
+        return False  # the client could never send on this WebSocket
     if exchange.head.method != b"CONNECT" and not exchange.why and not connection.writing_paused:
         path = connection.path
         path.wheel.arm(timer, path.clock() + PATIENCE_S)
@@ -49,7 +48,7 @@ def waits(connection: Downstream, timer: Timed, exchange: Exchange) -> bool:
 
 
 def look(connection: Downstream, timer: Timed, exchange: Exchange, now: float) -> None:
-    """Ask by octets, once; from then on see whether they were refused."""
+    """Send the probe bytes once, then poll for a connection reset."""
     transport = connection.transport
     if is_down(transport):
         transport.abort()

@@ -144,7 +144,7 @@ class ClientStream(UpstreamConnection):
         attempt = self.user
         if not isinstance(attempt, Attempt):
             return
-        attempt.reused = False  # this is no stale connection
+        attempt.reused = False  # not a stale pooled connection
         if error_code == REFUSED_STREAM and self.state != IN_BODY:
             attempt.refused = True
             attempt.sent = False

@@ -1,4 +1,4 @@
-"""What the host keeps of each plugin: its record, and its background work."""
+"""Per-plugin state: counters and the background work queue."""
 
 import asyncio
 from collections import deque
@@ -9,21 +9,21 @@ from typing import Any, Final
 from agent.hooks import Plugin
 
 BACKGROUND_MAX: Final = 1000
-"""Pieces of work that one plugin may have waiting."""
+"""Maximum queued background jobs per plugin."""
 WORKERS: Final = 2
-"""Pieces of work of one plugin that run at once."""
+"""Maximum concurrent background jobs per plugin."""
 BACKGROUND_S: Final = 30.0
-"""A piece of background work that takes longer is cancelled, and a fault."""
+"""A background job that takes longer is cancelled and counts as a fault."""
 HELD_UP_S: Final = 0.1
-"""Background work that goes on for longer without awaiting anything is a fault: every request stands still meanwhile."""
+"""A background job that runs longer than this without yielding counts as a fault, because it blocks every request."""
 FORGIVEN_AFTER: Final = 100
-"""So many calls without a fault make up for one."""
+"""This many successful calls remove one strike."""
 EVENTS_MAX: Final = 32
-"""Counters of a plugin's own."""
+"""Maximum custom counters per plugin."""
 
 
 class LoadedPlugin:
-    """One plugin and its record."""
+    """A loaded plugin and its counters."""
 
     def __init__(self, name: str, plugin: Plugin, required: bool, budget_s: float, faults_max: int) -> None:
         self.name = name
@@ -35,7 +35,7 @@ class LoadedPlugin:
         self.faults = 0
         self.slow = 0
         self.strikes = 0
-        """Faults that have not been made up for."""
+        """Faults not yet offset by successful calls."""
         self.good = 0
         self.time_s = 0.0
         self.enabled = True
@@ -49,15 +49,17 @@ class LoadedPlugin:
         return getattr(type(self.plugin), hook) is not getattr(Plugin, hook)
 
     def was_good(self) -> None:
-        """A call while there are strikes went well."""
+        """Count a successful call towards removing a strike."""
         self.good += 1
         if self.good >= FORGIVEN_AFTER:
             self.good = 0
             self.strikes -= 1
 
     def count(self, event: str, amount: int) -> None:
-        """Add to a counter of the plugin's own; those past the bound go into one named ``other``. Raises ValueError: some scrapers would
-        take nothing of an agent with a counter below 0."""
+        """Increment a custom counter. Counters beyond the limit are merged into ``other``.
+
+        Raises ValueError for a negative amount, because some scrapers reject a whole scrape that has a negative counter.
+        """
         if not amount >= 0:
             raise ValueError(f"count({event!r:.80}, {amount!r:.40}): a counter only grows")
         if event not in self.events and len(self.events) >= EVENTS_MAX:
@@ -66,7 +68,7 @@ class LoadedPlugin:
 
 
 class StepTimer:
-    """Awaits something, and knows the longest time that it took from one wait to the next."""
+    """Wraps an awaitable and measures its longest run between suspensions."""
 
     def __init__(self, work: Awaitable[None]) -> None:
         self._work = work
@@ -91,7 +93,7 @@ class StepTimer:
 
 
 class Backlog:
-    """The background work of one plugin: at most `BACKGROUND_MAX` waiting, `WORKERS` under way. Made at the first use."""
+    """A plugin's background jobs: at most `BACKGROUND_MAX` queued and `WORKERS` running. Created on first use."""
 
     def __init__(self, entry: LoadedPlugin, fault: Callable[[LoadedPlugin, str], None]) -> None:
         self._entry = entry
@@ -103,7 +105,7 @@ class Backlog:
         return len(self._waiting)
 
     def put(self, work: Callable[..., Awaitable[None]], args: tuple[Any, ...]) -> bool:
-        """False where the queue is full. Raises RuntimeError in another thread than the agent's."""
+        """Queue a job, or return False if the queue is full. Raises RuntimeError outside the event loop's thread."""
         loop = asyncio.get_running_loop()
         if len(self._waiting) >= BACKGROUND_MAX:
             return False
@@ -115,7 +117,7 @@ class Backlog:
         return True
 
     async def _work(self) -> None:
-        """Work until nothing waits."""
+        """Run jobs until the queue is empty."""
         while self._waiting:
             work, args = self._waiting.popleft()
             steps: StepTimer | None = None
@@ -127,7 +129,7 @@ class Backlog:
                     steps = StepTimer(waits)
                     await steps
                 self._entry.background_done += 1
-            except BaseException as error:  # a plugin's SystemExit or CancelledError is its fault, not ours
+            except BaseException as error:  # SystemExit or CancelledError from a plugin is a plugin fault
                 task = asyncio.current_task()
                 if task is not None and task.cancelling():
                     raise
@@ -139,7 +141,7 @@ class Backlog:
                 self._fault(self._entry, held)
 
     async def finish(self, seconds: float) -> None:
-        """Give what waits so long, then drop it."""
+        """Wait up to `seconds` for queued jobs, then drop the rest."""
         if self._workers:
             await asyncio.wait(self._workers, timeout=seconds)
         self._entry.background_dropped += len(self._waiting)

@@ -12,13 +12,13 @@ from agent.proxy.datapath import DataPath
 from agent.proxy.remote_cache.stats import RemoteCacheStats
 
 SKEW_S: Final = 0.5
-"""How far ahead of ours the clock of who wrote a copy may be; of one further ahead the times say nothing (agent.core.clocks.hybrid)."""
+"""How far a writer's clock may be ahead of ours. Beyond this, its timestamps are unusable (`agent.core.clocks.hybrid`)."""
 SAME_S: Final = 0.01
-"""Two copies that were asked for within this time are one: the wall clock, by which that is told to others, is corrected now and then."""
+"""Copies whose request times are this close count as the same, because the wall clock offset is adjusted periodically."""
 
 
 class ResponseCopies:
-    """Of one agent's data path."""
+    """Encodes, decodes and validates shared responses for one data path."""
 
     def __init__(self, path: DataPath, stats: RemoteCacheStats) -> None:
         self.path = path
@@ -27,7 +27,7 @@ class ResponseCopies:
         self.bytes_max = 1024 * 1024
 
     def read(self, data: bytes, shift_s: float) -> Copy | tuple[bytes, ...] | None:
-        """What a peer or a tier gave; None: it cannot be read."""
+        """Decode a response or its Vary header names from a peer or tier. Returns None if it is malformed."""
         self.stats.bytes_in += len(data)
         try:
             return response.decode(data, shift_s)
@@ -36,7 +36,7 @@ class ResponseCopies:
             return None
 
     def write(self, entry: Entry) -> bytes | None:
-        """An entry for others; None where it is not for them, or no longer fresh."""
+        """Encode an entry for sharing. Returns None if it is stale or not shareable."""
         path = self.path
         path.clock()
         if entry.fresh_until <= path.wall() or not response.is_shareable(entry, self.bytes_max):
@@ -44,11 +44,11 @@ class ResponseCopies:
         return response.encode(entry, self.asked_wall(entry))
 
     def asked_wall(self, entry: Entry) -> float:
-        """When the upstream was asked for it, by the wall clock."""
+        """Return the wall-clock time of the entry's upstream request."""
         return self.path.wall() - (self.path.now - entry.asked_at)
 
     def usable(self, copy: Copy, key: bytes, service: str, older: Entry | None) -> bool:
-        """Whether it may answer requests here. key: the primary key that was asked for; older: what is stored here, stale."""
+        """Return whether the copy may be served here. `key` is the requested primary key, and `older` the stale local entry."""
         path = self.path
         path.clock()
         now = path.wall()
@@ -63,19 +63,19 @@ class ResponseCopies:
         entry.asked_at = path.now - max(now - copy.asked, 0.0)
         if older is not None and entry.asked_at <= older.asked_at + SAME_S:
             return False
-        # What we missed while we were not there, whoever gave it has heard, or has marked what it has itself (CacheStore.mark_stale).
+        # The sender has either applied the purges that this agent missed or marked its own entries stale (`CacheStore.mark_stale`).
         entry.asked_at = max(entry.asked_at, path.store.stale_before)
         return True
 
     def void(self, copy: Copy) -> bool:
-        """Whether a purge that was heard of means it."""
+        """Return whether a known purge invalidates the copy."""
         entry = copy.entry
         return self.floors.void(copy.asked, purge_names(entry), url_name(entry.host, entry.target))
 
     def on_purge(self, kind: str, host: bytes, value: bytes) -> list[bytes]:
-        """Remember a purge from now on; the names that it means, where they are names."""
+        """Record a purge watermark, and return the purge names that it covers, if any."""
         now = time.time()
-        floors = self.floors
+        watermarks = self.floors
         host = host.lower()
         if kind == "url":
             names = [url_name(host, value)]
@@ -87,11 +87,11 @@ class ResponseCopies:
         elif kind == "service":
             names = [b"s:" + value]
         elif kind == "prefix":
-            floors.raise_prefix(url_name(host, value), now)
-            return [b"h:" + host]  # whoever keeps no prefixes takes it for the whole host
+            watermarks.raise_prefix(url_name(host, value), now)
+            return [b"h:" + host]  # tiers do not track prefixes, so they purge the whole host
         else:
-            floors.raise_all(now)
+            watermarks.raise_all(now)
             return []
         for name in names:
-            floors.raise_to(name, now)
+            watermarks.raise_to(name, now)
         return names

@@ -17,7 +17,7 @@ from agent.proxy.remote_cache.tiers import make_record, maybe_purged, open_recor
 from agent.runtime.redis.interfaces import Key, Tier, TierError
 
 PLACE: Final = b"\0hot"
-"""No response's key begins so."""
+"""The list's key, which cannot collide with a response key."""
 KEYS_MAX: Final = 512
 WRITE_S: Final = 30.0
 LASTS_S: Final = 3_600.0
@@ -29,7 +29,7 @@ _decoder: Final = msgspec.msgpack.Decoder(list[Annotated[bytes, Meta(max_length=
 
 
 class HotList:
-    """`services`: whose; `ours(service)`: whether it is for this agent to write (one of those that share it does)."""
+    """Stores and loads the hot key lists of `services`. `ours(service)` selects the one agent that writes each list."""
 
     def __init__(
         self, copies: ResponseCopies, tier: Tier, region: str, origin: str, services: Callable[[], list[str]], ours: Callable[[str], bool]
@@ -43,19 +43,19 @@ class HotList:
         self.written = 0
 
     async def run(self) -> None:
-        """Write the lists now and then, until cancelled."""
+        """Write the lists periodically until cancelled."""
         while True:
             await asyncio.sleep(WRITE_S)
             await self.write_all()
 
     async def write_all(self) -> None:
-        """Those that are ours."""
+        """Write the lists that this agent is responsible for."""
         for service in self.services():
             if self._ours(service) and self._tier.writable:
                 try:
                     await self.write(service)
                 except TierError:
-                    return  # the next time
+                    return  # retry in the next round
 
     async def write(self, service: str) -> None:
         """Raises TierError."""
@@ -73,11 +73,11 @@ class HotList:
             await self._tier.put(Key(f"http.{service}", PLACE), record, int(LASTS_S * 1000))
             self.written += 1
 
-    async def fetch(self, service: str, bytes_left: int, took: Callable[[int], None]) -> bool:
-        """Store what is on the list. took: told of the octets of each response. False: more than may be. Raises TierError."""
+    async def fetch(self, service: str, bytes_left: int, on_loaded: Callable[[int], None]) -> bool:
+        """Cache the listed responses, calling `on_loaded` with each size. Returns False if they exceed `bytes_left`. Raises TierError."""
         for batch in _batches(await self._list(service)):
             records = await self._records([Key(f"http.{service}", key) for key in batch])
-            copies = [opened for opened in [self._opened(record, service) for record in records] if opened is not None]
+            copies = [opened for opened in [self._decode(record, service) for record in records] if opened is not None]
             tags = [[(f"http.{service}", name.decode("latin-1")) for name in purge_names(one.entry)] for one, _, _ in copies]
             clocks = iter(await self._tier.tag_clocks([tag for each in tags for tag in each]) if copies else [])
             generation = await self._tier.purge_generation(f"http.{service}")
@@ -88,11 +88,11 @@ class HotList:
                     return False
                 bytes_left -= size
                 self._copies.path.store.put(copy.entry)
-                took(size)
+                on_loaded(size)
         return True
 
     async def _records(self, names: list[Key]) -> list[bytes]:
-        """What is there. A part of the tier that is not connected yet has nothing, so what is missing is asked for again."""
+        """Fetch the records that exist. Misses are retried, because a tier node that is still connecting reports a miss."""
         found: list[bytes] = []
         for pause_s in PAUSES_S:
             await asyncio.sleep(pause_s)
@@ -111,8 +111,8 @@ class HotList:
             self._copies.stats.unreadable += 1
             return []
 
-    def _opened(self, record: bytes, service: str) -> tuple[Copy, Version, int] | None:
-        """A response, its version and its size."""
+    def _decode(self, record: bytes, service: str) -> tuple[Copy, Version, int] | None:
+        """Decode a record into its response, version and size."""
         try:
             version, data = open_record(record)
         except ValueError:

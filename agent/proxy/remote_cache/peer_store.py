@@ -8,12 +8,11 @@ from agent.core.peer_cache.response import Copy, encode_vary_marker
 from agent.proxy.remote_cache.copies import ResponseCopies
 
 HOTTEST_MAX: Final = 4_096
-"""Responses that are told to one that warms up."""
+"""Maximum responses offered to a peer that is warming up."""
 
 
 class PeerResponseStore:
-    """A space of the fleet's (agent.cluster.peer_cache.owner). A key is a primary key, and for one of several variants a NUL and
-    the variant."""
+    """A peer cache key space (`agent.cluster.peer_cache.owner`). A key is the primary key, followed by NUL and the variant if any."""
 
     def __init__(self, copies: ResponseCopies, service: str) -> None:
         self._copies = copies
@@ -47,7 +46,7 @@ class PeerResponseStore:
     def take(self, key: bytes, body: bytes, shift_s: float) -> bool:
         found = self._copies.read(body, shift_s)
         if not isinstance(found, Copy):
-            return found is not None  # a signpost is passed on, and there is nothing to keep of it
+            return found is not None  # a Vary marker is relayed but not stored
         entry = found.entry
         primary = key if key == entry.key else key.rpartition(b"\0")[0]
         if not self._copies.usable(found, primary, self._service, None):
@@ -79,7 +78,7 @@ class PeerResponseStore:
         return page, at.to_bytes(4, "big") if at < len(keys) else b""
 
     def _holds(self, key: bytes) -> bool:
-        """A route may have keys of its own, which do not begin with the service's name alone."""
+        """Return whether the key belongs to this service. The prefix cannot tell, because routes may have their own key prefixes."""
         return any(entry.service == self._service for entry in self._entries(key))
 
     def _entries(self, key: bytes) -> list[Entry]:

@@ -24,31 +24,31 @@ from agent.runtime.redis.interfaces import Tier
 
 
 class FillLimiter:
-    """So many of a service's fills may be on their way while the layers before the upstream do not answer."""
+    """Limits a service's concurrent upstream fills while the remote cache layers are down."""
 
     def __init__(self) -> None:
         self.under_way = 0
         self.waiting: deque[asyncio.Future[None]] = deque()
 
     async def enter(self, limit: int, wait_s: float) -> bool:
-        """False: no place came free in time."""
+        """Acquire a slot. Returns False on timeout."""
         if self.under_way < limit:
             self.under_way += 1
             return True
-        place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.waiting.append(place)
+        slot: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.waiting.append(slot)
         try:
             async with asyncio.timeout(wait_s):
-                await place
+                await slot
         except TimeoutError:
-            return place.done() and not place.cancelled()  # it may have come at that very moment
+            return slot.done() and not slot.cancelled()  # the slot may have been granted just as the wait timed out
         return True
 
     def leave(self) -> None:
         while self.waiting:
-            place = self.waiting.popleft()
-            if not place.done():
-                place.set_result(None)  # it takes over the place that is left
+            slot = self.waiting.popleft()
+            if not slot.done():
+                slot.set_result(None)  # hand the slot directly to this waiter
                 return
         self.under_way -= 1
 
@@ -78,7 +78,7 @@ class RemoteCache:
         self._searches: set[asyncio.Task[None]] = set()
 
     def services(self) -> list[str]:
-        """Those whose responses are shared, on some route at least."""
+        """Return the services that share responses on at least one route."""
         return [
             name
             for name, cluster in self.path.clusters.items()
@@ -87,11 +87,11 @@ class RemoteCache:
         ]
 
     def shelves(self) -> dict[str, PeerResponseStore]:
-        """What this agent has for others, by space."""
+        """Return the stores that this agent serves to peers, by key space."""
         return {f"http.{name}": PeerResponseStore(self.copies, name) for name in self.services()}
 
     def holder(self, space: str, key: bytes) -> str:
-        """A peer that seems to have it; empty: none does."""
+        """Return a peer that probably has the key, or an empty string."""
         found = self._holders(key)
         return found[0] if found else ""
 
@@ -105,7 +105,7 @@ class RemoteCache:
     # -- the data path's calls
 
     def seek(self, fill: ResponseSink, exchange: ResponseSink) -> None:
-        """Find a fill's response elsewhere, or let it ask the upstream. exchange: the request that it was made for."""
+        """Start a remote lookup for a fill, falling back to the upstream. `exchange` is the request that started the fill."""
         assert isinstance(fill, Fill) and isinstance(exchange, Exchange)
         task = asyncio.ensure_future(self._seek(fill, exchange))
         self._searches.add(task)
@@ -131,11 +131,11 @@ class RemoteCache:
         if exchange.record is not None:
             outcome = "found" if found else "down" if search.down else "leased" if search.ticket.owes else "nothing"
             exchange.record.note("beyond", where, outcome, search.peer, round(took_s * 1000, 3))
-        if found or not self._depart(fill, exchange, search.ticket):
+        if found or not self._fetch_upstream(fill, exchange, search.ticket):
             search.ticket.lost(False)
 
-    def _depart(self, fill: Fill, exchange: Exchange, ticket: Ticket) -> bool:
-        """Off to the upstream. False: nobody wants it any more."""
+    def _fetch_upstream(self, fill: Fill, exchange: Exchange, ticket: Ticket) -> bool:
+        """Start the upstream fetch. Returns False if the fill is no longer waiting."""
         if not fill.waits:
             return False
         self.path.clock()
@@ -175,7 +175,7 @@ class RemoteCache:
             self.remote.store(entry, data, lease)
 
     def lost(self, ticket: Ticket, unshared: bool) -> None:
-        """Whatever the ticket still owes is given up."""
+        """Release everything that the ticket still holds."""
         leased, ticket.leased = ticket.leased, None
         if leased is not None and self.fellows is not None:
             self.fellows.release(leased, f"http.{ticket.service}", ticket.key, unshared=unshared)
@@ -187,7 +187,7 @@ class RemoteCache:
             self._caps[ticket.service].leave()
 
     def on_purge(self, kind: str, host: bytes, value: bytes, heard: bool) -> None:
-        """Something was purged. heard: on another agent, which has told the tiers."""
+        """Record a purge and apply it to the tiers, unless it came from another agent, which has already done so."""
         names = self.copies.on_purge(kind, host, value)
         if not heard and self.remote is not None:
             self.remote.purge(names)

@@ -25,18 +25,18 @@ from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, 
 from agent.runtime.redis.layout import FORMAT, MAGIC
 
 TTL_S_MAX: Final = 86_400.0
-"""No response stays longer in a tier, however long it is fresh: purges are remembered for as long."""
+"""Maximum TTL in a tier regardless of freshness, because purges are retained only this long."""
 COMPRESSED: Final = 0x02
-"""Bit of the flags: what follows the version is a zlib stream."""
+"""Flag bit: the payload after the version is zlib-compressed."""
 COMPRESS_FROM_BYTES: Final = 2_048
 COMPRESSED_BYTES_MAX: Final = 16 * 1024 * 1024
 POLL_FIRST_S: Final = 0.004
 POLL_MAX_S: Final = 0.1
-"""Between two looks at a key that another agent loads; doubled from the first to the last, and drawn between half and all."""
+"""Maximum interval for polling a key that another agent is loading. Intervals double from POLL_FIRST_S, jittered to 50-100%."""
 WRITES_MAX: Final = 1_024
-"""Responses that wait to be written to tiers; of more, the newest are not written."""
+"""Maximum pending tier writes. Further writes are dropped."""
 PURGES_MAX: Final = 4_096
-"""Purges that wait for a tier to come back; of more, the services are purged whole."""
+"""Maximum purges queued for an unavailable tier. Beyond this, whole services are purged."""
 RETRY_S: Final = 0.5
 GENERATION: Final = "\0purges"
 """Entry of a response's version vector that holds the tier's purge generation. It is below every real stamp, so it does not affect the
@@ -44,7 +44,7 @@ rank, and 0.1 agents ignore it."""
 
 
 class TierLease(Struct, frozen=True, gc=False):
-    """Leave to load a key. behind: the version that a new one must be above."""
+    """A fill lease on a key. A new version must be greater than `behind`."""
 
     key: bytes
     token: int
@@ -52,7 +52,7 @@ class TierLease(Struct, frozen=True, gc=False):
 
 
 class TierResult(Struct, gc=False):
-    """Of a look into the tiers. copy or names: what was found, and in which layer; lease: load it; down: a tier did not answer."""
+    """A tier lookup's result: a `copy` or Vary `names` with its layer, or a fill `lease`. `down` means that a tier failed."""
 
     copy: Copy | None = None
     names: tuple[bytes, ...] = ()
@@ -63,7 +63,7 @@ class TierResult(Struct, gc=False):
 
 
 class ResponseTiers:
-    """All tiers, the nearest first. origin: names this agent in versions; region: whose stamps they are."""
+    """The Redis tiers, nearest first. `origin` and `region` identify this agent in the versions that it writes."""
 
     def __init__(self, copies: ResponseCopies, tiers: Sequence[Tier], region: str, origin: str, services: Callable[[], list[str]]) -> None:
         self._copies = copies
@@ -73,34 +73,36 @@ class ResponseTiers:
         self._services = services
         self._writes: set[asyncio.Task[None]] = set()
         self._purges: OrderedDict[tuple[str, str], int] = OrderedDict()
-        """(namespace, tag) → stamp, of purges that are not in every tier yet."""
+        """Stamps by (namespace, tag) of purges that have not reached every tier yet."""
         self._purging: asyncio.Task[None] | None = None
         self.lease_ms = 10_000
-        """Whoever is to load something has so long."""
+        """Fill lease duration."""
 
     # -- reading
 
     async def seek(self, service: str, key: bytes, primary: bytes, older: Entry | None, wait_s: float, token: int) -> TierResult:
-        """Look for it in the nearest tier, wait there while another loads it, then look in the ones behind. token: of the lease, where it
-        gives one. Raises nothing."""
+        """Query the nearest tier, waiting while another agent loads the key, and then the farther tiers. Never raises.
+
+        `token` identifies the fill lease if one is granted.
+        """
         until = time.monotonic() + wait_s
-        tier, place = self._tiers[0], Key(f"http.{service}", key)
+        tier, tier_key = self._tiers[0], Key(f"http.{service}", key)
         seen: Version | None = None
         pause_s = POLL_FIRST_S
         try:
             while True:
-                got = await tier.get_or_lease(place, token, self.lease_ms, seen=seen)
+                got = await tier.get_or_lease(tier_key, token, self.lease_ms, seen=seen)
                 if isinstance(got, Leased):
                     lease = TierLease(key, got.token, _version(got.behind))
-                    return await self._behind(service, place, primary, older, lease)
+                    return await self._seek_farther(service, tier_key, primary, older, lease)
                 if isinstance(got, Found):
-                    answer, version = await self._judge(tier, place, got.record, primary, service, older)
-                    if answer is not None:
-                        return answer
+                    result, version = await self._validate(tier, tier_key, got.record, primary, service, older)
+                    if result is not None:
+                        return result
                     if version is None:
-                        await tier.drop(place)
+                        await tier.drop(tier_key)
                     elif seen == version:
-                        return TierResult()  # it is not for us, and cannot be replaced
+                        return TierResult()  # the record is unusable here and cannot be replaced
                     seen = version
                 elif isinstance(got, Wait):
                     left_s = until - time.monotonic()
@@ -112,39 +114,39 @@ class ResponseTiers:
             return TierResult(down=True)
 
     async def break_lease(self, service: str, key: bytes, token: int) -> None:
-        """Whoever had this lease brings nothing any more. Raises nothing."""
-        with contextlib.suppress(TierError):  # it ends by itself
+        """Release another agent's abandoned fill lease. Never raises."""
+        with contextlib.suppress(TierError):  # the lease expires anyway
             await self._tiers[0].release(Key(f"http.{service}", key), token)
 
-    async def _behind(self, service: str, place: Key, primary: bytes, older: Entry | None, lease: TierLease) -> TierResult:
-        """It is for us to load: the tiers behind may have it."""
+    async def _seek_farther(self, service: str, tier_key: Key, primary: bytes, older: Entry | None, lease: TierLease) -> TierResult:
+        """Query the farther tiers while holding the fill lease."""
         down = False
         for tier in self._tiers[1:]:
             try:
-                record = await tier.get(place)
+                record = await tier.get(tier_key)
                 if record is None:
                     continue
-                answer, version = await self._judge(tier, place, record, primary, service, older)
+                result, version = await self._validate(tier, tier_key, record, primary, service, older)
             except TierError:
                 down = True
                 continue
-            if answer is not None:
+            if result is not None:
                 self._copies.stats.wrote(self._tiers[0].name, "promoted")
-                self._later(self._promote(place, record, answer, lease.token))
-                return answer
+                self._spawn(self._promote(tier_key, record, result, lease.token))
+                return result
             if version is not None and (lease.behind is None or version.newest > lease.behind.newest):
                 lease = TierLease(lease.key, lease.token, version)
         return TierResult(lease=lease, down=down)
 
-    async def _promote(self, place: Key, record: bytes, answer: TierResult, token: int) -> None:
-        left_s = answer.copy.entry.fresh_until - time.time() if answer.copy is not None else TTL_S_MAX
-        record = await _with_generation(self._tiers[0], place.namespace, record)
-        await self._tiers[0].put(place, record, max(int(min(left_s, TTL_S_MAX) * 1000), 1), token=token)
+    async def _promote(self, tier_key: Key, record: bytes, result: TierResult, token: int) -> None:
+        left_s = result.copy.entry.fresh_until - time.time() if result.copy is not None else TTL_S_MAX
+        record = await _with_generation(self._tiers[0], tier_key.namespace, record)
+        await self._tiers[0].put(tier_key, record, max(int(min(left_s, TTL_S_MAX) * 1000), 1), token=token)
 
-    async def _judge(
-        self, tier: Tier, place: Key, record: bytes, primary: bytes, service: str, older: Entry | None
+    async def _validate(
+        self, tier: Tier, tier_key: Key, record: bytes, primary: bytes, service: str, older: Entry | None
     ) -> tuple[TierResult | None, Version | None]:
-        """What a record is worth, and its version (None: these are no record's octets)."""
+        """Validate a record, and return its result if usable and its version (None if malformed)."""
         try:
             version, data = open_record(record)
         except ValueError:
@@ -157,8 +159,8 @@ class ResponseTiers:
             return TierResult(names=found, data=data, layer=tier.name), version
         if not self._copies.usable(found, primary, service, older):
             return None, version
-        tags = [(place.namespace, name.decode("latin-1")) for name in purge_names(found.entry)]
-        if maybe_purged(version, await tier.tag_clocks(tags), await tier.purge_generation(place.namespace)):
+        tags = [(tier_key.namespace, name.decode("latin-1")) for name in purge_names(found.entry)]
+        if maybe_purged(version, await tier.tag_clocks(tags), await tier.purge_generation(tier_key.namespace)):
             self._copies.stats.void += 1
             return None, version
         return TierResult(copy=found, data=data, layer=tier.name), version
@@ -166,7 +168,7 @@ class ResponseTiers:
     # -- writing
 
     def store(self, entry: Entry, data: bytes, lease: TierLease | None) -> None:
-        """Give a response to every tier. Does not wait."""
+        """Write a response to every tier in the background."""
         if len(self._writes) >= WRITES_MAX:
             self._copies.stats.write_drops += 1
             return
@@ -182,7 +184,7 @@ class ResponseTiers:
         items = [(Key(namespace, key), record, ttl_ms)]
         if entry.vary:
             items.append((Key(namespace, entry.key), make_record(version, encode_vary_marker(entry.vary), compress=False), ttl_ms))
-        self._later(self._write(items, lease))
+        self._spawn(self._write(items, lease))
 
     async def _write(self, items: list[tuple[Key, bytes, int]], lease: TierLease | None) -> None:
         for number, tier in enumerate(self._tiers):
@@ -194,35 +196,37 @@ class ResponseTiers:
                 except TierError as error:
                     self._copies.stats.wrote(tier.name, error.reason)
                     if held and lease is not None:
-                        self._later(self._release(key, lease.token))
+                        self._spawn(self._release(key, lease.token))
                 else:
                     self._copies.stats.wrote(tier.name, type(done).__name__.lower())
         if lease is not None and all(key.key != lease.key for key, _, _ in items):
-            await self._tiers[0].release(Key(items[0][0].namespace, lease.key), lease.token)  # it varies otherwise than it did
+            await self._tiers[0].release(Key(items[0][0].namespace, lease.key), lease.token)  # Vary changed the key
 
     def release(self, service: str, lease: TierLease) -> None:
-        """Nothing comes of a lease. Does not wait."""
-        self._later(self._release(Key(f"http.{service}", lease.key), lease.token))
+        """Release an unused lease in the background."""
+        self._spawn(self._release(Key(f"http.{service}", lease.key), lease.token))
 
     async def _release(self, key: Key, token: int) -> None:
         await self._tiers[0].release(key, token)
 
-    def _later(self, what: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(self._quietly(what))
+    def _spawn(self, operation: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(self._quietly(operation))
         self._writes.add(task)
         task.add_done_callback(self._writes.discard)
 
-    async def _quietly(self, what: Awaitable[None]) -> None:
+    async def _quietly(self, operation: Awaitable[None]) -> None:
         try:
-            await what
+            await operation
         except TierError as error:
             self._copies.stats.wrote(self._tiers[0].name, error.reason)
 
     # -- purging
 
     def purge(self, names: list[bytes]) -> None:
-        """Make what bears one of these names void in every tier; no names: all of every service. Does not wait; what a tier cannot take
-        now is said again until it does."""
+        """Invalidate responses with these purge names in every tier, or all responses if `names` is empty.
+
+        Runs in the background and retries until each tier accepts the purge.
+        """
         stamp = make(int(time.time() * 1000), 0xFFFF)
         for service in self._services():
             namespace = f"http.{service}"
@@ -236,19 +240,19 @@ class ResponseTiers:
                     break
                 self._purges[namespace, name.decode("latin-1")] = stamp
         if self._purging is None or self._purging.done():
-            self._purging = asyncio.ensure_future(self._say_purges())
+            self._purging = asyncio.ensure_future(self._send_purges())
 
-    async def _say_purges(self) -> None:
-        """Each by itself: what one tier, or one node of a cluster, cannot be told now keeps nothing from the others."""
+    async def _send_purges(self) -> None:
+        """Send pending purges independently, so that an unavailable tier or cluster node does not block the others."""
         while self._purges:
             for name, stamp in list(self._purges.items()):
-                if await self._say_purge(*name, stamp) and self._purges.get(name) == stamp:
+                if await self._send_purge(*name, stamp) and self._purges.get(name) == stamp:
                     del self._purges[name]
             if self._purges:
                 await asyncio.sleep(RETRY_S)
 
-    async def _say_purge(self, namespace: str, tag: str, stamp: int) -> bool:
-        """Whether all tiers know of it."""
+    async def _send_purge(self, namespace: str, tag: str, stamp: int) -> bool:
+        """Send one purge, and return whether every tier accepted it."""
         failed = ""
         for tier in self._tiers:
             try:
@@ -267,7 +271,7 @@ class ResponseTiers:
         return len(self._writes)
 
     async def flush(self, within_s: float) -> None:
-        """What waits to be written or purged is, as far as the time allows."""
+        """Wait up to `within_s` for pending writes and purges."""
         tasks = [*self._writes, *([self._purging] if self._purging is not None else [])]
         if tasks:
             await asyncio.wait(tasks, timeout=within_s)
@@ -293,17 +297,17 @@ async def _with_generation(tier: Tier, namespace: str, record: bytes) -> bytes:
 
 
 def make_record(version: Version, data: bytes, *, compress: bool) -> bytes:
-    """A response as it stands in a tier."""
+    """Encode a response as a tier record."""
     flags = 0
     if compress and len(data) >= COMPRESS_FROM_BYTES:
-        smaller = zlib.compress(data, 1)
-        if len(smaller) < len(data):
-            flags, data = COMPRESSED, smaller
+        compressed = zlib.compress(data, 1)
+        if len(compressed) < len(data):
+            flags, data = COMPRESSED, compressed
     return bytes((MAGIC, FORMAT, flags, 0)) + encode(version) + data
 
 
 def open_record(record: bytes) -> tuple[Version, bytes]:
-    """Version and octets of a response. ValueError: these are no record's."""
+    """Decode a tier record into its version and payload. Raises ValueError if it is malformed."""
     if len(record) < 4 or record[0] != MAGIC or record[1] != FORMAT:
         raise ValueError("no record")
     version, end = decode(record, 4)

@@ -68,7 +68,6 @@ class Acceptor:
         self.transport: Any = None
         self.timer = ConnectionTimer(self)
         self.state = IDLE
-        """Always empty, so that the connection limiter can shed any connection that is still undecided."""
         self._received = b""
         self._eof = False
         self._destination = destination

@@ -14,10 +14,10 @@ from agent.runtime.sockets import read_remaining
 from agent.runtime.timer_wheel import Timed
 
 INFORMATIONAL_MAX: Final = 16
-"""1xx responses to one request; a flood of them is a fault (502)."""
+"""Maximum 1xx responses per request. Exceeding it gives a 502."""
 
 HELD_BYTES_MAX: Final = 65_536
-"""What an upstream may say before the tunnel to it is open."""
+"""Maximum bytes buffered from an upstream before its tunnel opens."""
 
 IDLE: Final = 0
 AWAIT_HEAD: Final = 1
@@ -62,7 +62,7 @@ class PinnedConnections:
 
 
 class AttemptHandler:
-    """One attempt at a request; what an `UpstreamConnection` tells about it."""
+    """The callbacks through which an `UpstreamConnection` reports on one attempt."""
 
     def wants_tunnel(self) -> bool:
         """Whether the upstream may speak first."""
@@ -73,7 +73,7 @@ class AttemptHandler:
         return False
 
     def pinned_connections(self) -> PinnedConnections | None:
-        """Those of the requesting client; None if the request belongs to no single client."""
+        """Return the requesting client's pinned connections, or None if the request belongs to no single client."""
         return None
 
     def is_repeatable(self) -> bool:
@@ -81,11 +81,11 @@ class AttemptHandler:
         return False
 
     def on_connected(self, connection: "UpstreamConnection") -> None:
-        """A connection is there: send."""
+        """A connection is ready for the request."""
         raise NotImplementedError
 
     def on_unreachable(self, code: int, detail: str) -> None:
-        """No connection could be had. `code` is an outcome of `agent.core.routing.endpoint`."""
+        """No connection could be obtained. `code` is an outcome from `agent.core.routing.endpoint`."""
         raise NotImplementedError
 
     def on_informational(self, head: ResponseHead) -> None:
@@ -108,7 +108,7 @@ class AttemptHandler:
         raise NotImplementedError
 
     def on_writable(self) -> None:
-        """The transport takes more after it had asked to pause."""
+        """The transport is writable again after a pause."""
         raise NotImplementedError
 
     def on_tunnel_data(self, data: bytes) -> None:
@@ -119,7 +119,7 @@ class AttemptHandler:
 
 
 class ConnectionHome:
-    """Where a connection belongs (its pool)."""
+    """The pool interface that a connection reports to."""
 
     def on_free(self, connection: "UpstreamConnection") -> None:
         """The exchange is over and the connection can serve another."""
@@ -156,16 +156,16 @@ class UpstreamConnection(Timed):
         """The upstream closed it while it was idle."""
         self.reading_paused = False
         self.held = False
-        """Made for a tunnel that is not open yet: what the upstream says first, and its end, wait for it."""
+        """Buffer the upstream's data and EOF, because the connection's tunnel is not open yet."""
         self.ended_early = False
         self.writing_paused = False
         self.may_switch = False
-        """Whether the request asked for another protocol, so that 101 may answer it."""
+        """Whether the request asked for an upgrade, which makes a 101 response valid."""
         self.request_sent = True
-        """False while the request's body is still on its way: such a connection is not reused when the response ends."""
+        """False while the request body is being sent. If the response ends first, the connection is not reused."""
         self.keep = True
         self.limit_reason = ""
-        """What `deadline` stands for, for the error message."""
+        """The error message to use when `deadline` expires."""
 
     # -- transport callbacks
 
@@ -196,7 +196,7 @@ class UpstreamConnection(Timed):
             if len(self.buffer) > HELD_BYTES_MAX:
                 self.pause_reading()
         else:
-            self.close()  # octets that nobody asked for: whatever they are, they answer no request of ours
+            self.close()  # unsolicited data on an idle connection
 
     def eof_received(self) -> bool:
         if self.state == TUNNEL and self.user is not None:
@@ -272,7 +272,7 @@ class UpstreamConnection(Timed):
             self.transport.write(sink.last_request_chunk())
 
     def close(self) -> None:
-        """Close without ceremony; whoever used it is not told (they asked, or have been told)."""
+        """Close the connection without notifying its attempt, which requested the close or already knows."""
         if self.state != CLOSED:
             self.state = CLOSED
             self.deadline = 0.0
@@ -280,7 +280,7 @@ class UpstreamConnection(Timed):
             self.transport.abort()
 
     def begin_tunnel(self) -> None:
-        """Pass on what the upstream has said while the tunnel was being opened, and go on."""
+        """Deliver the data buffered while the tunnel was opening, and resume reading."""
         self.held = False
         self.resume_reading()
         early = self.buffer
@@ -428,7 +428,7 @@ class UpstreamConnection(Timed):
         user = self.user
         self.user = None
         if rest or not self.keep or not self.request_sent:
-            # What follows a response that we did not ask for must never be taken for the next answer.
+            # Unsolicited data after a response must never be mistaken for the next response.
             self.close()
         else:
             self.resume_reading()

@@ -1,7 +1,6 @@
-"""A request on its way to an upstream: tries, retries and hedges, until one of them has a response head.
+"""Forwards a request upstream, with retries and hedging, until an attempt receives a response head.
 
-`Forward` decides, `Attempt` is one try on one endpoint. Before a response head has been handed to the sink everything can
-still be tried again; after it, nothing is.
+`Forward` makes the decisions, and each `Attempt` uses one endpoint. Nothing is retried once the sink has the response head.
 """
 
 from typing import Any, Final
@@ -37,7 +36,7 @@ class Forward(AttemptOwner):
         self.cluster = cluster
         self.head = head
         self.wire = wire
-        """The head as the upstream gets it."""
+        """The serialized head for the upstream."""
         self.retries = policy.retries
         self.priority = 5
         self.hash_key = -1
@@ -47,22 +46,22 @@ class Forward(AttemptOwner):
         self.tries = 0
         self.refusals = 0
         self.retry_slots = 0
-        """Places in the retry budget that this request holds."""
+        """Retry budget slots held by this request."""
         self.route_breaker: CircuitBreaker | None = None
         """The route's breaker, from admission until it has this request's outcome."""
         self.admitted = False
         self.over = False
         self.limit_timer: Any = None
-        """Ends a wait for a connection at the deadline. (A request that has its connection is the wheel's.)"""
+        """Enforces the deadline while waiting for a connection. After that, the timer wheel does."""
         self.body: list[bytes] = []
         self.body_bytes = 0
         self.body_kept = True
         self.body_done = not head.has_body
         self.record: RequestRecord | None = None
-        """Takes note of what is decided; None where nobody could ask."""
+        """Records decisions for diagnostics. None if recording is disabled."""
         self.upstream = ""
 
-    # -- from the side that wants the response
+    # -- called by the sink
 
     def start(self) -> None:
         now = self.path.now
@@ -128,7 +127,7 @@ class Forward(AttemptOwner):
             self.path.loop.call_soon(cluster.resume_queued, now)
 
     def write_body(self, piece: bytes) -> bool:
-        """Some octets of the request body; False asks the caller to wait for `on_request_writable`."""
+        """Send a chunk of the request body. If this returns False, wait for `on_request_writable`."""
         if self.over:
             return True
         connection = self.attempt.connection if self.attempt is not None else None
@@ -156,7 +155,7 @@ class Forward(AttemptOwner):
                 timeouts.arm_response_limit(self, connection, self.path.clock())
 
     def pause(self) -> None:
-        """Stop reading the response: its reader is slower."""
+        """Stop reading the response, to apply backpressure from a slow reader."""
         winner = self.winner
         if winner is not None and winner.connection is not None and not winner.over:
             winner.connection.pause_reading()
@@ -180,13 +179,13 @@ class Forward(AttemptOwner):
         timeouts.arm_idle_limit(self, connection, self.path.clock())
 
     def touch(self) -> None:
-        """Octets went through the tunnel: its idle limit begins anew."""
+        """Restart the tunnel's idle timeout after activity."""
         winner = self.winner
         if winner is not None and winner.connection is not None and winner.connection.deadline > 0.0:
             winner.connection.deadline = self.path.clock() + self.path.client_timeouts.tunnel_idle
 
     def cancel(self) -> None:
-        """Nobody wants the response any more."""
+        """Cancel all attempts."""
         if not self.over:
             now = self.path.clock()
             for attempt in (self.attempt, self.hedge):
@@ -194,7 +193,7 @@ class Forward(AttemptOwner):
                     attempt.abandon(now)
             self._conclude(now, outcome.CANCELLED)
 
-    # -- tries
+    # -- attempts
 
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
         predictive = self.policy.predictive
@@ -255,7 +254,7 @@ class Forward(AttemptOwner):
         else:
             pool.acquire(attempt, fresh or self.head.method == b"CONNECT" or (self.head.method not in IDEMPOTENT and pool.is_doubtful()))
         if attempt.connection is None and self.deadline > 0.0 and not self.over and self.limit_timer is None:
-            self.limit_timer = self.path.loop.call_at(self.deadline, self._no_connection_in_time)
+            self.limit_timer = self.path.loop.call_at(self.deadline, self._on_connection_wait_timeout)
 
     def _uses_http2(self, pool: Pool, now: float) -> bool:
         if self.policy.never_http2 or self.is_tunnel or len(self.head.upgrade) > 0:
@@ -277,7 +276,7 @@ class Forward(AttemptOwner):
         multiplexer.acquire(attempt, not self.policy.always_http2 and not self.head.grpc, resent)
 
     def on_connected(self, attempt: Attempt, connection: UpstreamConnection) -> None:
-        """A try has its connection: write what there is of the request."""
+        """Send the request head and any buffered body on the attempt's connection."""
         head = self.head
         attempt.sent = True
         if not attempt.reused:
@@ -305,7 +304,7 @@ class Forward(AttemptOwner):
                 return
         timeouts.arm_response_limit(self, connection, self.path.clock())
 
-    def _no_connection_in_time(self) -> None:
+    def _on_connection_wait_timeout(self) -> None:
         self.limit_timer = None
         if self.over or self.winner is not None:
             return
@@ -348,7 +347,7 @@ class Forward(AttemptOwner):
             self.sink.on_informational(head)
 
     def on_head(self, attempt: Attempt, head: ResponseHead) -> None:
-        """A try has a response head: pass it on, or try again."""
+        """Forward an attempt's response head, or retry."""
         now = self.path.clock()
         latency = now - attempt.started
         attempt.head_latency_s = latency
@@ -363,7 +362,7 @@ class Forward(AttemptOwner):
         if self.path.plugins.upstream_hooks:
             self.path.plugins.upstream_result(self.cluster.name, attempt.endpoint.address, attempt.code, latency, attempt.number)
         retriable = (status >= 409 and self.policy.retries_status(status)) or self._retries_call(attempt)
-        if retriable and self._give_up(attempt, now, status):
+        if retriable and self._discard_for_retry(attempt, now, status):
             return
         self.winner = attempt
         attempt.answer(self.cluster, now)
@@ -383,15 +382,15 @@ class Forward(AttemptOwner):
         """Whether this is an UNAVAILABLE gRPC call that the route asks to resend."""
         return self.policy.retries_grpc and self.head.grpc and attempt.code == outcome.GATEWAY_ERROR
 
-    def _give_up(self, attempt: Attempt, now: float, status: int) -> bool:
-        """Drop a response that is to be retried. False where it is the best there will be."""
-        twin = self.hedge if attempt is self.attempt else self.attempt
-        waits = twin is not None and not twin.over
+    def _discard_for_retry(self, attempt: Attempt, now: float, status: int) -> bool:
+        """Discard a retryable response. Returns False if no other attempt is possible, so it must be forwarded."""
+        other = self.hedge if attempt is self.attempt else self.attempt
+        waits = other is not None and not other.over
         if not waits:
             if self.policy.default_retries and not self._has_alternative(attempt.endpoint, now):
                 return False
             if attempt.retry_after_s > 0.0 and not self.cluster.has_other(attempt.endpoint, now):
-                return False  # asked to wait, and there is nobody else to ask
+                return False  # the only available endpoint asked for a delay
             if not self._may_retry(attempt, now, attempt.code):
                 return False
         self._discard(attempt, now, status)
@@ -413,9 +412,9 @@ class Forward(AttemptOwner):
             self.sink.on_end(trailers)
 
     def on_try_failed(self, attempt: Attempt, code: int, detail: str) -> None:
-        """A try ended without a whole response."""
+        """Handle an attempt that ended without a complete response."""
         now = self.path.clock()
-        # A kept connection that its upstream had just closed says nothing about the upstream.
+        # A pooled connection that the upstream had just closed does not count against its health.
         stale = attempt.reused and code == outcome.RESET and attempt.head_latency_s < 0.0
         if attempt.refused:
             self.refusals += 1
@@ -434,7 +433,7 @@ class Forward(AttemptOwner):
             self.path.plugins.upstream_result(self.cluster.name, attempt.endpoint.address, code, now - attempt.started, attempt.number)
         other = self.hedge if attempt is self.attempt else self.attempt
         if other is not None and not other.over:
-            return  # its twin is still under way
+            return  # the other hedged attempt is still in flight
         if stale and (attempt.refused or self.head.method in IDEMPOTENT) and self.body_kept:
             self.tries -= 1
             self._try(now, attempt.endpoint if attempt.refused else None, False, True)
@@ -442,7 +441,7 @@ class Forward(AttemptOwner):
         self._try_elsewhere(attempt, now, code, detail)
 
     def _try_elsewhere(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
-        """No try is under way any more and there is no response."""
+        """Retry or fail the request after all attempts so far have failed."""
         if self.policy.retries_outcome(code) and self._may_retry(attempt, now, code):
             self._retry(attempt, now)
         else:
@@ -477,7 +476,7 @@ class Forward(AttemptOwner):
         if not self.over:
             self._try(self.path.clock(), avoid, False)
 
-    # -- the end
+    # -- completion
 
     def _fail(self, now: float, code: int, failure: Failure) -> None:
         self._conclude(now, code)
@@ -499,7 +498,7 @@ class Forward(AttemptOwner):
             self.cluster.done(now, latency, code, winner is not None and winner.answered, self.policy.breaker is not None)
         self._settle(now, now - self.started, code)
         self.body = []
-        # What holds each other is let go of here, so that counting references frees it all without the collector.
+        # Break reference cycles, so that everything is freed without the garbage collector.
         self.attempt = None
         self.hedge = None
         self.winner = None

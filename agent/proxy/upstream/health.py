@@ -1,4 +1,4 @@
-"""Active health checks and DNS: what happens beside the requests, for every cluster."""
+"""Per-cluster background tasks: active health checks and DNS resolution."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,15 +11,15 @@ from agent.proxy.upstream.resolver import Lookup, is_name, system_lookup
 from agent.runtime.sockets import SHORTAGES
 
 JITTER = 0.1
-"""Share of the interval by which checks are moved, either way."""
+"""Jitter in either direction, as a fraction of the check interval."""
 PROBES_MAX = 64
-"""Checks of one service under way at once."""
+"""Maximum concurrent checks per service."""
 RETRY_S = 1.0
-"""How soon names are asked for again while none has been resolved."""
+"""DNS retry interval while no name has resolved."""
 
 
 async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bool = False, dialer: Dialer = PLAIN) -> bool | None:
-    """One check of one endpoint: a connection, or a GET that is answered 2xx. None: it could not be made, for want of descriptors here."""
+    """Run one health check and return whether it passed, or None if this process is out of file descriptors."""
     try:
         async with asyncio.timeout(check.timeout):
             reader, writer = await dialer.open_stream(endpoint.host, endpoint.port, "h2" if check.grpc or http2 else "")
@@ -46,14 +46,14 @@ async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bo
 
 
 class Streak:
-    """Consecutive results of checks; `good` is what they come to."""
+    """Derives the health state, `good`, from consecutive check results."""
 
     def __init__(self, good: bool) -> None:
         self.good = good
         self._length = 0
 
     def add(self, result: bool, check: HealthCheck) -> bool:
-        """One more result. True when `good` changed by it."""
+        """Record a result and return whether `good` changed."""
         self._length = max(self._length, 0) + 1 if result else min(self._length, 0) - 1
         if self.good != result and (self._length >= check.healthy or -self._length >= check.unhealthy):
             self.good = result
@@ -61,11 +61,10 @@ class Streak:
         return False
 
 
-async def check_health(cluster: Cluster, share: Callable[[], float], connector: Connector) -> None:
-    """Check every endpoint of a cluster, each interval, until cancelled.
+async def check_health(cluster: Cluster, random: Callable[[], float], connector: Connector) -> None:
+    """Check every endpoint of a cluster periodically until cancelled.
 
-    share: a random number from 0 to 1. Intervals are spread by a tenth either way, so that the agents of a fleet that started
-    together do not go on checking together.
+    `random` returns a random number in [0, 1]. Intervals are jittered by 10%, so that agents started together do not stay synchronized.
     """
     check = cluster.service.health
     streaks: dict[str, Streak] = {}
@@ -87,22 +86,21 @@ async def check_health(cluster: Cluster, share: Callable[[], float], connector: 
             streak.good = endpoint.healthy
             if good is not None and streak.add(good, check):
                 cluster.set_health(endpoint.address, good, loop.time())
-        await asyncio.sleep(check.interval * (1.0 + JITTER * (2.0 * share() - 1.0)))
+        await asyncio.sleep(check.interval * (1.0 + JITTER * (2.0 * random() - 1.0)))
 
 
 class ResolvedEndpoints:
-    """The endpoints of a service with each name replaced by its addresses. A name that stops resolving keeps its last ones,
-    whatever becomes of the others."""
+    """Resolves a service's endpoint names independently. A name that stops resolving keeps its last addresses."""
 
     def __init__(self, specs: list[EndpointSpec], lookup: Lookup = system_lookup) -> None:
         self._specs = specs
         self._lookup = lookup
         self._known: dict[tuple[str, int], list[str]] = {}
         self.failing: dict[str, str] = {}
-        """Names that do not resolve now, and why."""
+        """The error for each name that currently fails to resolve."""
 
     async def resolve(self) -> list[EndpointSpec]:
-        """Ask for every name once. The answer lacks the names that have never been resolved."""
+        """Resolve every name once. The result omits names that have never resolved."""
         names = sorted({(spec.host, spec.port) for spec in self._specs if spec.port and is_name(spec.host)})
         await asyncio.gather(*(self._ask(host, port) for host, port in names))
         found: dict[str, EndpointSpec] = {}
@@ -130,15 +128,15 @@ class ResolvedEndpoints:
 
 
 async def keep_resolved(
-    cluster: Cluster, specs: list[EndpointSpec], take: Callable[[list[EndpointSpec]], None], lookup: Lookup = system_lookup
+    cluster: Cluster, specs: list[EndpointSpec], on_resolved: Callable[[list[EndpointSpec]], None], lookup: Lookup = system_lookup
 ) -> None:
-    """Resolve a cluster's names again and again, until cancelled. take: is given what was found."""
+    """Resolve a cluster's names periodically until cancelled, passing the endpoints to `on_resolved`."""
     loop = asyncio.get_running_loop()
     names = ResolvedEndpoints(specs, lookup)
     failing: set[str] = set()
     provisional = not cluster.endpoints
     if provisional:
-        take(specs)  # until the first result, requests dial the names and so wait for DNS instead of failing
+        on_resolved(specs)  # until the first result, requests dial the names and so wait for DNS instead of failing
     while True:
         found = await names.resolve()
         now = loop.time()
@@ -149,5 +147,5 @@ async def keep_resolved(
         failing = set(names.failing)
         if found or provisional:
             provisional = False
-            take(found)
+            on_resolved(found)
         await asyncio.sleep(cluster.service.dns.refresh if found else min(RETRY_S, cluster.service.dns.refresh))

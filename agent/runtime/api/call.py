@@ -30,7 +30,7 @@ class ResponseWriter:
 
 
 class Call:
-    """`body`: whole. Answered once, whenever; answers leave in the order of the requests."""
+    """A request with its complete `body`. It gets one response, at any time; responses are sent in request order."""
 
     __slots__ = ("body", "connection", "keep", "on_gone", "output", "plan", "stream")
 
@@ -42,7 +42,7 @@ class Call:
         self.output: bytes | None = None
         self.stream: Stream | None = None
         self.on_gone: Callable[[], None] | None = None
-        """Called if the client goes away before it has its answer."""
+        """Called if the client disconnects before the response."""
 
     @property
     def answered(self) -> bool:
@@ -54,13 +54,13 @@ class Call:
         self.connection.advance()
 
     def write(self, output: bytes) -> None:
-        """A whole response, made elsewhere."""
+        """Respond with an already serialized response."""
         self.output = output
         self.on_gone = None
         self.connection.advance()
 
     def answer(self, document: Any, revision: int = -1, status: int = 200, fields: bytes = b"") -> None:
-        """JSON; `revision` of the store, where it is known."""
+        """Respond with JSON, including the store's `revision` if known."""
         if revision >= 0:
             fields += b"Pilotfish-Revision: %d\r\n" % revision
         self.reply(status, wire.JSON, wire.to_json(document), fields)
@@ -86,7 +86,7 @@ class Call:
         self.connection.advance()
 
     def read_body(self, decoder: "msgspec.json.Decoder[Body]") -> Body:
-        """The body as a structure, an empty one as `{}`. Raises ApiError (400), which names the field."""
+        """Decode the body, treating an empty one as `{}`. Raises ApiError (400), naming the invalid field."""
         try:
             return decoder.decode(self.body or b"{}")
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -94,7 +94,7 @@ class Call:
 
 
 class BufferedCall(Call):
-    """A request that came another way than over a connection: what would be its answer is kept."""
+    """A request without a client connection. Its response is captured instead of sent."""
 
     __slots__ = ("fields", "kind", "said", "status")
 
@@ -106,7 +106,7 @@ class BufferedCall(Call):
         self.stream = None
         self.on_gone = None
         self.status = 0
-        """0: there is no answer yet."""
+        """0 until there is a response."""
         self.kind = self.said = self.fields = b""
 
     @property
@@ -117,4 +117,4 @@ class BufferedCall(Call):
         self.status, self.kind, self.said, self.fields = status, kind, body, fields
 
     def count(self, error: ApiError) -> None:
-        """It is counted where it was asked."""
+        """Do nothing: the agent that received the original request counts the error."""

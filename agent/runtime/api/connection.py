@@ -18,8 +18,9 @@ if TYPE_CHECKING:
 
 LINGER_S: Final = 2.0
 LINGER_BYTES_MAX: Final = 4_194_304
-"""After a last response the client's rest is read and dropped for a moment: closing on unread octets would reset the
-connection and could take the response with it (RFC 9112 section 9.6)."""
+"""Maximum input discarded during a lingering close. Closing with unread input would send a reset, which can destroy the response (RFC 9112
+section 9.6).
+"""
 HEADERS_MAX: Final = 64
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
@@ -33,23 +34,23 @@ class ApiConnection(ResponseWriter):
         self.api = api
         self.transport: Any = None
         self.calls: deque[Call] = deque()
-        """In the order of the requests; the first one's answer is the next to leave."""
+        """Pending calls in request order."""
         self._buffer = b""
         self._plan: Plan | None = None
-        """Of the request whose body is coming in."""
+        """The plan of the request whose body is being received."""
         self._body: RequestBody | None = None
         self._pieces: list[bytes] = []
         self._last = False
         """No further request is read."""
         self._paused = False
-        self._full = False
-        """The client does not take what is written."""
+        self._writing_paused = False
+        """Whether writing is paused because the client is not reading."""
         self._reading = False
         self._eof = False
         self._blank = False
-        """An empty line has been forgiven before the next request."""
+        """Whether an empty line before the next request has already been ignored."""
         self._timed = False
-        """The limit of the request that is coming in runs."""
+        """Whether the timeout for the incoming request has started."""
         self._lingered = -1
         self._stream: Stream | None = None
 
@@ -81,12 +82,12 @@ class ApiConnection(ResponseWriter):
                 call.stream.on_gone()
 
     def eof_received(self) -> bool:
-        """A client may close its side and wait for its answers. One that watches, or waits for somebody else, and does so is gone."""
+        """Allow a half-closed client to wait for its responses. EOF during a watch or a blocking wait counts as a disconnect."""
         self._last = self._eof = True
         return bool(self.calls) and self._lingered < 0 and not any(call.stream or call.on_gone for call in self.calls)
 
     def pause_writing(self) -> None:
-        self._full = True
+        self._writing_paused = True
         if self._stream is not None:
             self._stream.on_writable(False)
         else:
@@ -94,16 +95,16 @@ class ApiConnection(ResponseWriter):
             self._pause()
 
     def resume_writing(self) -> None:
-        self._full = False
+        self._writing_paused = False
         if self._stream is not None:
             self._stream.on_writable(True)
         else:
             self._resume()
 
     def data_received(self, data: bytes) -> None:
-        if not (self.calls or self._buffer or self._last or self._full) and self._body is None:
+        if not (self.calls or self._buffer or self._last or self._writing_paused) and self._body is None:
             plan = self.api.known.get(data)
-            if plan is not None:  # nothing is under way, and this is a whole request that was understood before
+            if plan is not None:  # fast path: a complete, memoized request on an idle connection
                 self._begin(plan, b"")
                 return
         if self._stream is not None:
@@ -119,19 +120,19 @@ class ApiConnection(ResponseWriter):
     # -- requests
 
     def _read(self, data: bytes) -> None:
-        """Take requests from `data` until one is not whole, or enough wait for their answers."""
+        """Process the requests in `data` until one is incomplete or the pipeline is full."""
         api = self.api
         self._reading = True
         while data and not self._last:
             if self._body is not None:
                 data = self._read_body(data)
                 continue
-            if len(self.calls) >= api.config.pipeline_max or self._full:
+            if len(self.calls) >= api.config.pipeline_max or self._writing_paused:
                 self._buffer = data
                 self._pause()
                 break
             if data[:2] == b"\r\n" and not self._blank:
-                data = data[2:]  # RFC 9112 section 2.2: an empty line before a request is forgiven, once
+                data = data[2:]  # RFC 9112 section 2.2: ignore one empty line before a request
                 self._blank = True
                 continue
             end = data.find(b"\r\n\r\n") + 4
@@ -143,7 +144,7 @@ class ApiConnection(ResponseWriter):
             except BadMessage as found:
                 self._refuse(ApiError(found.status, "bad_request", found.reason, "no"))
                 break
-            except ApiError as error:  # not by the same name: compiled, a name has one type
+            except ApiError as error:  # a separate name, because mypyc allows one type per variable
                 self._refuse(error)
                 break
             sender = plan.sender
@@ -160,45 +161,45 @@ class ApiConnection(ResponseWriter):
                 self._expect_body(plan, data)
         self._reading = False
         if not self.gone:
-            self._settle()
+            self._update_timeout()
 
-    def _settle(self) -> None:
-        """The time limit of what is waited for now."""
+    def _update_timeout(self) -> None:
+        """Set the timeout for the connection's current state."""
         if self.calls and self._body is None and not self._buffer:
-            if not self._full:
+            if not self._writing_paused:
                 self.alarm.deadline = 0.0
         elif not self.calls and self._lingered < 0 and self._body is None and not self._buffer and self._stream is None:
             self._limit(self.api.config.keep_alive)
 
     def _unfinished(self, data: bytes, end: int) -> None:
-        """A head that is not whole yet, or too long."""
-        most = self.api.config.head_bytes_max
-        if end > most or len(data) > most:
-            self._refuse(ApiError(431, "too_large", f"a head of more than {most} bytes", "no"))
+        """Handle an incomplete or oversized head."""
+        limit = self.api.config.head_bytes_max
+        if end > limit or len(data) > limit:
+            self._refuse(ApiError(431, "too_large", f"a head of more than {limit} bytes", "no"))
             return
         complaint = complaint_of_beginning(data)
         if complaint:
             self._refuse(ApiError(400, "bad_request", complaint, "no"))
             return
         self._buffer = data
-        self._time()
+        self._start_request_timeout()
 
-    def _time(self) -> None:
-        """One limit for the whole request, however it dribbles in."""
+    def _start_request_timeout(self) -> None:
+        """Start the timeout that covers the whole request, however slowly it arrives."""
         if not self._timed:
             self._timed = True
             self._limit(self.api.config.head_timeout)
 
     def _expect_body(self, plan: Plan, rest: bytes) -> None:
-        most = self.api.config.body_bytes_max
+        limit = self.api.config.body_bytes_max
         head = plan.sender.head
         try:
-            self._body = RequestBody(head.content_length if not head.chunked else -1, most, 4_096, HEADERS_MAX)
+            self._body = RequestBody(head.content_length if not head.chunked else -1, limit, 4_096, HEADERS_MAX)
         except BadMessage as error:
             self._refuse(ApiError(error.status, "too_large", error.reason, "no"))
             return
         self._plan = plan
-        self._time()
+        self._start_request_timeout()
         if not rest and not self.calls and head.minor == 1 and (head.get(b"expect") or b"").lower() == b"100-continue":
             self.transport.write(CONTINUE)
 
@@ -242,10 +243,10 @@ class ApiConnection(ResponseWriter):
         except ApiError as error:
             call.fail(error)
 
-    # -- answers
+    # -- responses
 
     def advance(self) -> None:
-        """Write the answers whose turn has come."""
+        """Write the responses that are ready, in request order."""
         calls = self.calls
         while calls:
             call = calls[0]
@@ -274,7 +275,7 @@ class ApiConnection(ResponseWriter):
         elif self._paused:
             self._resume()
         else:
-            self._settle()
+            self._update_timeout()
 
     def _pause(self) -> None:
         if not self._paused and not self.gone:
@@ -282,8 +283,8 @@ class ApiConnection(ResponseWriter):
             self.transport.pause_reading()
 
     def _resume(self) -> None:
-        """Read on, if there is room for it."""
-        if self.gone or self._full or self._last or len(self.calls) >= self.api.config.pipeline_max:
+        """Resume reading if the pipeline and write buffer have room."""
+        if self.gone or self._writing_paused or self._last or len(self.calls) >= self.api.config.pipeline_max:
             return
         if self._paused:
             self._paused = False
@@ -294,7 +295,7 @@ class ApiConnection(ResponseWriter):
     # -- closing
 
     def _refuse(self, error: ApiError) -> None:
-        """Answer what is no request, after those before it, and close."""
+        """Queue an error for invalid input behind the earlier responses, then close."""
         self._last = True
         self._buffer = b""
         counts = self.api.stats.errors
@@ -305,7 +306,7 @@ class ApiConnection(ResponseWriter):
         self.advance()
 
     def _close(self) -> None:
-        """No more is written; what still comes in is dropped for a moment."""
+        """Stop writing and begin a lingering close."""
         if self._lingered >= 0 or self.gone:
             return
         self._last = True
@@ -330,11 +331,11 @@ class ApiConnection(ResponseWriter):
         self.api.wheel.arm(self.alarm, self.api.loop.time() + seconds)
 
     def on_deadline(self, now: float) -> None:
-        if self._full or self._lingered >= 0:
+        if self._writing_paused or self._lingered >= 0:
             self.transport.abort()
         elif self._buffer or self._body is not None:
             if self.calls:
-                # What is under way is answered first; its rest had time enough.
+                # Discard the timed-out partial request, but finish the pending calls first.
                 self._last = True
                 self._buffer = b""
                 self._body = None
@@ -345,7 +346,7 @@ class ApiConnection(ResponseWriter):
             self.transport.close()
 
     def end(self) -> None:
-        """The API closes: streams are told, answers that are due are still given."""
+        """Shut down gracefully: end any stream and still send pending responses."""
         self._last = True
         if self._stream is not None:
             self._stream.end()

@@ -7,8 +7,10 @@ UNKNOWN: Final = "unknown"
 
 
 class ApiError(Exception):
-    """applied: of a command: `no` (it had no effect and will have none), `unknown`; empty where that is no question. more: further members
-    of the answer."""
+    """An error response. `more` holds additional JSON fields.
+
+    For a command, `applied` is `no` (it has not taken and will not take effect) or `unknown`. It is empty if not applicable.
+    """
 
     def __init__(self, status: int, code: str, detail: str, applied: str = "", **more: Any) -> None:
         super().__init__(detail)
@@ -27,6 +29,6 @@ class ApiError(Exception):
 
 
 def bad(name: str, found: object, expected: str) -> ApiError:
-    """400: a parameter that makes no sense."""
+    """Return a 400 error for an invalid parameter."""
     shown = repr(found)
     return ApiError(400, "bad_request", f"{name}: found {shown if len(shown) <= 80 else shown[:77] + '...'}, expected {expected}", NO)

@@ -5,7 +5,7 @@ import binascii
 
 
 def octets_json(name: str, data: bytes) -> dict[str, str]:
-    """`{name: text}` where the octets are UTF-8, else `{name_base64: …}`."""
+    """Return `{name: text}` for valid UTF-8, otherwise `{name_base64: …}`."""
     try:
         return {name: data.decode("utf-8")}
     except UnicodeDecodeError:
@@ -13,7 +13,7 @@ def octets_json(name: str, data: bytes) -> dict[str, str]:
 
 
 def from_base64(text: str) -> bytes | None:
-    """The octets, or None where it is no base64."""
+    """Decode base64, or return None if it is invalid."""
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):

@@ -14,7 +14,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
 
 
 def document(parts: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    """`parts`: each with `paths` and `components`, whose schemas have names of their own."""
+    """Merge `parts`, each of which has `paths` and uniquely named `components`."""
     paths = dict(PATHS)
     schemas = dict(COMPONENTS)
     for part in parts:

@@ -23,7 +23,7 @@ Parameters = dict[str, bytes]
 
 
 class Sender:
-    """What a head says beside its first line. Never changed once made."""
+    """The parsed headers of a request. Immutable."""
 
     __slots__ = (
         "acked",
@@ -47,7 +47,7 @@ class Sender:
         self.conditional = head.flags & f.CONDITIONAL != 0
         accept = head.get(b"accept")
         self.json = accept is not None and b"application/json" in accept
-        """The client asks for JSON where octets would do."""
+        """Whether the client wants JSON instead of the raw value."""
         self.once = head.get(b"pilotfish-fill") is not None or head.get(b"pilotfish-seen") is not None
         self.session = self.request = self.acked = 0
         session = head.get(b"pilotfish-session")
@@ -69,13 +69,16 @@ class Sender:
 
     @property
     def unique(self) -> bool:
-        """Whether another request hardly ever says the same."""
+        """Whether these headers are unlikely to repeat in another request."""
         return self.session > 0 or self.idempotency != "" or self.once
 
 
 class Route:
-    """One operation. count: requests. error: there is no such operation, this is the answer. owner: whose it is, for the handler. scopes:
-    where the operation can be carried out in more than one place, by the parameter `scope`; its own is among them."""
+    """One API operation.
+
+    `count` is the number of requests, and `owner` is passed to the handler. `error` is the response of a placeholder for an unknown
+    operation. `scopes` maps values of the `scope` parameter to the operation's variants, including this one.
+    """
 
     __slots__ = ("count", "endless", "error", "handler", "label", "owner", "scopes")
 
@@ -97,7 +100,7 @@ class Route:
         self.count = 0
 
     def of_scope(self, scope: str) -> "Route":
-        """The same operation there. Raises ApiError (400) where it cannot be carried out there."""
+        """Return this operation's variant for a scope. Raises ApiError (400) if the scope is unavailable."""
         if not self.scopes:
             return self
         found = self.scopes.get(scope)
@@ -108,7 +111,7 @@ class Route:
 
 
 class Plan:
-    """What a request asks. Never changed once made. `route`: who answers (the router's), with `name` for what the path leaves open."""
+    """A parsed request head. Immutable. `name` is the path parameter of `route`."""
 
     __slots__ = ("consistency", "freshness", "max_staleness_s", "memo", "method", "name", "parameters", "route", "sender", "timeout_s")
 
@@ -121,13 +124,13 @@ class Plan:
         self.parameters = parameters
         self.timeout_s = timeout_s
         self.memo: Any = None
-        """What the route's handler made of it, if it wants to keep that."""
+        """A slot in which the handler can memoize what it derives from this plan."""
         self.consistency: Any = "linearizable"
         self.max_staleness_s = inf
         if parameters:
             self._read_common(parameters)
         self.freshness: tuple[Any, float] = (self.consistency, self.timeout_s)
-        """Reads that want the same of the state machine can wait for it together."""
+        """Reads with equal values can share one wait for the state machine."""
 
     def _read_common(self, parameters: Parameters) -> None:
         wanted = parameters.get("consistency")
@@ -156,9 +159,9 @@ class Plan:
         except UnicodeDecodeError:
             raise bad(name, found, "UTF-8") from None
 
-    def number(self, name: str, default: int, most: int = NUMBER_MAX) -> int:
+    def number(self, name: str, default: int, maximum: int = NUMBER_MAX) -> int:
         found = self.parameters.get(name)
-        return default if found is None else whole(name, found, 0, most)
+        return default if found is None else whole(name, found, 0, maximum)
 
     def flag(self, name: str, default: bool = False) -> bool:
         found = self.parameters.get(name)
@@ -175,31 +178,31 @@ class Plan:
         return default if found is None else duration(name, found.decode("latin-1"), most)
 
 
-def whole(name: str, data: bytes, least: int = 0, most: int = NUMBER_MAX) -> int:
-    """A whole number, or ApiError (400)."""
-    if data.isdigit() and len(data) <= 16 and least <= int(data) <= most:
+def whole(name: str, data: bytes, minimum: int = 0, maximum: int = NUMBER_MAX) -> int:
+    """Parse an integer within bounds. Raises ApiError (400)."""
+    if data.isdigit() and len(data) <= 16 and minimum <= int(data) <= maximum:
         return int(data)
     raise bad(
         name,
         data.decode("latin-1"),
-        f"a whole number from {least} to {most}" if most < NUMBER_MAX else f"a whole number, {least} or more",
+        f"a whole number from {minimum} to {maximum}" if maximum < NUMBER_MAX else f"a whole number, {minimum} or more",
     )
 
 
-def duration(name: str, value: object, most_s: float) -> float:
-    """Seconds, of a number or a text with a unit, or ApiError (400)."""
+def duration(name: str, value: object, max_s: float) -> float:
+    """Convert a number or a string with a unit to seconds. Raises ApiError (400)."""
     found: float | int | None = None
     if isinstance(value, str):
         found = quantity(value, "duration") if value.isascii() else None
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         found = value
-    if found is None or not 0.0 <= found <= most_s:
-        raise bad(name, value, f"a duration such as 1.5s or 500ms, of at most {most_s:g} s")
+    if found is None or not 0.0 <= found <= max_s:
+        raise bad(name, value, f"a duration such as 1.5s or 500ms, of at most {max_s:g} s")
     return float(found)
 
 
 def split_target(target: bytes) -> tuple[bytes, Parameters]:
-    """The path as it stands and the decoded parameters. Raises ApiError (400)."""
+    """Return the raw path and the decoded query parameters. Raises ApiError (400)."""
     path, _, query = target.partition(b"?")
     if path[:1] != b"/":
         raise ApiError(400, "bad_request", f"target {target[:40]!r}: expected a path", "no")
@@ -220,7 +223,7 @@ def split_target(target: bytes) -> tuple[bytes, Parameters]:
 
 
 def unescape(data: bytes, plus: bool = False) -> bytes:
-    """Percent-decoded; `plus`: + is a space. Raises ApiError (400) where an escape is none."""
+    """Percent-decode, treating + as a space if `plus`. Raises ApiError (400) for an invalid escape."""
     if plus:
         data = data.replace(b"+", b" ")
     if b"%" not in data:
@@ -232,7 +235,7 @@ def unescape(data: bytes, plus: bool = False) -> bytes:
 
 
 def foreign(head: RequestHead) -> str:
-    """The site whose page sent this, where it is another; a page may not use its reader's agent."""
+    """Return the origin of a cross-site browser request, or an empty string. Web pages must not use their visitor's agent."""
     if not any(field.name in (b"origin", b"sec-fetch-site") for field in head.fields):
         return ""
     origin = head.get(b"origin")

@@ -8,7 +8,7 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import Route, unescape
 
 Handler = Callable[[Any, Call], None]
-"""Given what was registered with it, and the call. It may raise ApiError; it may answer at once or later."""
+"""Receives the registered owner and the call. It may respond immediately or later, or raise ApiError."""
 
 ALL: Final = ""
 ONE: Final = "{name}"
@@ -33,8 +33,11 @@ class Router:
         endless: bool = False,
         scope: str = "",
     ) -> None:
-        """whole_path: the name is the whole rest of the path, slashes and all. endless: the answer is a stream; HEAD has no use for it.
-        scope: where it is carried out, if clients can choose (`scope=`); the first one registered is the default."""
+        """Register a handler.
+
+        With `whole_path`, the name is the rest of the path, including slashes. `endless` marks a streaming response, which does not support
+        HEAD. `scope` names a variant that clients select with `scope=`; the first one registered is the default.
+        """
         key = (resource.encode("ascii"), shape)
         label = f"{method} /v1/{resource}" + (f"/{shape}" if shape else "")
         route = Route(label, handler, owner=owner, endless=endless)
@@ -48,7 +51,7 @@ class Router:
             self._paths.add(key[0])
 
     def find(self, method: str, path: bytes) -> tuple[Route, bytes]:
-        """The route of a request, and the name in its path. Raises ApiError where the path cannot be understood."""
+        """Return the request's route and path parameter. Raises ApiError for a malformed path."""
         if path[:4] != b"/v1/":
             return self._none(404, "not_found", f"no {path[:60].decode('latin-1')} here; paths begin with /v1/ (GET /v1/openapi.json)"), b""
         resource, _, rest = path[4:].partition(b"/")

@@ -24,7 +24,7 @@ from agent.runtime.timer_wheel import TimerWheel
 PLANS_MAX: Final = 2_048
 SENDERS_MAX: Final = 512
 MEMO_HEAD_MAX: Final = 1_024
-"""What comes again and again is understood once: so many heads, and so many heads but for their first lines, of so many octets at most."""
+"""Maximum size of a memoized head. PLANS_MAX limits the memoized heads, and SENDERS_MAX the memoized header blocks."""
 TARGET_BYTES_MAX: Final = 8_192
 BACKLOG: Final = 1_024
 DRAIN_S: Final = 1.0
@@ -32,11 +32,11 @@ _ADDRESS: Final = re.compile(rb"(?:[0-9]{1,3}(?:\.[0-9]{1,3}){3}|\[[0-9a-f:.]+\]
 
 
 class ListenError(Exception):
-    """The address cannot be listened on."""
+    """The server could not bind its address."""
 
 
 class ApiServer:
-    """One agent's. It knows nothing of what its routes do."""
+    """An agent's application API server. It is independent of the services behind its routes."""
 
     def __init__(self, config: ApiConfig) -> None:
         self.config = config
@@ -49,31 +49,31 @@ class ApiServer:
         self.documents: list[Callable[[], dict[str, Any]]] = []
         """Each service's part of the OpenAPI document: its `paths` and `components`."""
         self.on_stop: list[Callable[[], None]] = []
-        """Called when no more requests are taken and those under way have had their moment, before their connections are cut."""
+        """Called at shutdown, after the grace period for in-flight requests and before their connections are closed."""
         self.connections: set[ApiConnection] = set()
         self.address = ""
-        nobody = Sender(RequestHead(1, [], 0, b"GET", b"/"))
-        self.no_plan = Plan(nobody, "GET", Route("", None), b"", {}, 0.0)
+        empty_sender = Sender(RequestHead(1, [], 0, b"GET", b"/"))
+        self.no_plan = Plan(empty_sender, "GET", Route("", None), b"", {}, 0.0)
         self._server: Any = None
         self._plans: dict[bytes, Plan] = {}
         self.known: dict[bytes, Plan] = {}
-        """Of these the heads that are whole requests."""
+        """The memoized heads that are complete requests without a body."""
         self._senders: dict[bytes, Sender] = {}
         self._names = {name.lower().encode("ascii") for name in ("localhost", *config.hosts)}
         self._any_host = config.listen.startswith("unix:")
         self._empty: asyncio.Event | None = None
-        """Set when the last connection has gone, once the API closes."""
+        """Set during shutdown when the last connection closes."""
 
     # -- requests
 
     def plan(self, raw: bytes) -> Plan:
-        """What a head asks for. Raises BadMessage or ApiError."""
+        """Parse a request head, with memoization. Raises BadMessage or ApiError."""
         known = self._plans.get(raw)
         if known is not None:
             return known
         end = raw.find(b"\r\n")
         line = read_request_line(raw[:end], TARGET_BYTES_MAX)
-        fields = raw[end - 1 :]  # with the last digit of the version: what fields mean depends on it
+        fields = raw[end - 1 :]  # include the version's last digit, on which the meaning of headers depends
         sender = self._senders.get(fields) if line.target[:1] == b"/" else None
         if sender is None:
             head = parse_request_head(raw, HEADERS_MAX, TARGET_BYTES_MAX)
@@ -99,7 +99,7 @@ class ApiServer:
         return plan
 
     def _check_sender(self, head: RequestHead) -> None:
-        """A page in a browser has no business here, by whatever name it comes."""
+        """Reject requests from web pages, whether cross-site or through DNS rebinding."""
         authority = head.authority
         if not self._any_host and (authority or head.minor == 1) and _ADDRESS.fullmatch(authority) is None:
             name = authority.rpartition(b":")[0] if b":" in authority else authority
@@ -111,12 +111,12 @@ class ApiServer:
             raise ApiError(403, "foreign_origin", f"cross-site requests ({site}) are not allowed", "no")
 
     def forget(self, connection: ApiConnection) -> None:
-        """A connection is gone."""
+        """Remove a closed connection."""
         self.connections.discard(connection)
         if self._empty is not None and not self.connections:
             self._empty.set()
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
         """Listen. Raises ListenError."""
@@ -146,7 +146,7 @@ class ApiServer:
         return ApiConnection(self)
 
     async def stop(self) -> None:
-        """Accept no more, tell those who watch, let what is under way have its answers for a moment."""
+        """Stop accepting, end watches, and give in-flight requests a short grace period."""
         if self._server is not None:
             self._server.close()
             self._server = None

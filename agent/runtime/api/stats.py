@@ -4,6 +4,6 @@
 class ServerStats:
     def __init__(self) -> None:
         self.connections = 0
-        """Accepted, ever."""
+        """Total connections accepted."""
         self.errors: dict[str, int] = {}
-        """Answers that are errors, by code."""
+        """Error responses by code."""

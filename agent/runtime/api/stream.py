@@ -4,10 +4,10 @@ from typing import Any, Protocol
 
 
 class Stream(Protocol):
-    """Events without end."""
+    """An open-ended event stream."""
 
     def begin(self, transport: Any) -> None:
-        """The request's turn has come: say the head and what is to be said first."""
+        """Write the response head and initial events. Called once all earlier responses are sent."""
 
     def on_data(self, data: bytes) -> None: ...
     def on_writable(self, writable: bool) -> None: ...

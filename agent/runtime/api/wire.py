@@ -16,7 +16,7 @@ OCTETS: Final = b"application/octet-stream"
 
 
 class _Date:
-    """Date's value, made once a second."""
+    """The Date header value, cached per second."""
 
     def __init__(self) -> None:
         self.second = 0
@@ -39,7 +39,7 @@ def to_json(document: Any) -> bytes:
 
 
 def status_line(status: int) -> bytes:
-    """With the beginning of the Date field, whose value comes next."""
+    """Return the status line followed by `Date: `."""
     line = _LINES.get(status)
     if line is None:
         line = b"HTTP/1.1 %d %s\r\nDate: " % (status, _PHRASES.get(status, b""))
@@ -48,7 +48,7 @@ def status_line(status: int) -> bytes:
 
 
 def response(status: int, kind: bytes, body: bytes, fields: bytes, keep: bool, with_body: bool = True) -> bytes:
-    """`fields`: further lines, each with its CRLF."""
+    """Serialize a response. `fields` holds extra header lines, each ending in CRLF."""
     return b"%b%b\r\nContent-Type: %b\r\nContent-Length: %d\r\nCache-Control: no-store\r\n%b%b\r\n%b" % (
         status_line(status),
         date(),

@@ -13,15 +13,15 @@ from agent.runtime.discovery import BACKOFF_MAX_S, backoff_s
 
 TICK_S: Final = 0.25
 AT_ONCE_MAX: Final = 8
-"""Joins under way. A join is a push/pull, and one that succeeds tells of the rest."""
+"""Maximum concurrent joins. Each is a push/pull, so one success reveals the other members."""
 SETTLE_S: Final = 5.0
-"""Time for a member that was joined to show among the members before its place is asked again."""
+"""Time for a joined member to appear in the member list before its address is tried again."""
 
 REFUSED_AFTER: Final = 6
-"""Joins of one place that failed in a row, from which on it is worth a word: agents that start together wait for each other."""
+"""Consecutive join failures before an address is reported. A few are normal when agents start together."""
 
 
-class _Try:
+class _JoinState:
     def __init__(self) -> None:
         self.failures = 0
         self.reason = ""
@@ -30,7 +30,10 @@ class _Try:
 
 
 class Joiner:
-    """`join` asks one place; its end comes to `on_ended`. `members`: the places of live members, ourselves among them."""
+    """Schedules joins. `join` starts one, whose result must be passed to `on_ended`.
+
+    `members` returns the addresses of the live members, including this one.
+    """
 
     def __init__(
         self,
@@ -44,17 +47,17 @@ class Joiner:
         self._clock = clock
         self._uniform = uniform
         self._found: dict[str, tuple[Place, ...]] = {}
-        self._tries: dict[Place, _Try] = {}
+        self._joins: dict[Place, _JoinState] = {}
         self.attempts = 0
         self.failures = 0
 
-    def on_found(self, source: str, places: tuple[Place, ...]) -> None:
-        """A source's answer, in place of its last."""
-        self._found[source] = places
+    def on_found(self, source: str, addresses: tuple[Place, ...]) -> None:
+        """Replace a source's addresses."""
+        self._found[source] = addresses
 
     def on_ended(self, ended: JoinEnded) -> None:
-        """A join has succeeded or not."""
-        attempt = self._tries.get(ended.place)
+        """Record the result of a join."""
+        attempt = self._joins.get(ended.place)
         if attempt is None:
             return
         attempt.under_way = False
@@ -68,30 +71,30 @@ class Joiner:
             attempt.due = self._clock() + SETTLE_S + BACKOFF_MAX_S * self._uniform() * 0.1
 
     def refused(self) -> tuple[Place, str] | None:
-        """A place that has not let us in for some time, and why; the first of several."""
-        return min(((place, each.reason) for place, each in self._tries.items() if each.failures >= REFUSED_AFTER), default=None)
+        """Return the first address that keeps rejecting joins, with the reason."""
+        return min(((address, each.reason) for address, each in self._joins.items() if each.failures >= REFUSED_AFTER), default=None)
 
     def tick(self) -> None:
-        """Ask whom it is time to ask."""
+        """Start the joins that are due."""
         now = self._clock()
-        wanted = {place for places in self._found.values() for place in places} - set(self._members())
-        for place in [place for place in self._tries if place not in wanted and not self._tries[place].under_way]:
-            del self._tries[place]
-        under_way = sum(attempt.under_way for attempt in self._tries.values())
-        # By chance among those that are due together: else all agents ask the same few first, be they gone or not.
-        due = sorted((self._tries[place].due if place in self._tries else 0.0, self._uniform(), place) for place in wanted)
-        for when, _, place in due:
-            if when > now or under_way >= AT_ONCE_MAX:
+        wanted = {address for addresses in self._found.values() for address in addresses} - set(self._members())
+        for address in [address for address in self._joins if address not in wanted and not self._joins[address].under_way]:
+            del self._joins[address]
+        in_flight = sum(attempt.under_way for attempt in self._joins.values())
+        # Break ties randomly, or all agents would try the same, possibly dead, addresses first.
+        due = sorted((self._joins[address].due if address in self._joins else 0.0, self._uniform(), address) for address in wanted)
+        for when, _, address in due:
+            if when > now or in_flight >= AT_ONCE_MAX:
                 break
-            attempt = self._tries.setdefault(place, _Try())
+            attempt = self._joins.setdefault(address, _JoinState())
             if not attempt.under_way:
                 attempt.under_way = True
-                under_way += 1
+                in_flight += 1
                 self.attempts += 1
-                self._join(place)
+                self._join(address)
 
     async def run(self) -> None:
-        """Tick for ever."""
+        """Tick until cancelled."""
         while True:
             self.tick()
             await asyncio.sleep(TICK_S)

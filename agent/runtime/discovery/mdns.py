@@ -16,9 +16,9 @@ FIND_INTERVAL_S: Final = 1.0
 
 
 class Mdns:
-    """Announces this member, and knows those that announce the same cluster. Listening starts with the first `find`.
+    """Announces this member and discovers others in the same cluster. Listening starts with the first `find`.
 
-    `own`: what is announced, if anything. `interfaces`: addresses of those to use; none means all.
+    `own` is the address to announce, if any. `interfaces` lists the local addresses to use; empty means all.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Mdns:
             addresses=[socket.inet_aton(own[0])],
             port=own[1],
             properties={"cluster": self._cluster},
-            # Two clusters on one link may have members of one name: each has addresses of its own.
+            # Include the cluster name, because two clusters on one link may have members with the same name.
             server=f"{self._node[:40]}-{self._cluster[:20]}.local.",
         )
 
@@ -81,7 +81,7 @@ class Mdns:
         self._known[name] = {(address, info.port) for address in info.parsed_addresses(IPVersion.V4Only)}
 
     async def close(self) -> None:
-        """Say goodbye. The next `find` begins anew."""
+        """Withdraw the announcement and stop listening. The next `find` restarts both."""
         browser, zeroconf = self._browser, self._zeroconf
         self._browser = self._zeroconf = None
         self._known.clear()

@@ -11,7 +11,7 @@ from agent.runtime.discovery import ordered, parse_place
 
 RESOLVE_INTERVAL_S: Final = 30.0
 RESOLVE_TIMEOUT_S: Final = 8.0
-"""Of one name among several; less than `FIND_TIMEOUT_S`, so that the others still count."""
+"""Timeout per name. It is below `FIND_TIMEOUT_S`, so that one slow name does not fail the others."""
 FILE_INTERVAL_S: Final = 1.0
 FILE_BYTES_MAX: Final = 1024 * 1024
 
@@ -22,12 +22,12 @@ async def resolve(host: str, port: int) -> set[Place]:
     return {(str(address[0]), port) for *_, address in found}
 
 
-async def resolve_each(places: Sequence[Place]) -> tuple[set[Place], str]:
-    """Every address of several hosts, and which of them do not resolve: one hides no other. Raises the first failure where all fail."""
+async def resolve_each(addresses: Sequence[Place]) -> tuple[set[Place], str]:
+    """Resolve hosts independently, and return the addresses and a description of any failures. Raises the first error if all fail."""
     found: set[Place] = set()
     failed: dict[str, Exception] = {}
 
-    async def look(host: str, port: int) -> None:
+    async def resolve_one(host: str, port: int) -> None:
         try:
             async with asyncio.timeout(RESOLVE_TIMEOUT_S):
                 found.update(await resolve(host, port))
@@ -36,14 +36,14 @@ async def resolve_each(places: Sequence[Place]) -> tuple[set[Place], str]:
         except Exception as error:
             failed[host] = error
 
-    await asyncio.gather(*(look(*place) for place in places))
+    await asyncio.gather(*(resolve_one(*place) for place in addresses))
     if failed and not found:
         raise next(iter(failed.values()))
     return found, "; ".join(f"{host}: {error}" for host, error in sorted(failed.items()))
 
 
 class StaticSeeds:
-    """Places from the configuration. Names among them are resolved anew each time; one that does not resolve hides no other."""
+    """Configured seed addresses. Names are resolved independently on each lookup."""
 
     def __init__(self, seeds: tuple[str, ...], default_port: int, interval_s: float = RESOLVE_INTERVAL_S) -> None:
         self.name = "static"
@@ -56,7 +56,7 @@ class StaticSeeds:
         return ordered(found)
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Nothing to release."""
 
 
 class DnsHost:
@@ -73,11 +73,11 @@ class DnsHost:
         return ordered(await resolve(self._host, self._port))
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Nothing to release."""
 
 
 class AddressFile:
-    """A file with a place a line, ``#`` begins a comment. Read again when it changes (also by rename or a swapped link)."""
+    """A file with one address per line and ``#`` comments. It is reread when it changes, also by rename or symlink swap."""
 
     def __init__(self, path: str, default_port: int, interval_s: float = FILE_INTERVAL_S) -> None:
         self.name = f"file:{path}"
@@ -101,20 +101,20 @@ class AddressFile:
             content = file.read(FILE_BYTES_MAX + 1)
         if len(content) > FILE_BYTES_MAX:
             raise ValueError(f"{self._path}: expected at most {FILE_BYTES_MAX} bytes")
-        places = []
+        addresses = []
         for number, line in enumerate(content.decode(errors="replace").splitlines(), 1):
             text = line.partition("#")[0].strip()
             if text:
                 try:
-                    places.append(parse_place(text, self._port))
+                    addresses.append(parse_place(text, self._port))
                 except ValueError as error:
                     raise ValueError(f"{self._path}, line {number}: {error}") from None
-        return places
+        return addresses
 
-    async def _resolved(self, places: list[Place]) -> tuple[Place, ...]:
-        ordered(places)
-        found, self.left_out = await resolve_each(places)
+    async def _resolved(self, addresses: list[Place]) -> tuple[Place, ...]:
+        ordered(addresses)
+        found, self.left_out = await resolve_each(addresses)
         return ordered(found)
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Nothing to release."""

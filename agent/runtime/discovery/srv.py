@@ -10,9 +10,9 @@ from agent.runtime.discovery.sources import RESOLVE_INTERVAL_S, resolve_each
 
 
 class DnsSrv:
-    """The targets of one name, such as ``_pilotfish._tcp.example``. Priority and weight do not matter: members are all alike.
+    """The targets of an SRV name such as ``_pilotfish._tcp.example``. Priority and weight are ignored, because members are equal.
 
-    `nameservers` and `port` stand in for /etc/resolv.conf's.
+    `nameservers` and `port` override /etc/resolv.conf.
     """
 
     def __init__(self, service: str, interval_s: float = RESOLVE_INTERVAL_S, nameservers: tuple[str, ...] = (), port: int = 53) -> None:
@@ -35,7 +35,7 @@ class DnsSrv:
         return ordered(found)
 
     def _resolving(self) -> Resolver:
-        """Made when first asked: without a resolv.conf that is an error of each look, not of the start."""
+        """Create the resolver lazily, so that a missing resolv.conf fails lookups instead of start-up."""
         if self._resolver is None:
             self._resolver = Resolver(configure=not self._nameservers)
             if self._nameservers:
@@ -44,4 +44,4 @@ class DnsSrv:
         return self._resolver
 
     async def close(self) -> None:
-        """Nothing is held."""
+        """Nothing to release."""

@@ -48,7 +48,7 @@ _TOKEN: Final = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 
 
 def problems(config: TracingConfig) -> list[tuple[str, str]]:
-    """What is wrong with it: (path below `tracing`, what was found and expected)."""
+    """Return the errors as (path below `tracing`, message)."""
     found = []
     try:
         url = urlsplit(config.endpoint)

@@ -22,20 +22,20 @@ from agent.runtime.otlp.config import TracingConfig
 from agent.runtime.trust import client_context
 
 SLICE: Final = 16
-"""So many are put together before the loop may do something else; about 0.3 ms."""
+"""Items encoded before yielding to the event loop, which takes about 0.3 ms."""
 AGAIN: Final = frozenset({429, 502, 503, 504})
-"""OTLP/HTTP, "Retryable Response Codes": after any other the same is not sent again."""
+"""OTLP/HTTP's "Retryable Response Codes". Other statuses are not retried."""
 PAUSE_S: Final = 0.5
 PAUSE_MAX_S: Final = 30.0
 RETRY_AFTER_MAX_S: Final = 600.0
 LAST_S: Final = 2.0
-"""What waits when the agent stops has so long to leave."""
+"""Time limit for the final export at shutdown."""
 ANSWER_BYTES_MAX: Final = 65_536
 FILE_CHARACTERS_MAX: Final = 65_536
 
 
 def headers_of(path: str) -> dict[str, str]:
-    """Fields from a file with one in each line. Raises OSError."""
+    """Read headers from a file, one per line. Raises OSError."""
     if not path:
         return {}
     with open(path, encoding="latin-1") as file:
@@ -51,7 +51,7 @@ def retry_after_s(value: str) -> float:
 
 
 class Exporter:
-    """Sends what `encode` makes of the things that were offered. encode: one of them to its spans."""
+    """Queues items, converts each to spans with `encode`, and exports them in batches."""
 
     def __init__(self, config: TracingConfig, resource: list[bytes], scope: tuple[str, str, str], log: Logger) -> None:
         self.config = config
@@ -62,13 +62,13 @@ class Exporter:
         self.waiting: deque[Any] = deque()
         self.sent = 0
         self.dropped = 0
-        """For want of room in the queue."""
+        """Items dropped because the queue was full."""
         self.failed = 0
-        """Given up, or refused by the collector."""
+        """Items that the collector rejected or whose retries ran out."""
         self.exports: dict[str, int] = {"ok": 0, "again": 0, "refused": 0}
-        """By what became of them: taken, to be tried again, refused for good."""
+        """Export attempts by result: accepted, retryable or permanently rejected."""
         self.trouble = ""
-        """Why the latest export failed; empty while all is well."""
+        """The last export's error, or empty if it succeeded."""
         url = URL(config.endpoint)
         self.url = url if url.path.strip("/") else url.with_path("/v1/traces")
         self._full = asyncio.Event()
@@ -79,7 +79,7 @@ class Exporter:
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def offer(self, item: Any) -> None:
-        """Take something to be sent, or count that there was no room."""
+        """Queue an item, or count it as dropped if the queue is full."""
         waiting = self.waiting
         if len(waiting) >= self.config.queue_max:
             self.dropped += 1
@@ -89,7 +89,7 @@ class Exporter:
             self._full.set()
 
     async def stop(self) -> None:
-        """Send what waits, once and for a moment."""
+        """Make one brief attempt to export the queued items, then stop."""
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -113,16 +113,16 @@ class Exporter:
             if len(self.waiting) < self.config.batch_max:
                 self._full.clear()
 
-    async def _export(self, patience_s: float) -> bool:
-        """One batch, until it is taken, refused or given up."""
+    async def _export(self, retry_s: float) -> bool:
+        """Export one batch, retrying until it is accepted, rejected or out of time."""
         batch = [self.waiting.popleft() for _ in range(min(len(self.waiting), self.config.batch_max))]
         rejected = None
         try:
-            rejected = await self._deliver(await self._body(batch), patience_s)
+            rejected = await self._deliver(await self._body(batch), retry_s)
         except asyncio.CancelledError:
-            self.waiting.extendleft(reversed(batch))  # whoever stops this tries once more
+            self.waiting.extendleft(reversed(batch))  # `stop` makes a final attempt
             raise
-        except Exception as error:  # a fault of the agent's own must not end the exporting
+        except Exception as error:  # an internal error must not stop the exporter
             self.log.error("spans could not be made", error=f"{type(error).__name__}: {error}")
         # The collector does not identify rejected spans, so each counts as one failed request.
         failed = len(batch) if rejected is None else min(rejected, len(batch))
@@ -139,27 +139,27 @@ class Exporter:
         body = wire.request(self.resource, *self.scope, spans)
         return await asyncio.to_thread(gzip.compress, body, 3) if self.config.compression else body
 
-    async def _deliver(self, body: bytes, patience_s: float) -> int | None:
+    async def _deliver(self, body: bytes, retry_s: float) -> int | None:
         """Send with retries. Returns the number of rejected spans, or None if the export failed."""
         loop = asyncio.get_running_loop()
-        give_up = loop.time() + patience_s
+        deadline = loop.time() + retry_s
         pause_s = PAUSE_S
         while True:
             asked_s = 0.0
             try:
                 status, asked_s, response = await self._post(body)
                 if 200 <= status < 300:
-                    return self._taken(response)
+                    return self._on_accepted(response)
                 if status not in AGAIN:
                     self.exports["refused"] += 1
-                    self._say(f"answered {status}")
+                    self._report_error(f"answered {status}")
                     return None
-                self._say(f"answered {status}")
+                self._report_error(f"answered {status}")
             except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
-                self._say(str(error) or type(error).__name__)
+                self._report_error(str(error) or type(error).__name__)
             self.exports["again"] += 1
             backoff_s = pause_s * random.uniform(0.5, 1.0)
-            if loop.time() + backoff_s >= give_up:
+            if loop.time() + backoff_s >= deadline:
                 return None
             await asyncio.sleep(max(backoff_s, asked_s))  # Retry-After may extend the retry period by one attempt
             pause_s = min(pause_s * 2, PAUSE_MAX_S)
@@ -178,17 +178,17 @@ class Exporter:
         async with self._session.post(self.url, data=body, headers=headers, allow_redirects=False) as answer:
             return answer.status, retry_after_s(answer.headers.get("Retry-After", "")), await answer.content.read(ANSWER_BYTES_MAX)
 
-    def _taken(self, said: bytes) -> int:
+    def _on_accepted(self, said: bytes) -> int:
         self.exports["ok"] += 1
         if self.trouble:
             self.trouble = ""
             self.log.info("traces are taken again", endpoint=str(self.url))
-        count, why = wire.rejected(said)
-        if count or why:
-            self.log.warning("the collector did not take all of it", endpoint=str(self.url), spans=count, said=why[:500])
+        count, reason = wire.rejected(said)
+        if count or reason:
+            self.log.warning("the collector did not take all of it", endpoint=str(self.url), spans=count, said=reason[:500])
         return count
 
-    def _say(self, trouble: str) -> None:
+    def _report_error(self, trouble: str) -> None:
         if not self.trouble:
             self.log.warning("traces are not taken", endpoint=str(self.url), error=trouble[:500])
         self.trouble = trouble

@@ -2,26 +2,26 @@
 
 
 class PeerCounters:
-    """Of all connections of one agent since its start."""
+    """Totals for all connections since the agent started."""
 
     def __init__(self) -> None:
         self.bytes_in = 0
         self.bytes_out = 0
         self.records_in = 0
         self.writes = 0
-        """Writes to sockets: all that one turn of the loop had for one peer is one."""
+        """Socket writes. All frames for a peer in one event-loop iteration share a write."""
         self.frames_in = 0
         self.frames_out = 0
         self.opened = 0
-        """Connections that were proved, either way."""
+        """Authenticated connections, incoming and outgoing."""
         self.dial_failures = 0
         self.accept_errors = 0
         self.queue_drops = 0
-        """Frames that were thrown away since a peer took nothing."""
+        """Frames dropped because a peer was not reading."""
         self.unsent = 0
-        """Frames for peers that no connection led to."""
+        """Frames dropped because there was no connection to the peer."""
         self.dropped: dict[str, int] = {}
-        """Connections that were closed for what the peer sent or is, by reason."""
+        """Connections closed for protocol or authentication errors, by reason."""
 
     def drop(self, reason: str) -> None:
         self.dropped[reason] = self.dropped.get(reason, 0) + 1

@@ -27,16 +27,16 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from agent.runtime.peers.wire import HELLO_BYTES_MAX, MAGIC, RECORD_BYTES_MAX, VERSION, Hello, PeerError, decode_hello, encode_hello
 
 RECORDS_MAX: Final = 2**40
-"""Under one key; far below what AES-GCM with unlike nonces stands. Connections are made anew long before."""
+"""Maximum records per key, far below AES-GCM's limit with unique nonces. Connections are replaced long before."""
 
 
 def key_name(key: bytes) -> bytes:
-    """What names a key of the ring without giving it away."""
+    """Return an identifier for a ring key that does not reveal it."""
     return hashlib.sha256(b"pilotfish-peers-key:" + key).digest()[:16]
 
 
 class Seal:
-    """One direction of a connection."""
+    """Encrypts or decrypts one direction of a connection."""
 
     def __init__(self, key: bytes) -> None:
         self._cipher = AESGCM(key)
@@ -63,9 +63,9 @@ class Seal:
 
 
 class Handshake:
-    """One side's. `start` gives the first bodies to send, `take` those that answer a record; then `peer` and `done` say how it stands.
+    """One side of the handshake. `start` and `take` return the record bodies to send; `peer` and `done` report progress.
 
-    keys: the ring's, the primary first; none: the connection is not sealed by keys.
+    `keys` is the key ring, primary first. Without keys, records are not encrypted.
     """
 
     def __init__(self, cluster: str, name: str, keys: tuple[bytes, ...], *, initiator: bool) -> None:
@@ -78,11 +78,11 @@ class Handshake:
         self.peer: Hello | None = None
         self.done = False
         self.key = b""
-        """The ring's key that is used."""
+        """The negotiated ring key."""
         self.sender: Seal | None = None
         self.receiver: Seal | None = None
         self.limit = HELLO_BYTES_MAX
-        """Octets that the next record may have."""
+        """Maximum size of the next record in bytes."""
 
     def start(self) -> list[bytes]:
         if not self._initiator:
@@ -95,7 +95,7 @@ class Handshake:
         return self._own
 
     def take(self, body: bytes) -> list[bytes]:
-        """Raises PeerError where the peer is not one of ours."""
+        """Process a record and return the replies. Raises PeerError if authentication fails."""
         if self.peer is None:
             return self._take_hello(body)
         assert self.receiver is not None, "not done without keys"

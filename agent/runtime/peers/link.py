@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
 HANDSHAKE_S: Final = 5.0
 QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""For a peer that takes nothing; over it, all that waits is thrown away: what is this old is of no use to a protocol."""
+"""Send queue limit for a peer that is not reading. On overflow the whole queue is dropped, because its frames are obsolete."""
 QUEUE_FRAMES_MAX: Final = 16_384
 WRITE_HIGH_BYTES: Final = 1024 * 1024
-"""In the loop's own buffer; over it, frames wait in the queue."""
+"""High-water mark of the transport's buffer. Above it, frames stay in the queue."""
 SILENCE_MS: Final = 10_000
-"""What was sent and is not acknowledged so long ends the connection (TCP_USER_TIMEOUT): a machine that is gone says no goodbye."""
+"""Close the connection if sent data stays unacknowledged this long (TCP_USER_TIMEOUT). A dead machine sends no FIN."""
 
 
 class Owner(Protocol):
-    """What a connection needs of the transport it is one of."""
+    """The transport interface that a connection uses."""
 
     cluster: str
     name: str
@@ -43,8 +43,11 @@ class Owner(Protocol):
 
 
 class Link(asyncio.Protocol):
-    """`expected`: the name of the peer that was dialled; empty on a connection that came. dials: it is dialled, whoever is there.
-    handshake_s: the peer has so long to prove itself."""
+    """A framed, authenticated peer connection.
+
+    `expected` is the dialled peer's name, or empty for an incoming connection. `dials` marks an outgoing connection that accepts any peer
+    name. `handshake_s` is the authentication timeout.
+    """
 
     def __init__(
         self,
@@ -61,12 +64,12 @@ class Link(asyncio.Protocol):
         self._dials = dials or bool(expected)
         self._handshake_s = handshake_s
         self.name = ""
-        """The peer's, once it is proved."""
+        """The peer's name, once authenticated."""
         self.identity = ""
         """Its SPIFFE ID, with mTLS."""
         self.open = False
         self.why = ""
-        """Why it was closed, where that was our doing."""
+        """The reason for closing, if this side closed it."""
         self.ended = loop.create_future()
         self.proved: asyncio.Future[None] = loop.create_future()
         self._handshake: Handshake | None = None
@@ -80,7 +83,7 @@ class Link(asyncio.Protocol):
         self._seal: Callable[[bytes], bytes] | None = None
         self._unseal: Callable[[bytes], bytes] | None = None
 
-    # -- what the loop calls
+    # -- transport callbacks
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -89,7 +92,7 @@ class Link(asyncio.Protocol):
             return
         transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
         _tune(transport.get_extra_info("socket"))
-        self._timer = self._loop.call_later(self._handshake_s, self._too_late)
+        self._timer = self._loop.call_later(self._handshake_s, self._on_handshake_timeout)
         owner = self._owner
         try:
             if owner.tls is not None:
@@ -108,9 +111,9 @@ class Link(asyncio.Protocol):
             while body is not None:
                 self._owner.counters.records_in += 1
                 if self.open:
-                    self._take(body)
+                    self._on_record(body)
                 else:
-                    self._prove(body)
+                    self._on_handshake_record(body)
                 body = self._reader.one(b"")
         except PeerError as error:
             self._refuse(error.reason, str(error))
@@ -135,7 +138,7 @@ class Link(asyncio.Protocol):
         self._pending.clear()
         if not self.proved.done():
             self.proved.set_exception(ConnectionError(self.why or str(exc or "closed before authentication")))
-            self.proved.exception()  # whoever dials asks; nobody need
+            self.proved.exception()  # mark it as retrieved: there may be no waiter
         if not self.ended.done():
             self.ended.set_result(None)
         if was_open:
@@ -143,7 +146,7 @@ class Link(asyncio.Protocol):
 
     # -- the handshake
 
-    def _prove(self, body: bytes) -> None:
+    def _on_handshake_record(self, body: bytes) -> None:
         handshake = self._handshake
         assert handshake is not None
         for answer in handshake.take(body):
@@ -167,7 +170,7 @@ class Link(asyncio.Protocol):
             self.proved.set_result(None)
         self._owner.on_open(self)
 
-    def _too_late(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         self._refuse("handshake_timeout", f"the peer did not authenticate within {self._handshake_s:g} s")
 
     def _refuse(self, reason: str, text: str) -> None:
@@ -181,7 +184,7 @@ class Link(asyncio.Protocol):
 
     # -- frames
 
-    def _take(self, body: bytes) -> None:
+    def _on_record(self, body: bytes) -> None:
         if self._unseal is not None:
             body = self._unseal(body)
         frames = decode_frames(body)
@@ -189,7 +192,7 @@ class Link(asyncio.Protocol):
         self._owner.on_frames(self, frames)
 
     def queue(self, frame: Frame) -> None:
-        """To be sent with the next `flush`."""
+        """Queue a frame for the next `flush`."""
         self._pending.append(frame)
         self._pending_bytes += len(frame.payload)
         if self._pending_bytes > QUEUE_BYTES_MAX or len(self._pending) > QUEUE_FRAMES_MAX:
@@ -200,14 +203,14 @@ class Link(asyncio.Protocol):
 
     @property
     def waiting_bytes(self) -> int:
-        """What has not gone yet."""
+        """Bytes queued or buffered but not yet sent."""
         return self._pending_bytes + (self._transport.get_write_buffer_size() if self.open else 0)
 
     def get_socket(self) -> Any:
         return self._transport.get_extra_info("socket") if self.open and not self._transport.is_closing() else None
 
     def flush(self) -> None:
-        """All that is queued, in one write."""
+        """Send all queued frames in one write."""
         frames = self._pending
         if not frames or self._paused or not self.open:
             return
@@ -226,18 +229,18 @@ class Link(asyncio.Protocol):
         self._transport.write(data)
 
     def close(self, why: str) -> None:
-        """What is queued goes yet."""
+        """Flush queued frames, then close."""
         self.flush()
         self.why = self.why or why
         if self._transport is not None:
             self._transport.close()
 
-    def abort(self, why: str) -> None:
-        self.why = self.why or why
+    def abort(self, reason: str) -> None:
+        self.why = self.why or reason
         if self._transport is not None:
             self._transport.abort()
         elif not self.ended.done():
-            # Nothing will ever say that a connection is lost which was not made (TLS was refused, or not yet through).
+            # `connection_lost` is never called for a connection whose TLS handshake failed or has not finished.
             self.ended.set_result(None)
 
 

@@ -13,25 +13,25 @@ import msgspec
 from msgspec import Meta, Struct
 
 VERSION: Final = 1
-"""Of everything in this folder. A peer of another one is not talked to."""
+"""The peer protocol version. Peers with another version are rejected."""
 RECORD_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Of what is received; a peer that announces more is cut off before it is read."""
+"""Maximum incoming record size. A larger length prefix closes the connection before the body is read."""
 RECORD_BYTES_WANTED: Final = 256 * 1024
-"""So full a record is sent before the next begins: sealing, opening and decoding one must not hold the loop for long."""
+"""Target record size, small enough that encrypting, decrypting or decoding one does not block the loop for long."""
 HELLO_BYTES_MAX: Final = 4096
-"""Of a record before the peer is proved."""
+"""Maximum record size before the peer is authenticated."""
 FRAMES_MAX: Final = 65_536
-"""In one record."""
+"""Maximum frames per record."""
 FRAME_OVERHEAD_BYTES: Final = 64
 
 REPLICA: Final = 0
 """For the consensus core of the group's member `to`."""
 SERVICE: Final = 1
-"""For the agent: proposals and reads that are forwarded, and their answers."""
+"""For the agent: forwarded proposals and reads, and their responses."""
 
 
 class PeerError(Exception):
-    """What a peer sent is not as it must be, or the peer is not who it must be. `reason`: a word for counters."""
+    """A peer violated the protocol or failed authentication. `reason` is a metric label."""
 
     def __init__(self, reason: str, text: str) -> None:
         super().__init__(text)
@@ -39,7 +39,7 @@ class PeerError(Exception):
 
 
 class Frame(Struct, frozen=True, array_like=True, gc=False):
-    """`sender`, `to`: members' ids in the group; 0 where it is none (an agent that is no member of it)."""
+    """A message for a group. `sender` and `to` are member IDs, or 0 for an agent that is not a member."""
 
     group: Annotated[str, Meta(max_length=64)]
     channel: Annotated[int, Meta(ge=0, le=255)]
@@ -49,8 +49,11 @@ class Frame(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Hello(Struct, frozen=True, array_like=True, gc=False):
-    """The first word of either side. `public`: X25519, and `keys`: names of the ring's keys, the primary first; both empty where the
-    connection is not sealed by keys. The answer names the one key that is used."""
+    """Each side's first message.
+
+    `public` is an X25519 key. `keys` identifies the ring's keys, primary first; the responder lists only the chosen one. Both are empty
+    without key-based encryption.
+    """
 
     magic: str
     version: int
@@ -70,7 +73,7 @@ _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, M
 
 
 def record(body: bytes) -> bytes:
-    """The record that holds it."""
+    """Prefix a body with its length."""
     return _length.pack(len(body)) + body
 
 
@@ -92,7 +95,7 @@ def decode_hello(body: bytes) -> Hello:
 
 
 def encode_frames(frames: list[Frame]) -> list[bytes]:
-    """Bodies of as few records as their sizes allow."""
+    """Pack frames into as few record bodies as the size limits allow."""
     total = 0
     for frame in frames:
         total += len(frame.payload) + FRAME_OVERHEAD_BYTES
@@ -120,7 +123,7 @@ def decode_frames(body: bytes) -> list[Frame]:
 
 
 class RecordReader:
-    """Octets in, bodies of records out. `limit`: what a record may have at the time."""
+    """Splits a byte stream into record bodies. `limit` is the current maximum record size."""
 
     def __init__(self) -> None:
         self.limit = HELLO_BYTES_MAX
@@ -128,7 +131,7 @@ class RecordReader:
         self._need = 4
 
     def one(self, data: bytes) -> bytes | None:
-        """Take `data`; the next record that is whole, if there is one. Raises PeerError for one over the limit, at its first octets."""
+        """Buffer `data` and return the next complete record, if any. Raises PeerError as soon as a length exceeds the limit."""
         rest = self._rest
         if data:
             rest += data

@@ -15,7 +15,7 @@ from agent.runtime.redis.node import Node
 Call = tuple[bytes, tuple[Argument, ...]]
 """A key and the command."""
 AT_ONCE_MAX: Final = 256
-"""Of a longer batch, the rest waits: the answers to others' calls come in between."""
+"""Larger batches are split, so that other callers' commands can be interleaved."""
 
 
 class _Sent:
@@ -29,35 +29,35 @@ class _Sent:
 
 
 async def call_each(client: Client, calls: Sequence[Call], write: bool, remember: bool = False) -> list[Reply | TierError]:
-    """What each is answered (`Client.call`), or the TierError in its place."""
-    answers: list[Reply | TierError] = []
+    """Run the commands like `Client.call`, and return a reply or TierError for each."""
+    replies: list[Reply | TierError] = []
     for start in range(0, len(calls), AT_ONCE_MAX):
-        answers += await _some(client, calls[start : start + AT_ONCE_MAX], write, remember)
-    _say_failed(client, [key for key, _ in calls], answers, remember)
-    return answers
+        replies += await _call_batch(client, calls[start : start + AT_ONCE_MAX], write, remember)
+    _report_failed_reads(client, [key for key, _ in calls], replies, remember)
+    return replies
 
 
 async def get_each(client: Client, names: Sequence[bytes], remember: bool = False) -> list[Reply | TierError]:
-    """What is under each name, or the TierError in its place. One MGET where one node has all; a cluster has one for a slot alone."""
-    answers: list[Reply | TierError] = []
+    """Return each key's value or TierError. Uses one MGET if a single node has all keys; in a cluster, MGET covers only one slot."""
+    replies: list[Reply | TierError] = []
     for start in range(0, len(names), AT_ONCE_MAX):
-        some = names[start : start + AT_ONCE_MAX]
-        found = await _get_together(client, some, remember) if len(some) > 1 and client.config.mode != "cluster" else None
-        answers += found if found is not None else await _some(client, [(name, ("GET", name)) for name in some], False, remember)
-    _say_failed(client, names, answers, remember)
-    return answers
+        batch = names[start : start + AT_ONCE_MAX]
+        found = await _get_together(client, batch, remember) if len(batch) > 1 and client.config.mode != "cluster" else None
+        replies += found if found is not None else await _call_batch(client, [(name, ("GET", name)) for name in batch], False, remember)
+    _report_failed_reads(client, names, replies, remember)
+    return replies
 
 
-def _say_failed(client: Client, keys: Sequence[bytes], answers: Sequence[Reply | TierError], remember: bool) -> None:
+def _report_failed_reads(client: Client, keys: Sequence[bytes], replies: Sequence[Reply | TierError], remember: bool) -> None:
     tracker = client.roster.tracker
     if remember and tracker is not None:
-        for key, answer in zip(keys, answers, strict=True):
-            if isinstance(answer, TierError):
+        for key, reply in zip(keys, replies, strict=True):
+            if isinstance(reply, TierError):
                 tracker.failed(key)
 
 
 async def _get_together(client: Client, names: Sequence[bytes], remember: bool) -> list[Reply | TierError] | None:
-    """None: the long way."""
+    """Fetch the keys with one MGET, or return None to fall back to separate commands."""
     try:
         client.enter()
     except TierError as error:
@@ -66,20 +66,20 @@ async def _get_together(client: Client, names: Sequence[bytes], remember: bool) 
     try:
         began = client.now()
         sent = _send(client, names, ("MGET", *names), False, remember)
-        answer = await _answer(client, sent, began) if sent is not None else None
+        reply = await _answer(client, sent, began) if sent is not None else None
         sent = None
     finally:
         client.in_flight -= 1
         if sent is not None:
             sent.breaker.gave_up(sent.ticket)
-    if isinstance(answer, TierError):
-        return [answer] * len(names)
-    return answer if type(answer) is list and len(answer) == len(names) else None
+    if isinstance(reply, TierError):
+        return [reply] * len(names)
+    return reply if type(reply) is list and len(reply) == len(names) else None
 
 
-async def _some(client: Client, calls: Sequence[Call], write: bool, remember: bool) -> list[Reply | TierError]:
+async def _call_batch(client: Client, calls: Sequence[Call], write: bool, remember: bool) -> list[Reply | TierError]:
     sent: list[_Sent | None] = []
-    answers: list[Reply | TierError] = []
+    replies: list[Reply | TierError] = []
     again: list[int] = []
     try:
         client.enter()
@@ -87,30 +87,30 @@ async def _some(client: Client, calls: Sequence[Call], write: bool, remember: bo
         return [error] * len(calls)
     began = client.now()
     try:
-        for key, words in calls:
-            sent.append(_send(client, (key,), words, write, remember))
+        for key, command in calls:
+            sent.append(_send(client, (key,), command, write, remember))
         for at, one in enumerate(sent):
-            answer = await _answer(client, one, began) if one is not None else None
-            if one is None or type(answer) is ReplyError:
+            reply = await _answer(client, one, began) if one is not None else None
+            if one is None or type(reply) is ReplyError:
                 again.append(at)
-            answers.append(answer)
+            replies.append(reply)
     finally:
         client.in_flight -= 1
-        for one in sent[len(answers) :]:
+        for one in sent[len(replies) :]:
             if one is not None:
                 one.future.cancel()
                 one.breaker.gave_up(one.ticket)
     if again:
         long_way = [client.call(*calls[at], write, remember) for at in again]
-        for at, answer in zip(again, await asyncio.gather(*long_way, return_exceptions=True), strict=True):
-            if isinstance(answer, BaseException) and not isinstance(answer, TierError | ReplyError):
-                raise answer
-            answers[at] = answer
-    return answers
+        for at, reply in zip(again, await asyncio.gather(*long_way, return_exceptions=True), strict=True):
+            if isinstance(reply, BaseException) and not isinstance(reply, TierError | ReplyError):
+                raise reply
+            replies[at] = reply
+    return replies
 
 
-def _send(client: Client, keys: Sequence[bytes], words: tuple[Argument, ...], write: bool, remember: bool) -> _Sent | None:
-    """keys: all of one node. None: the long way."""
+def _send(client: Client, keys: Sequence[bytes], command: tuple[Argument, ...], write: bool, remember: bool) -> _Sent | None:
+    """Send a command whose keys are all on one node, or return None to fall back to `Client.call`."""
     node = client.roster.of(keys[0])
     if node is None:
         return None
@@ -122,19 +122,19 @@ def _send(client: Client, keys: Sequence[bytes], words: tuple[Argument, ...], wr
     if remember and node.tracker is not None:
         for key in keys:
             remembered |= node.tracker.asks(key, connection)
-    return _Sent(connection.call(*words, remember=remembered), node, breaker, breaker.admit())
+    return _Sent(connection.call(*command, remember=remembered), node, breaker, breaker.admit())
 
 
 async def _answer(client: Client, sent: _Sent, began: float) -> Reply | TierError:
-    """A ReplyError, or what stands for one: ask again."""
+    """Await a reply. A ReplyError means that the command must be retried through `Client.call`."""
     try:
-        answer = await sent.future
+        reply = await sent.future
     except TierError as error:
         if error.reason in ("gone", "busy"):
             sent.breaker.gave_up(sent.ticket)
             return error if error.reason == "busy" else ReplyError("GONE")
         sent.node.record_failure(sent.breaker, sent.ticket, began, error.reason)
         return error
-    if type(answer) is not ReplyError:
+    if type(reply) is not ReplyError:
         sent.breaker.succeeded(sent.ticket, client.now())
-    return answer
+    return reply

@@ -18,20 +18,20 @@ STATE_NAMES: Final = ("closed", "open", "half-open")
 WINDOW_SLOTS: Final = 10
 SLOT_S: Final = 0.1
 SPAN_S: Final = 0.65
-"""Two failures in a row, from the begin of the first to the end of the last: at most 2/3, or a third could end after a second."""
+"""Two consecutive failures that span this long open the breaker. Must be at most 2/3 s, or a third could end after one second."""
 LEVEL_MAX: Final = 20
 
 
 class Breaker:
-    """random: a number in [0, 1) at each call."""
+    """The breaker for one node's reads or writes. `random` returns a number in [0, 1)."""
 
     def __init__(self, config: TierBreaker, random: Callable[[], float]) -> None:
         self.config = config
         self.state = CLOSED
         self.why: Reason | None = None
-        """What opened it; None while it is closed."""
+        """The reason it opened, or None while closed."""
         self.opened = 0
-        """How often it has."""
+        """How often it has opened."""
         self.until = 0.0
         """While it is open: when the next probe is due."""
         self._random = random
@@ -48,7 +48,7 @@ class Breaker:
         self._slot_number = 0
 
     def admit(self) -> int:
-        """A ticket for a call, to be handed back with what came of it; 0: it may not go."""
+        """Return a ticket to pass back with the call's result, or 0 if the call is rejected."""
         if self.state == CLOSED:
             return self._epoch
         if self.state == OPEN or self._trials_out >= self.config.trials:
@@ -57,7 +57,7 @@ class Breaker:
         return self._epoch
 
     def succeeded(self, ticket: int, now: float) -> bool:
-        """True when that changed the state. What was admitted before the last change says nothing about now."""
+        """Record a success and return whether the state changed. Tickets from before the last state change are ignored."""
         if ticket != self._epoch:
             return False
         if self.state == CLOSED:
@@ -67,7 +67,7 @@ class Breaker:
         return self._trial_good(now)
 
     def failed(self, ticket: int, now: float, began: float, reason: Reason) -> bool:
-        """True when that changed the state. began: when the call was made."""
+        """Record the failure of a call started at `began`, and return whether the state changed."""
         if ticket != self._epoch:
             return False
         if self.state == HALF_OPEN:
@@ -87,16 +87,16 @@ class Breaker:
         return False
 
     def heard(self, now: float, began: float, reason: Reason) -> bool:
-        """A call that another breaker of the same node admitted failed for a reason that would have been met here too."""
+        """Record a failure seen by the node's other breaker that also applies to this one."""
         return self.state == CLOSED and self.failed(self._epoch, now, began, reason)
 
     def gave_up(self, ticket: int) -> None:
-        """Nothing came of a call: who made it left."""
+        """Release the ticket of a cancelled call."""
         if ticket == self._epoch and self.state == HALF_OPEN:
             self._trials_out = max(self._trials_out - 1, 0)
 
     def trip(self, now: float, reason: Reason) -> bool:
-        """There is trouble, whoever says so. True when that changed the state."""
+        """Force the breaker open and return whether the state changed."""
         if self.state == OPEN:
             return False
         self._open(now, reason)
@@ -104,14 +104,14 @@ class Breaker:
 
     @property
     def doubtful(self) -> bool:
-        """The last call failed, and that was not enough to open it: a probe would tell."""
+        """Whether the breaker is still closed after a failed call, which warrants a probe."""
         return self.state == CLOSED and self._in_a_row > 0
 
     def probe_due(self, now: float) -> bool:
         return self.state == HALF_OPEN or (self.state == OPEN and now >= self.until)
 
     def probed(self, now: float, began: float, reason: Reason | None) -> bool:
-        """A probe's result; None: it was answered. True when that changed the state."""
+        """Record a probe's result (None for success) and return whether the state changed."""
         if self.state == CLOSED:
             return self.succeeded(self._epoch, now) if reason is None else self.failed(self._epoch, now, began, reason)
         if reason is not None:
@@ -164,7 +164,7 @@ class Breaker:
         return calls >= self.config.calls_min and sum(self._failures) >= self.config.share * calls
 
     def _slot(self, now: float) -> int:
-        """The window's slot of now; what is older than the window is forgotten."""
+        """Expire old window slots and return the current one."""
         number = int(now / SLOT_S)
         steps = number - self._slot_number
         if steps < 0 or steps >= WINDOW_SLOTS:

@@ -24,11 +24,14 @@ from agent.runtime.redis.validate import split_place
 REDIRECTIONS_MAX: Final = 8
 TRY_AGAIN_S: Final = 0.005
 BREAKS_MAX: Final = 3
-"""Connections that may break under one call: all to a node can at once, and a call be given to the next of them before it shows."""
+"""Broken connections tolerated per call. All connections to a node can fail together, and a retry may use one not yet known to be dead."""
 
 
 class Client:
-    """Between `start` and `close`, in one loop. probe: a key of a number, which probes write; random: of the jitter."""
+    """A Redis client for one event loop, usable between `start` and `close`.
+
+    `probe` maps a number to a key that health probes may write. `random` supplies jitter.
+    """
 
     def __init__(self, config: TierConfig, probe: Callable[[int], bytes], random: Random | None = None) -> None:
         self.config = config
@@ -39,39 +42,39 @@ class Client:
         self._closed = True
 
     def start(self) -> None:
-        """Begins to connect; calls may be made at once, and wait for it."""
+        """Start connecting. Calls may be made immediately and wait for the connection."""
         self._loop = asyncio.get_running_loop()
         self._closed = False
         self.roster.start()
 
     async def close(self) -> None:
-        """Ends every connection; what waits fails with `gone`, what comes after with `closed`."""
+        """Close every connection. Pending calls fail with `gone`, and later ones with `closed`."""
         self._closed = True
         await self.roster.close()
 
     @property
     def available(self) -> bool:
-        """Somebody may be asked to read."""
-        roster = self.roster
-        return not self._closed and (any(node.reads.state == CLOSED for node in roster.serving) or self._unknown)
+        """Whether any node may accept reads."""
+        pool = self.roster
+        return not self._closed and (any(node.reads.state == CLOSED for node in pool.serving) or self._unknown)
 
     @property
     def writable(self) -> bool:
-        """Somebody may be asked to write."""
-        roster = self.roster
-        return not self._closed and (any(node.writes.state == CLOSED for node in roster.serving) or self._unknown)
+        """Whether any node may accept writes."""
+        pool = self.roster
+        return not self._closed and (any(node.writes.state == CLOSED for node in pool.serving) or self._unknown)
 
     @property
     def _unknown(self) -> bool:
-        """Nothing speaks against it yet."""
+        """Whether topology discovery has neither succeeded nor failed yet."""
         return not self.roster.serving and self.roster.trouble is None
 
     def track(self, tracker: Tracker) -> None:
-        """Have changes told of what is read with `remember`. Before `start`."""
+        """Enable client tracking for reads made with `remember`. Call this before `start`."""
         self.roster.tracker = tracker
 
     def enter(self) -> None:
-        """One more call is in flight; who makes it takes it off again. Raises TierError: closed, busy."""
+        """Increment `in_flight`, which the caller must decrement. Raises TierError: closed, busy."""
         if self._closed:
             raise TierError("closed")
         if self.in_flight >= self.config.in_flight_max:
@@ -82,9 +85,11 @@ class Client:
         """The loop's time."""
         return self._loop.time()
 
-    async def call(self, key: bytes, words: tuple[Argument, ...], write: bool, remember: bool = False) -> Reply:
-        """What the key's primary answers; an error that is the call's and not the node's as a ReplyError. Raises TierError. remember: the
-        value may be kept, where the tracker wants it."""
+    async def call(self, key: bytes, command: tuple[Argument, ...], write: bool, remember: bool = False) -> Reply:
+        """Send a command to the key's primary. Command errors are returned as ReplyError; node failures raise TierError.
+
+        `remember` marks a cacheable read, which is tracked if the tracker wants the key.
+        """
         entered = False
         try:
             self.enter()
@@ -92,7 +97,7 @@ class Client:
             node = self.roster.of(key)
             if node is None:
                 node = await self._wait_known(key)
-            return await self._follow(node, words, write, key if remember and self.roster.tracker is not None else b"")
+            return await self._follow(node, command, write, key if remember and self.roster.tracker is not None else b"")
         except TierError:
             if remember and self.roster.tracker is not None:
                 self.roster.tracker.failed(key)
@@ -100,8 +105,8 @@ class Client:
         finally:
             self.in_flight -= entered
 
-    async def _follow(self, node: Node, words: tuple[Argument, ...], write: bool, kept: bytes) -> Reply:
-        """Asks, and goes where it is sent, until the time is over."""
+    async def _follow(self, node: Node, command: tuple[Argument, ...], write: bool, kept: bytes) -> Reply:
+        """Send a command and follow redirections until the timeout."""
         deadline = self._loop.time() + self.config.timeout
         left_s: float = self.config.timeout
         text = ""
@@ -109,16 +114,16 @@ class Client:
         broken = redirections = 0
         while left_s > 0 and redirections <= REDIRECTIONS_MAX:
             try:
-                answer = await self._ask(node, words, write, left_s, asking, broken >= BREAKS_MAX, kept)
+                reply = await self._ask(node, command, write, left_s, asking, broken >= BREAKS_MAX, kept)
             except TierError as error:
                 left_s = deadline - self._loop.time()
                 if error.reason != "gone" or broken >= BREAKS_MAX or left_s <= 0:
                     raise
                 broken += 1
                 continue
-            if type(answer) is not ReplyError:
-                return answer
-            text = str(answer)
+            if type(reply) is not ReplyError:
+                return reply
+            text = str(reply)
             if text.startswith(("MOVED ", "ASK ")):
                 asking = text.startswith("ASK")
                 node = self._redirect(text, node)
@@ -126,15 +131,17 @@ class Client:
             elif text.startswith("TRYAGAIN"):
                 await asyncio.sleep(TRY_AGAIN_S)
             else:
-                return answer
+                return reply
             left_s = deadline - self._loop.time()
         raise TierError("moved", f"received only {text.partition(' ')[0]} within {1000 * self.config.timeout:.0f} ms")
 
     async def _ask(
-        self, node: Node, words: tuple[Argument, ...], write: bool, left_s: float, asking: bool, broken: bool, kept: bytes
+        self, node: Node, command: tuple[Argument, ...], write: bool, left_s: float, asking: bool, broken: bool, kept: bytes
     ) -> Reply:
-        """broken: connections broke under this call already. That some do says little, as others are made; that one more does is trouble.
-        kept: the key whose value may be kept."""
+        """Send one attempt to a node. `kept` is the key to track, if any.
+
+        `broken` accounts for connections that already failed during this call. A few are tolerated; a further one is a node failure.
+        """
         breaker = node.writes if write else node.reads
         ticket = breaker.admit()
         if not ticket:
@@ -145,7 +152,7 @@ class Client:
             if connection is None:
                 connection = await node.came(left_s)
             remember = bool(kept) and node.tracker is not None and node.tracker.asks(kept, connection)
-            answer = await connection.call(*words, timeout_s=left_s, asking=asking, remember=remember)
+            reply = await connection.call(*command, timeout_s=left_s, asking=asking, remember=remember)
         except TierError as error:
             if error.reason == "busy" or (error.reason == "gone" and not broken):
                 breaker.gave_up(ticket)
@@ -155,39 +162,39 @@ class Client:
         except BaseException:
             breaker.gave_up(ticket)
             raise
-        if type(answer) is ReplyError:
-            trouble = trouble_of(str(answer))
+        if type(reply) is ReplyError:
+            trouble = trouble_of(str(reply))
             if trouble is not None:
                 node.record_failure(breaker, ticket, began, trouble[0])
                 self.roster.hint()
-                raise TierError(trouble[0], str(answer))
+                raise TierError(trouble[0], str(reply))
         if breaker.succeeded(ticket, self._loop.time()):
             self.roster.node_changed(node)
-        return answer
+        return reply
 
-    def _redirect(self, text: str, asked: Node) -> Node:
-        """Where ``MOVED 3999 host:port`` or ``ASK …`` sends us. A node that does not know its own address names none: it is the same."""
+    def _redirect(self, text: str, source: Node) -> Node:
+        """Return the target of ``MOVED 3999 host:port`` or ``ASK …``. An empty host means the responding node's host."""
         kind, _, rest = text.partition(" ")
         slot, _, target = rest.partition(" ")
         host, _, port = target.rpartition(":")
-        place = split_place(f"[{host}]:{port}" if ":" in host else f"{host or asked.host}:{port}")
+        place = split_place(f"[{host}]:{port}" if ":" in host else f"{host or source.host}:{port}")
         if place is None or not slot.isdecimal() or int(slot) >= SLOTS:
             raise TierError("protocol", text)
         self.redirected += 1
         return self.roster.learn(int(slot), place) if kind == "MOVED" else self.roster.at(place)
 
     async def _wait_known(self, key: bytes) -> Node:
-        """The key's node once there is one; at most for a call's time, and not at all where asking for it has failed already."""
-        roster = self.roster
-        if not roster.known.is_set() and roster.trouble is None:
+        """Wait up to the call timeout for the key's node to be known. Fails immediately if topology discovery has failed."""
+        pool = self.roster
+        if not pool.known.is_set() and pool.trouble is None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.config.timeout):
-                    await roster.known.wait()
-        node = roster.of(key)
+                    await pool.known.wait()
+        node = pool.of(key)
         if node is not None:
             return node
-        roster.hint()
-        if roster.known.is_set():
+        pool.hint()
+        if pool.known.is_set():
             raise TierError("cluster_down", f"no node serves slot {key_slot(key)}")
-        trouble = roster.trouble
+        trouble = pool.trouble
         raise TierError("open", trouble.detail, trouble.reason) if trouble is not None else TierError("timeout", "no topology yet")

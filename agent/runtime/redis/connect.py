@@ -29,8 +29,10 @@ async def connect(
     sentinel: bool = False,
     tracker: Tracker | None = None,
 ) -> Connection:
-    """A connection that is ready for calls, within `connect_timeout`. tracker: is told of changes to what is read on it, and of its end.
-    Raises TierError: gone, refused, loading, protocol."""
+    """Open a ready connection within `connect_timeout`. `tracker` receives its invalidations and its closure.
+
+    Raises TierError: gone, refused, loading, protocol.
+    """
     loop = asyncio.get_running_loop()
 
     def ended(connection: Connection, why: str) -> None:
@@ -54,7 +56,7 @@ async def connect(
     except ssl.SSLError as error:
         connection.close("TLS failed")
         raise TierError("refused", f"{host}:{port}: TLS: {error}") from None
-    except (OSError, UnicodeError) as error:  # UnicodeError: a host that is no name
+    except (OSError, UnicodeError) as error:  # UnicodeError: invalid host name
         connection.close("not connected")
         raise TierError("gone", f"{host}:{port}: {error}") from None
     except BaseException:
@@ -65,25 +67,25 @@ async def connect(
 
 async def _greet(connection: Connection, config: TierConfig, sentinel: bool) -> None:
     username, password = credentials(config, sentinel)
-    words: list[Argument] = ["HELLO", 3]
+    command: list[Argument] = ["HELLO", 3]
     if password:
-        words += ["AUTH", username or "default", password]
-    words += ["SETNAME", CLIENT_NAME]
-    asked = [connection.call(*words, timeout_s=config.connect_timeout)]
+        command += ["AUTH", username or "default", password]
+    command += ["SETNAME", CLIENT_NAME]
+    asked = [connection.call(*command, timeout_s=config.connect_timeout)]
     if config.database and not sentinel:
         asked.append(connection.call("SELECT", config.database, timeout_s=config.connect_timeout))
-    for answer in await asyncio.gather(*asked):
-        if isinstance(answer, ReplyError):
-            raise _refusal(str(answer))
+    for reply in await asyncio.gather(*asked):
+        if isinstance(reply, ReplyError):
+            raise _refusal(str(reply))
 
 
 async def _track(connection: Connection, tracker: Tracker, name: str, timeout_s: float) -> None:
-    """Have changes told. A server that does not is used all the same."""
+    """Enable client tracking. The connection stays usable if the server refuses."""
     sent_at = connection.loop.time()
     connection.on_push = tracker.push
-    answer = await connection.call(*HELLO, timeout_s=timeout_s)
-    if isinstance(answer, ReplyError):
-        tracker.refused(str(answer))
+    reply = await connection.call(*HELLO, timeout_s=timeout_s)
+    if isinstance(reply, ReplyError):
+        tracker.refused(str(reply))
     elif connection.open:
         tracker.up(connection, name, sent_at)
 
@@ -104,7 +106,7 @@ def credentials(config: TierConfig, sentinel: bool = False) -> tuple[str, str]:
 
 
 def secret(file: str) -> str:
-    """What stands in a file of its own; empty where none is named. Raises TierError: refused."""
+    """Read a password file, or return an empty string if none is configured. Raises TierError: refused."""
     if not file:
         return ""
     try:

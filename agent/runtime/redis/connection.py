@@ -15,22 +15,22 @@ from agent.runtime.redis.interfaces import TierError
 from agent.runtime.redis.tracking import REMEMBER
 
 STALLED_TIMEOUTS: Final = 4
-"""A connection on which an answer is late by so many timeouts is given up; another is made."""
+"""A connection is replaced if a reply is overdue by this many timeouts."""
 STALLED_S_MIN: Final = 0.25
 LATE_S: Final = 0.02
-"""A timer that fires later than this was held up by this process, and so was what it had to send and to read: calls get as much longer."""
+"""A timer that fires later than this means that this process stalled, so pending calls get a matching extension."""
 TICK_S: Final = 0.002
-"""uvloop counts in milliseconds; what is less comes before the loop has read anything."""
+"""Minimum extension. uvloop has millisecond timers, and a shorter one would fire before the loop reads any input."""
 WRITE_BYTES_MAX: Final = 32 * 1024 * 1024
-"""What may wait to be sent; beyond it a call is refused as busy."""
+"""Maximum unsent bytes. Further calls fail with `busy`."""
 
 Argument = bytes | str | int
 Reply = Any
-"""What Redis said: octets, a number, None, a list, or a ReplyError as a value."""
+"""A Redis reply: bytes, a number, None, a list, or a ReplyError value."""
 
 
 class _Call:
-    """A place in the order of answers. future: None for an answer that nobody wants."""
+    """An entry in the reply queue. `future` is None if the reply is to be discarded."""
 
     __slots__ = ("began", "deadline", "future")
 
@@ -41,16 +41,16 @@ class _Call:
 
 
 class Connection(asyncio.Protocol):
-    """timeout_s: of a call. lost: told once, when the connection has ended, why."""
+    """A pipelined connection. `timeout_s` is the default call timeout. `lost` is called once, with the reason, when it closes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_s: float, lost: Callable[["Connection", str], None]) -> None:
         self.loop = loop
         self.timeout_s = timeout_s
         self.open = False
         self.answered_at = 0.0
-        """When something came last, in the loop's time."""
+        """Loop time of the last received data."""
         self.on_push: Callable[[Connection, Reply], None] | None = None
-        """Told what Redis says without having been asked, in its place among the answers."""
+        """Receives push messages, in order with the replies."""
         self._lost = lost
         self._transport: asyncio.Transport
         self._reader = Reader()
@@ -60,23 +60,24 @@ class Connection(asyncio.Protocol):
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self._granted = False
+        self._extended = False
         self._stalled_s = max(STALLED_TIMEOUTS * timeout_s, STALLED_S_MIN)
-        self._why = ""
+        self._close_reason = ""
 
     @property
     def in_flight(self) -> int:
-        """Calls whose answer has not come, given up or not."""
+        """Commands awaiting a reply, including abandoned ones."""
         return len(self._calls)
 
-    def call(self, *words: Argument, timeout_s: float = 0.0, asking: bool = False, remember: bool = False) -> "asyncio.Future[Reply]":
-        """The answer, once it is there. Raises TierError: `timeout`, or `gone` where the connection ended before it.
+    def call(self, *command: Argument, timeout_s: float = 0.0, asking: bool = False, remember: bool = False) -> "asyncio.Future[Reply]":
+        """Send a command and return a future of its reply, which may fail with TierError: `timeout` or `gone`.
 
-        timeout_s: 0 is the lane's own. asking: with ASKING before it, for a slot that is on its way to this node. remember: Redis is to
-        say when the keys that this reads change; it cannot be had together with asking, and is left out then."""
+        A `timeout_s` of 0 uses the default. `asking` prepends ASKING, for a slot that is migrating to this node. `remember` makes Redis
+        track the keys read; it is ignored with `asking`, because the two cannot be combined.
+        """
         future: asyncio.Future[Reply] = self.loop.create_future()
         if not self.open:
-            future.set_exception(TierError("gone", self._why or "not connected"))
+            future.set_exception(TierError("gone", self._close_reason or "not connected"))
             return future
         if self._out_bytes > WRITE_BYTES_MAX or self._transport.get_write_buffer_size() > WRITE_BYTES_MAX:
             future.set_exception(TierError("busy", f"{WRITE_BYTES_MAX} bytes wait to be sent to this node"))
@@ -90,7 +91,7 @@ class Connection(asyncio.Protocol):
             self._calls.append(_Call(None, now, deadline))
             self._out.append(REMEMBER)
         self._calls.append(_Call(future, now, deadline))
-        packed: bytes = pack_command(words)  # type: ignore[arg-type]  # its stub means a tuple of one
+        packed: bytes = pack_command(command)  # type: ignore[arg-type]  # its stub means a tuple of one
         self._out.append(packed)
         self._out_bytes += len(packed)
         if not self._flushing:
@@ -101,8 +102,8 @@ class Connection(asyncio.Protocol):
         return future
 
     def close(self, why: str = "closed") -> None:
-        """What waits fails with `gone`."""
-        self._why = self._why or why
+        """Close the connection. Pending calls fail with `gone`."""
+        self._close_reason = self._close_reason or why
         if self.open:
             self._transport.abort()
 
@@ -113,32 +114,34 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.answered_at = self.loop.time()
-        self._granted = False
+        self._extended = False
         try:
             self._reader.feed(data)
             gets, calls = self._reader.gets, self._calls
-            while (answer := gets()) is not False:
-                if type(answer) is PushNotification:
+            while (reply := gets()) is not False:
+                if type(reply) is PushNotification:
                     if self.on_push is not None:
-                        self.on_push(self, answer)
+                        self.on_push(self, reply)
                     continue
                 future = calls.popleft().future
                 if future is not None and not future.done():
-                    future.set_result(answer)
+                    future.set_result(reply)
         except (HiredisError, IndexError) as error:
             self.close(f"invalid or unsolicited RESP reply: {error!r}")
 
     def connection_lost(self, error: Exception | None) -> None:
         self.open = False
-        self._why = self._why or (f"the connection broke: {error}" if error is not None else "Redis closed the connection")
+        self._close_reason = self._close_reason or (
+            f"the connection broke: {error}" if error is not None else "Redis closed the connection"
+        )
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         calls, self._calls = self._calls, deque()
         for call in calls:
             if call.future is not None and not call.future.done():
-                call.future.set_exception(TierError("gone", self._why))
-        self._lost(self, self._why)
+                call.future.set_exception(TierError("gone", self._close_reason))
+        self._lost(self, self._close_reason)
 
     def _flush(self) -> None:
         self._flushing = False
@@ -155,19 +158,19 @@ class Connection(asyncio.Protocol):
         self._timer = self.loop.call_at(when, self._expire)
 
     def _expire(self) -> None:
-        """Ends the calls whose time is over; the connection too where even the oldest was never answered."""
+        """Fail timed-out calls, and close the connection if the oldest has stalled."""
         now = self.loop.time()
         self._timer = None
         late_s = now - self._timer_at
-        if late_s > LATE_S and not self._granted:
-            self._granted = True  # and not again before something comes: a machine that is always late must not wait for ever
+        if late_s > LATE_S and not self._extended:
+            self._extended = True  # only once until data arrives, or a constantly stalled machine would wait forever
             grace_s = max(min(late_s, self.timeout_s), TICK_S)
             for call in self._calls:
                 call.began += late_s
                 call.deadline += late_s + grace_s
             self._arm(now + grace_s)
             return
-        self._granted = False
+        self._extended = False
         next_at = float("inf")
         for call in self._calls:
             future = call.future

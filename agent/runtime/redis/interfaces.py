@@ -31,74 +31,75 @@ REASONS: Final[dict[str, str]] = {
 
 
 class TierError(Exception):
-    """The tier could not do it. Whether a write that timed out was done is unknown; with any other reason it was not, except that
-    `gone` leaves it open too."""
+    """A tier operation failed. A write's outcome is unknown for `timeout` and `gone`; for any other reason it was not applied."""
 
     def __init__(self, reason: Reason, detail: str = "", why: str = "") -> None:
         super().__init__(f"{reason} ({why}): {detail}" if why else f"{reason}: {detail}" if detail else reason)
         self.reason: Reason = reason
         self.detail = detail
         self.why = why
-        """Of `open`: the reason that opened the breaker."""
+        """For `open`, the reason that the breaker opened."""
 
 
 class Key(NamedTuple):
-    """Of one record."""
+    """Identifies a record."""
 
     namespace: str
     key: bytes
 
 
 class Absent:
-    """For `put`'s `expect`: nothing, or a tombstone, is there."""
+    """As the `expect` of `put`, requires that the key is missing or has a tombstone."""
 
 
 ABSENT: Final = Absent()
 
 
 class Found(NamedTuple):
-    """A living record; whether it is fresh, its times say."""
+    """A live record. The caller checks its freshness."""
 
     record: bytes
 
 
 class Leased(NamedTuple):
-    """You are to load it, and to put it with this token. behind: the tombstone or the stale record that is there meanwhile; the
-    version of what you put must be above its."""
+    """The caller holds the fill lease and must put the value with `token`.
+
+    `behind` is the existing tombstone or stale record. The new version must rank above it.
+    """
 
     token: int
     behind: bytes | None
 
 
 class Wait(NamedTuple):
-    """Another loads it. left_ms: until its lease ends, where nobody renews it; behind: as in `Leased`."""
+    """Another caller holds the fill lease, which expires in `left_ms` unless renewed. `behind` is as in `Leased`."""
 
     left_ms: int
     behind: bytes | None
 
 
 class Stored(NamedTuple):
-    """It is there (or was already)."""
+    """The record was stored or was already present."""
 
 
 class Older(NamedTuple):
-    """Not stored: this newer record, or newer tombstone, is there."""
+    """Not stored, because the tier has this newer record or tombstone."""
 
     record: bytes
 
 
 class Void(NamedTuple):
-    """Not stored: the lease that it was to fill has ended, or a write or a delete has ended it."""
+    """Not stored, because the fill lease expired or a write or delete invalidated it."""
 
 
 class Mismatch(NamedTuple):
-    """Not stored: this is there, and not what was expected. None: nothing is."""
+    """Not stored, because the comparison failed. `record` is the current one, if any."""
 
     record: bytes | None
 
 
 class Tier(Protocol):
-    """One of L2 and L3. Every method may raise TierError, and ends within the configured timeout."""
+    """An L2 or L3 cache. Every method may raise TierError and completes within the configured timeout."""
 
     name: str
 
@@ -109,52 +110,58 @@ class Tier(Protocol):
 
     @property
     def writable(self) -> bool:
-        """Whether writes are."""
+        """Whether writes are worth trying."""
         ...
 
     async def get(self, key: Key) -> bytes | None:
-        """The record or tombstone; None for nothing."""
+        """Return the record or tombstone, or None."""
         ...
 
     async def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
-        """In the keys' order; None also for what a part of the tier that failed has. TierError: nothing could be asked."""
+        """Return records in key order, with None for missing keys and for those on failed nodes. Raises TierError if all fail."""
         ...
 
     async def get_or_lease(self, key: Key, token: int, lease_ms: int, *, seen: Version | None = None) -> Found | Leased | Wait:
-        """A record, or who is to load it, in one round trip. token: 1 to TOKEN_MAX, drawn at random. lease_ms: at most 600,000. seen:
-        the version of the stale record that the caller has: where it still stands, the lease is for loading it again, and others may
-        read it meanwhile. A long lease is given for a second at a time and renewed while this process lives."""
+        """Fetch a record or acquire its fill lease, in one round trip.
+
+        `token` is random, from 1 to TOKEN_MAX. `lease_ms` is at most 600,000; long leases are granted one second at a time and renewed
+        while this process lives. If the stored version is still the stale one in `seen`, the lease is for a refresh, and others can read
+        the record meanwhile.
+        """
         ...
 
     async def release(self, key: Key, token: int) -> bool:
-        """Gives a lease up, so that the next asker gets one. False: it had ended."""
+        """Release a lease so that the next caller gets one. Returns False if it had already ended."""
         ...
 
     async def put(
         self, key: Key, record: bytes, ttl_ms: int, *, token: int = 0, expect: Version | Absent | None = None
     ) -> Stored | Older | Void | Mismatch:
-        """Stores the record unless a newer one is there. ttl_ms: 0 keeps it for as long as there is room. token: only while that
-        lease stands. expect: only where that version (or nothing) is there. What is stored ends a lease."""
+        """Store the record unless a newer one exists. Storing ends any lease.
+
+        A `ttl_ms` of 0 keeps it until evicted. `token` requires that this lease is still valid, and `expect` requires that version or
+        absence.
+        """
         ...
 
     async def put_many(self, items: Sequence[tuple[Key, bytes, int]]) -> list[Stored | Older | TierError]:
-        """(key, record, ttl_ms) each."""
+        """Store several (key, record, ttl_ms) items."""
         ...
 
     async def delete(self, key: Key, tombstone: bytes, ttl_ms: int) -> Stored | Older:
-        """Puts a tombstone, and ends a lease even where a newer record stays."""
+        """Store a tombstone. This ends any lease, even if a newer record remains."""
         ...
 
     async def drop(self, key: Key) -> None:
-        """Removes whatever is there, such as octets that are no record."""
+        """Remove the key unconditionally, for example if its value is corrupt."""
         ...
 
     async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
-        """Of each (namespace, tag): the stamp of its last purge; 0: never."""
+        """Return the last purge stamp of each (namespace, tag), or 0 if it was never purged."""
         ...
 
     async def purge_tag(self, namespace: str, tag: str, stamp: int, ttl_ms: int) -> None:
-        """Records of the tag with older stamps are void. The stamp of a tag only rises."""
+        """Invalidate the tag's records that have older stamps. A tag's stamp never decreases."""
         ...
 
     async def purge_generation(self, namespace: str, *, create: bool = False) -> int:

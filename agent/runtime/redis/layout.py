@@ -1,15 +1,15 @@
 """Redis key names, and the binary layout of record headers and leases. `scripts` implements the same layout in Lua.
 
-A record's first octets: 0xD0, format, flags, reserved; then its version from the fifth on, as `core.objects.version` lays it out. While
-a lease stands, what is under the key is
+A record starts with four bytes (0xD0, format, flags, reserved), followed by its version in the `core.objects.version` layout. While a lease
+is held, the key's value is:
 
     0   0xD1
     1   token, u64 big-endian
-    9   until when, Redis's wall clock in ms since 1970, u64 big-endian
-    17  the record that is kept behind it, or nothing
+    9   expiry on Redis's wall clock in ms since 1970, u64 big-endian
+    17  the previous record, if any
 
-One key for both, and not a second one for the lease: of two keys, one of which is missing, Redis Cluster answers TRYAGAIN for as long
-as their slot moves, and here one nearly always is.
+The lease shares the record's key. With two keys, one would nearly always be missing, and Redis Cluster would then reply TRYAGAIN throughout
+a slot migration.
 """
 
 from struct import Struct
@@ -20,10 +20,10 @@ from agent.runtime.redis.interfaces import Key
 MAGIC: Final = 0xD0
 FORMAT: Final = 1
 TOMBSTONE: Final = 0x01
-"""Bit of the flags."""
+"""A flag bit."""
 LEASE_MAGIC: Final = 0xD1
 LEASE_MS_MAX: Final = 600_000
-"""Of a lease that would last longer, the octets are somebody else's, or a clock jumped: it is none."""
+"""A lease that expires further ahead is ignored: it is foreign data or the result of a clock jump."""
 FLAGS_AT: Final = 2
 STAMP_AT: Final = 4
 STAMP_BYTES: Final = 8
@@ -34,7 +34,7 @@ LEASE_BYTES: Final = _LEASE.size
 
 
 def rank(record: bytes) -> tuple[bytes, bytes] | None:
-    """(newest stamp, origin) as octets, which order as `Version.rank` does; None where these are no record's octets."""
+    """Return (newest stamp, origin) as bytes that sort like `Version.rank`, or None if the record is malformed."""
     if len(record) <= ORIGIN_AT or record[0] != MAGIC or record[1] != FORMAT:
         return None
     end = ORIGIN_AT + 1 + record[ORIGIN_AT]
@@ -46,12 +46,12 @@ def is_tombstone(record: bytes) -> bool:
 
 
 def leased(token: int, until_ms: int, behind: bytes) -> bytes:
-    """A lease with what is kept behind it."""
+    """Encode a lease that wraps the previous record."""
     return _LEASE.pack(LEASE_MAGIC, token, until_ms) + behind
 
 
 def split(value: bytes) -> tuple[int, int, bytes]:
-    """(token, until_ms, record) of what is under a key; token 0: no lease."""
+    """Split a stored value into (token, until_ms, record). The token is 0 without a lease."""
     if len(value) >= LEASE_BYTES and value[0] == LEASE_MAGIC:
         _, token, until_ms = _LEASE.unpack_from(value)
         return token, until_ms, value[LEASE_BYTES:]
@@ -59,26 +59,26 @@ def split(value: bytes) -> tuple[int, int, bytes]:
 
 
 def record_in(value: bytes | None) -> bytes | None:
-    """The record under a key, a lease before it or not."""
+    """Return the record in a stored value, unwrapping any lease."""
     if value is None or not value or value[0] != LEASE_MAGIC:
         return value
     return value[LEASE_BYTES:] or None
 
 
 def escaped(data: bytes) -> bytes:
-    """With the octets that mean something in a key's text percent-encoded."""
+    """Percent-encode the bytes that are special in key names."""
     if b"%" in data or b"{" in data or b"}" in data:
         return data.replace(b"%", b"%25").replace(b"{", b"%7B").replace(b"}", b"%7D")
     return data
 
 
 def unescaped(data: bytes) -> bytes:
-    """What `escaped` was given."""
+    """Reverse `escaped`."""
     return data.replace(b"%7B", b"{").replace(b"%7D", b"}").replace(b"%25", b"%") if b"%" in data else data
 
 
 class KeyLayout:
-    """The names of what a tier has in Redis. The hash tag of a record is its whole key."""
+    """Builds a tier's Redis key names. A record's hash tag is its whole key."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = escaped(prefix.encode())
@@ -93,7 +93,7 @@ class KeyLayout:
         return head + escaped(key) + b"}"
 
     def key(self, name: bytes) -> Key | None:
-        """Of which record `name` is the name; None: it is another's."""
+        """Parse a record's Redis key, or return None for any other key."""
         head = self._prefix + b":o:"
         if not name.startswith(head) or not name.endswith(b"}"):
             return None
@@ -109,12 +109,12 @@ class KeyLayout:
 
     @property
     def stream(self) -> bytes:
-        """Where regions tell each other of their writes."""
+        """The key of the cross-region invalidation stream."""
         return self._prefix + b":s"
 
     @property
     def far(self) -> bytes:
-        """How the keys begin under which a region's agents agree on who reads that stream."""
+        """The prefix of the keys with which a region elects its stream consumer."""
         return self._prefix + b":far"
 
     def probe(self, number: int) -> bytes:
@@ -123,4 +123,4 @@ class KeyLayout:
 
 
 NAMESPACES_MAX: Final = 4096
-"""Whose first half of a key is remembered."""
+"""Maximum namespaces whose key prefix is memoized."""

@@ -13,14 +13,14 @@ from agent.runtime.redis.scripts import RENEW
 from agent.runtime.redis.stats import TierStats
 
 STEP_MS: Final = 1_000
-"""An agent that stands still for longer than this less RENEW_S loses its leases: another loads the same, and its own fill is refused."""
+"""An agent that stalls for longer than this minus RENEW_S loses its leases: another agent loads the key, and its own fill is rejected."""
 RENEW_S: Final = 0.3
 HELD_MAX: Final = 65_536
-"""Of more, a lease lasts one step."""
+"""Maximum leases renewed. Further ones last a single step."""
 
 
 class LeaseRenewer:
-    """The leases that a tier gave this agent. Names and tokens as they stand in Redis. step_ms: for how long Redis is told at a time."""
+    """Renews this agent's leases in one tier, `step_ms` at a time. Names and tokens are in their Redis encoding."""
 
     def __init__(self, client: Client, stats: TierStats, step_ms: int = STEP_MS, renew_s: float = RENEW_S) -> None:
         self.step_ms = step_ms
@@ -28,14 +28,14 @@ class LeaseRenewer:
         self._client = client
         self._stats = stats
         self._held: dict[tuple[bytes, bytes], float] = {}
-        """(name, token) → until when it is wanted, by the loop's clock."""
+        """The loop time until which to renew each (name, token)."""
         self._renewing: asyncio.Task[None] | None = None
 
     def __len__(self) -> int:
         return len(self._held)
 
     def have(self, name: bytes, token: bytes, lease_ms: int) -> None:
-        """It was given for a step, and is wanted for so long."""
+        """Keep renewing a newly granted lease for `lease_ms`."""
         if lease_ms <= self.step_ms or len(self._held) >= HELD_MAX:
             return
         self._held[name, token] = asyncio.get_running_loop().time() + lease_ms / 1000.0
@@ -43,7 +43,7 @@ class LeaseRenewer:
             self._renewing = asyncio.ensure_future(self._renew())
 
     def forget(self, name: bytes, token: bytes) -> None:
-        """It was used, or given up."""
+        """Stop renewing a lease that was used or released."""
         self._held.pop((name, token), None)
 
     async def _renew(self) -> None:
@@ -60,19 +60,19 @@ class LeaseRenewer:
                     continue
                 calls.append((name, ("EVALSHA", RENEW.sha1, 1, name, token, min(left_ms, self.step_ms))))
                 asked.append((name, token))
-            for held, call, answer in zip(asked, calls, await call_each(self._client, calls, True), strict=True):
-                if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
-                    answer = await self._whole(call)
-                if isinstance(answer, TierError):
-                    self._stats.fail("lease", answer.reason)  # the next time may be in time
-                elif answer != 1:
-                    self._held.pop(held, None)  # a write ended it, or another has it: the fill is refused
+            for held, call, reply in zip(asked, calls, await call_each(self._client, calls, True), strict=True):
+                if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):
+                    reply = await self._eval(call)
+                if isinstance(reply, TierError):
+                    self._stats.fail("lease", reply.reason)  # the next renewal may still be in time
+                elif reply != 1:
+                    self._held.pop(held, None)  # invalidated by a write or taken over; the fill will be rejected
 
-    async def _whole(self, call: Call) -> Reply | TierError:
-        """With the script's text, where Redis does not know it yet."""
-        name, words = call
+    async def _eval(self, call: Call) -> Reply | TierError:
+        """Repeat a renewal with EVAL, if Redis has not cached the script."""
+        name, command = call
         try:
-            return await self._client.call(name, ("EVAL", RENEW.text, *words[2:]), True)
+            return await self._client.call(name, ("EVAL", RENEW.text, *command[2:]), True)
         except TierError as error:
             return error
 

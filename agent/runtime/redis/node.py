@@ -15,7 +15,7 @@ from agent.runtime.redis.interfaces import Reason, TierError
 from agent.runtime.redis.tracking import Tracker
 
 QUIET_S: Final = 5.0
-"""A connection on which nothing came for so long is asked whether it is there."""
+"""A connection is probed after this long without data."""
 BUSY_LANE: Final = 32
 """Calls in flight on each connection before another is made."""
 RECONNECT_S: Final = 1.0
@@ -36,26 +36,26 @@ _BOTH: Final[dict[str, Reason]] = {
 _WRITES: Final[dict[str, Reason]] = {"READONLY": "read_only", "MISCONF": "read_only", "NOREPLICAS": "read_only", "OOM": "full"}
 
 WRITES_ALONE: Final = frozenset(_WRITES.values())
-"""Reasons for which reads go on."""
+"""Failure reasons that do not affect reads."""
 
 
 def trouble_of(text: str) -> tuple[Reason, bool] | None:
-    """What an error of Redis says about the node: (reason, whether reads suffer too); None: nothing."""
-    word = text.partition(" ")[0]
-    if word in _BOTH:
-        return _BOTH[word], True
-    if word in _WRITES:
-        return _WRITES[word], False
-    if word == "ERR" and "NOPERM" in text:
+    """Classify a Redis error as (reason, whether reads are affected), or None if it is not a node failure."""
+    code = text.partition(" ")[0]
+    if code in _BOTH:
+        return _BOTH[code], True
+    if code in _WRITES:
+        return _WRITES[code], False
+    if code == "ERR" and "NOPERM" in text:
         return "refused", True
-    for sign, reason in _WRITES.items():  # a script's error has the command's inside
-        if f"-{sign} " in text or f" {sign} " in text:
+    for marker, reason in _WRITES.items():  # a script error wraps the command's error
+        if f"-{marker} " in text or f" {marker} " in text:
             return reason, False
     return None
 
 
 class Node:
-    """`changed` is called when it went away, came back, or answered in a way that says that roles have changed."""
+    """A Redis server. `changed` is called when it fails, recovers or indicates a role change."""
 
     def __init__(
         self,
@@ -78,17 +78,17 @@ class Node:
         self.connected = 0
         """Connections made so far."""
         self.named_at = 0.0
-        """When a topology or a redirection named it last, in the loop's time."""
+        """Loop time at which a topology or redirection last mentioned this node."""
         self.refused = ""
-        """What it said when it last let us not in."""
+        """The server's error from the last rejected login."""
         self.tracker = tracker
         self._closed = False
         self._connected_at = 0.0
         self._changed = changed
         self._loop = asyncio.get_running_loop()
         self._wake = asyncio.Event()
-        self._came: asyncio.Future[None] = self._loop.create_future()
-        self._keeper = self._loop.create_task(self._keep(), name=f"redis node {self.name}")
+        self._connection_ready: asyncio.Future[None] = self._loop.create_future()
+        self._maintenance = self._loop.create_task(self._keep(), name=f"redis node {self.name}")
         self._more: asyncio.Task[None] | None = None
 
     def connection(self) -> Connection | None:
@@ -105,7 +105,7 @@ class Node:
         """Waits for a connection. Raises TierError."""
         try:
             async with asyncio.timeout(timeout_s):
-                await asyncio.shield(self._came)
+                await asyncio.shield(self._connection_ready)
         except TimeoutError:
             raise TierError("timeout", f"{self.name}: not connected in {1000 * timeout_s:.0f} ms") from None
         connection = self.connection()
@@ -114,7 +114,7 @@ class Node:
         return connection
 
     def record_failure(self, breaker: Breaker, ticket: int, began: float, reason: Reason) -> None:
-        """A call failed, for a reason that is the node's."""
+        """Record a call that failed because of the node."""
         now = self._loop.time()
         changed = breaker.failed(ticket, now, began, reason)
         if reason not in WRITES_ALONE:
@@ -125,24 +125,24 @@ class Node:
         self._wake.set()
 
     def demoted(self) -> None:
-        """It is no primary any more: what it says of changes from now on is not enough for what was read of it before."""
+        """Invalidate tracked reads after the node stops being a primary, because its invalidations are no longer complete."""
         if self.tracker is not None:
             for connection in self.connections:
                 self.tracker.renew(connection)
 
     async def close(self) -> None:
-        """Ends its connections."""
+        """Close the node's connections."""
         self._closed = True
-        for task in (self._keeper, self._more):
+        for task in (self._maintenance, self._more):
             if task is not None:
                 task.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await task
         for connection in list(self.connections):
             connection.close()
-        if not self._came.done():
-            self._came.set_exception(TierError("closed"))
-            self._came.exception()  # seen, where nobody waits
+        if not self._connection_ready.done():
+            self._connection_ready.set_exception(TierError("closed"))
+            self._connection_ready.exception()  # mark it as retrieved: there may be no waiter
 
     async def _connect_more(self) -> None:
         try:
@@ -160,20 +160,20 @@ class Node:
         self.connected += 1
         self._connected_at = self._loop.time()
         self.refused = ""
-        if not self._came.done():
-            self._came.set_result(None)
+        if not self._connection_ready.done():
+            self._connection_ready.set_result(None)
 
     def _lost(self, connection: Connection, why: str) -> None:
         if connection not in self.connections:
             return
         self.connections.remove(connection)
         if not self.connections and not self._closed:
-            self._came = self._loop.create_future()
+            self._connection_ready = self._loop.create_future()
         self._wake.set()
         self._changed(self)
 
     async def _keep(self) -> None:
-        """Connects where there is no connection, probes what is in doubt or due, and asks the quiet."""
+        """Reconnect as needed, and probe suspect, recovering and idle connections."""
         while True:
             self._wake.clear()
             try:
@@ -182,7 +182,7 @@ class Node:
                         await self._try_connect()
                 elif self._probe_due():
                     await self._probe()
-            except Exception as error:  # a fault of ours must not end the keeping: without it the node would never come back
+            except Exception as error:  # an internal error must not stop this task, or the node would never recover
                 self._unreachable(self._loop.time(), TierError("protocol", f"{self.name}: {error!r}"))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._pause_s()):
@@ -217,7 +217,7 @@ class Node:
         return quiet or any(breaker.doubtful or breaker.probe_due(now) for breaker in (self.reads, self.writes))
 
     def _pause_s(self) -> float:
-        """Until there may be something to do without being woken."""
+        """Return the seconds until the next scheduled work."""
         now = self._loop.time()
         due = QUIET_S
         for breaker in (self.reads, self.writes):
@@ -230,7 +230,7 @@ class Node:
         return max(due, 0.001)
 
     async def _probe(self) -> None:
-        """A read, and a write where writes are in doubt; what they meet is what calls would."""
+        """Probe with a read, and also a write if writes are suspect, to see the errors that real calls would get."""
         connection = self.connection()
         if connection is None:
             return
@@ -241,9 +241,9 @@ class Node:
             asked.append((self.writes, connection.call(*(("PING",) if key is None else ("SET", key, "1", "PX", PROBE_TTL_MS)))))
         answers = await asyncio.gather(*[future for _, future in asked], return_exceptions=True)
         changed = False
-        for (breaker, _), answer in zip(asked, answers, strict=True):
-            reason = _reason(answer, breaker is self.writes)
-            if reason is None or breaker.state == CLOSED or breaker.probe_due(began):  # good news counts before it is due
+        for (breaker, _), reply in zip(asked, answers, strict=True):
+            reason = _reason(reply, breaker is self.writes)
+            if reason is None or breaker.state == CLOSED or breaker.probe_due(began):  # a success counts even before the probe is due
                 changed |= breaker.probed(self._loop.time(), began, reason)
         if changed:
             self._changed(self)
@@ -261,13 +261,13 @@ def _load(connection: Connection) -> int:
     return connection.in_flight
 
 
-def _reason(answer: Reply, writes: bool) -> Reason | None:
-    if isinstance(answer, TierError):
-        return answer.reason
-    if isinstance(answer, BaseException) and not isinstance(answer, ReplyError):
-        raise answer
-    if isinstance(answer, ReplyError):
-        trouble = trouble_of(str(answer))
+def _reason(reply: Reply, writes: bool) -> Reason | None:
+    if isinstance(reply, TierError):
+        return reply.reason
+    if isinstance(reply, BaseException) and not isinstance(reply, ReplyError):
+        raise reply
+    if isinstance(reply, ReplyError):
+        trouble = trouble_of(str(reply))
         if trouble is not None and (writes or trouble[1]):
             return trouble[0]
     return None

@@ -19,42 +19,42 @@ from agent.runtime.redis.topology import Place, Share, ask_cluster, ask_sentinel
 from agent.runtime.redis.tracking import Tracker
 
 REFRESH_S_MIN: Final = 0.05
-"""Between two refreshes that hints ask for."""
+"""Minimum interval between refreshes triggered by hints."""
 TROUBLED_REFRESH_S: Final = 0.25
 RETIRE_S: Final = 5.0
 ASKED_MAX: Final = 3
-"""Nodes of a cluster that are asked before the configured ones."""
+"""Connected cluster nodes to query before falling back to the configured ones."""
 NODES_MAX: Final = 1000
 """As the Redis Cluster specification advises."""
 PROBE_KEYS_MAX: Final = 100_000
 
 
 class NodePool:
-    """Between `start` and `close`, in one loop. probe: the key of a number that probes write."""
+    """The nodes of one tier, usable on one event loop between `start` and `close`. `probe` maps a number to a probe key."""
 
     def __init__(self, config: TierConfig, probe: Callable[[int], bytes], random: Random) -> None:
         self.config = config
         self.nodes: dict[Place, Node] = {}
-        """Those that there are connections to, or were a moment ago."""
+        """Nodes with a current or recent connection."""
         self.serving: list[Node] = []
-        """Of them, the primaries of keys."""
+        """The primaries that currently serve keys."""
         self.refreshed = 0
-        """Topologies taken so far."""
+        """Number of successful topology refreshes."""
         self.trouble: TierError | None = None
-        """Why the topology could not be had when it was last asked for."""
+        """The error of the last topology refresh, if it failed."""
         self.known = asyncio.Event()
         self.tracker: Tracker | None = None
-        """Of all nodes; to be set before `start`."""
+        """Shared by all nodes. Set it before `start`."""
         self.changed: Callable[[Node], None] = lambda node: None
-        """Told of a node that went away, came back, or takes calls again or no more."""
+        """Called when a node's connectivity or breaker state changes."""
         self.asked: Callable[[TierError | None], None] = lambda trouble: None
-        """Told when the topology cannot be had any more, and why; and (None) when it can again."""
+        """Called with the error when topology refreshes start failing, and with None when they recover."""
         self._probe = probe
         self._random = random
         self._seeds = places_of(config)
         self._cluster = config.mode == "cluster"
         self._slots: list[Node | None] = [None] * SLOTS
-        self._one: Node | None = None
+        self._primary: Node | None = None
         self._hint = asyncio.Event()
         self._latest: Place | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -62,8 +62,8 @@ class NodePool:
     def start(self) -> None:
         self._loop = asyncio.get_running_loop()
         if self.config.mode == "standalone":
-            self._one = self.at(self._seeds[0])
-            self.serving = [self._one]
+            self._primary = self.at(self._seeds[0])
+            self.serving = [self._primary]
             self.known.set()
         else:
             self._run(self._keep_fresh())
@@ -74,30 +74,30 @@ class NodePool:
         await asyncio.gather(*self._tasks, *[node.close() for node in self.nodes.values()], return_exceptions=True)
 
     def of(self, key: bytes) -> Node | None:
-        """Who serves the key; None: nobody, or it is not known yet."""
-        return self._slots[key_slot(key)] if self._cluster else self._one
+        """Return the node that serves the key, or None if there is none or it is not known yet."""
+        return self._slots[key_slot(key)] if self._cluster else self._primary
 
     def hint(self) -> None:
-        """Roles may have changed."""
+        """Request a topology refresh, because roles may have changed."""
         self._hint.set()
 
     def node_changed(self, node: Node) -> None:
-        """Of a node's connections, or of its breakers, one has."""
+        """Handle a change in a node's connections or breakers."""
         self._hint.set()
         self.changed(node)
 
-    def learn(self, slot: int, place: Place) -> Node:
-        """A node said that this one serves the slot."""
-        node = self.at(place)
+    def learn(self, slot: int, address: Place) -> Node:
+        """Update a slot's owner from a MOVED reply."""
+        node = self.at(address)
         self._slots[slot] = node
         if node not in self.serving:
             self.serving.append(node)
-        self._latest = place
+        self._latest = address
         self._hint.set()
         return node
 
     def at(self, place: Place) -> Node:
-        """The node of a place, which a redirection may be the first to name. Raises TierError beyond NODES_MAX."""
+        """Return the node at an address, creating it if needed. Raises TierError beyond NODES_MAX."""
         node = self.nodes.get(place)
         if node is None:
             if len(self.nodes) >= NODES_MAX:
@@ -133,10 +133,10 @@ class NodePool:
         try:
             seeds = self._random.sample(self._seeds, len(self._seeds))
             if self._cluster:
-                self._take_cluster(await ask_cluster(self.config, self._connections(), seeds))
+                self._set_slots(await ask_cluster(self.config, self._connections(), seeds))
             else:
-                self._take_primary(await ask_sentinels(self.config, seeds, self._well()))
-        except Exception as error:  # also a fault of ours: whoever asks for the topology must not end
+                self._set_primary(await ask_sentinels(self.config, seeds, self._healthy_primary()))
+        except Exception as error:  # including internal errors, which must not stop the refresh task
             self.trouble = error if isinstance(error, TierError) else TierError("protocol", repr(error))
             if before is None:
                 self.asked(self.trouble)
@@ -147,28 +147,32 @@ class NodePool:
         self.refreshed += 1
         self.known.set()
 
-    def _well(self) -> Place | None:
-        """The primary that Sentinels named last, where it does what a primary does."""
-        one = self._one
-        return (one.host, one.port) if one is not None and one.reads.state == one.writes.state == CLOSED and one.connections else None
+    def _healthy_primary(self) -> Place | None:
+        """Return the primary last reported by the Sentinels, if it is healthy."""
+        primary = self._primary
+        return (
+            (primary.host, primary.port)
+            if primary is not None and primary.reads.state == primary.writes.state == CLOSED and primary.connections
+            else None
+        )
 
     def _connections(self) -> list[tuple[Place, Connection]]:
-        """Connections over which to ask the cluster: of the node that a redirection named last, then of some others that are well."""
-        places = [place for place, node in self.nodes.items() if node.reads.state == CLOSED and node.connections]
-        self._random.shuffle(places)
-        places.sort(key=lambda place: place != self._latest)
-        return [(place, connection) for place in places[:ASKED_MAX] if (connection := self.nodes[place].connection()) is not None]
+        """Return healthy connections for topology queries, starting with the latest redirection's target."""
+        addresses = [address for address, node in self.nodes.items() if node.reads.state == CLOSED and node.connections]
+        self._random.shuffle(addresses)
+        addresses.sort(key=lambda address: address != self._latest)
+        return [(address, connection) for address in addresses[:ASKED_MAX] if (connection := self.nodes[address].connection()) is not None]
 
-    def _take_primary(self, place: Place) -> None:
-        self._one = self.at(place)
-        self._serve([self._one])
+    def _set_primary(self, address: Place) -> None:
+        self._primary = self.at(address)
+        self._serve([self._primary])
 
-    def _take_cluster(self, shares: list[Share]) -> None:
+    def _set_slots(self, ranges: list[Share]) -> None:
         slots: list[Node | None] = [None] * SLOTS
-        for first, last, place in shares:
-            slots[first : last + 1] = [self.at(place)] * (last + 1 - first)
+        for first, last, address in ranges:
+            slots[first : last + 1] = [self.at(address)] * (last + 1 - first)
         self._slots = slots
-        self._serve([self.nodes[place] for place in sorted({place for _, _, place in shares})])
+        self._serve([self.nodes[address] for address in sorted({address for _, _, address in ranges})])
 
     def _serve(self, nodes: list[Node]) -> None:
         before, self.serving = self.serving, nodes
@@ -178,10 +182,10 @@ class NodePool:
         self._retire()
 
     def _retire(self) -> None:
-        """Closes those that nothing has named for a while. One that a slot is moving to serves none yet, but redirections name it."""
+        """Close nodes not mentioned recently. A migration target may serve no slots yet, but redirections keep it alive."""
         past = self._loop.time() - RETIRE_S
-        for place in [place for place, node in self.nodes.items() if node.named_at < past]:
-            self._run(self.nodes.pop(place).close())
+        for address in [address for address, node in self.nodes.items() if node.named_at < past]:
+            self._run(self.nodes.pop(address).close())
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)

@@ -115,11 +115,11 @@ return 1
 """
 
 ORDER: Final = _COMMON + "return above(ARGV[1], ARGV[2])"
-"""Whether the first record ranks above the second, 1, 0 or -1: for the test that Python and Lua agree."""
+"""Compares two records' ranks (1, 0 or -1), to test that Python and Lua agree."""
 
 
 class Script:
-    """sha1: what EVALSHA calls it by."""
+    """A Lua script and its SHA-1 for EVALSHA."""
 
     def __init__(self, text: str) -> None:
         self.text: Final = text

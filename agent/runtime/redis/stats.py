@@ -12,11 +12,11 @@ class TierStats:
 
     def __init__(self) -> None:
         self.operations: dict[tuple[str, str], int] = {}
-        """(operation, outcome) → how often. Of a batch each key counts."""
+        """Counts by (operation, outcome). Each key of a batch counts separately."""
         self.errors: dict[str, int] = {}
         """By TierError's reason."""
         self.latency = Histogram(LATENCY_BOUNDS_S)
-        """From asking the tier to its answer, where it gave one."""
+        """Latency of the calls that received a reply."""
 
     def count(self, operation: str, outcome: str) -> None:
         key = (operation, outcome)

@@ -10,12 +10,12 @@ from agent.runtime.redis.interfaces import Key, TierError
 from agent.runtime.redis.tier import RedisTier
 
 COUNT: Final = 500
-"""Keys that a server looks at in one step: some 0.2 ms."""
+"""Keys scanned per step, which takes the server about 0.2 ms."""
 STEP_TIMEOUT_S: Final = 1.0
 
 
 async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
-    """Unlinks the records that are wanted out; how many. What is put meanwhile may stay. Raises TierError."""
+    """Unlink the records that `wanted` selects and return their number. Concurrent writes may remain. Raises TierError."""
     count = 0
     for node in list(tier.client.roster.serving):
         cursor: bytes = b"0"
@@ -23,15 +23,15 @@ async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
             connection = node.connection()
             if connection is None:
                 raise TierError("gone", node.name)
-            answer = await connection.call("SCAN", cursor, "COUNT", COUNT, timeout_s=STEP_TIMEOUT_S)
-            if isinstance(answer, ReplyError):
-                raise TierError("protocol", str(answer))
-            cursor, names = answer
-            gone = [name for name in names if (key := tier.names.key(name)) is not None and wanted(key)]
-            for told in await asyncio.gather(*(connection.call("UNLINK", name, timeout_s=STEP_TIMEOUT_S) for name in gone)):
-                if isinstance(told, ReplyError):  # it has moved meanwhile: all over again
-                    raise TierError("protocol", str(told))
-            count += len(gone)
+            reply = await connection.call("SCAN", cursor, "COUNT", COUNT, timeout_s=STEP_TIMEOUT_S)
+            if isinstance(reply, ReplyError):
+                raise TierError("protocol", str(reply))
+            cursor, names = reply
+            matching = [name for name in names if (key := tier.names.key(name)) is not None and wanted(key)]
+            for unlink_reply in await asyncio.gather(*(connection.call("UNLINK", name, timeout_s=STEP_TIMEOUT_S) for name in matching)):
+                if isinstance(unlink_reply, ReplyError):  # the key has moved, so the sweep must be repeated
+                    raise TierError("protocol", str(unlink_reply))
+            count += len(matching)
             if cursor == b"0":
                 break
     return count

@@ -27,7 +27,7 @@ _RECORD_HEAD: Final = bytes((layout.MAGIC, layout.FORMAT, 0, 0))
 
 
 class RedisTier:
-    """`face.Tier`, between `start` and `close`. random: of the jitter."""
+    """A `Tier`, usable between `start` and `close`. `random` supplies jitter."""
 
     def __init__(self, name: str, config: TierConfig, random: Random | None = None) -> None:
         self.name = name
@@ -42,7 +42,7 @@ class RedisTier:
         """Called when a script starts to fail."""
 
     def start(self) -> None:
-        """Begins to connect, in the running loop; nothing waits for it, and nothing fails where Redis is gone."""
+        """Start connecting in the background. This does not fail if Redis is down."""
         self.client.start()
 
     async def close(self) -> None:
@@ -64,7 +64,7 @@ class RedisTier:
         stats = self.stats
         began = perf_counter()
         try:
-            value = layout.record_in(_octets(await self.client.call(name, ("GET", name), False, True)))
+            value = layout.record_in(_as_bytes(await self.client.call(name, ("GET", name), False, True)))
         except TierError as error:
             stats.fail("get", error.reason)
             raise
@@ -82,27 +82,27 @@ class RedisTier:
 
     async def get_or_lease(self, key: Key, token: int, lease_ms: int, *, seen: Version | None = None) -> Found | Leased | Wait:
         name = self.names.record(key.namespace, key.key)
-        if not self._takes_writes(name):
+        if not self._accepts_writes(name):
             return await self._found_or_raise(name)
         lease_ms = min(lease_ms, layout.LEASE_MS_MAX)
-        words = (_token(token), min(lease_ms, self.holding.step_ms), b"" if seen is None else _RECORD_HEAD + encode(seen))
-        answer = await self._timed("lease", self._run(LEASE, name, words))
-        kind, record = int(answer[0]), _octets(answer[1]) or b""
+        args = (_token(token), min(lease_ms, self.holding.step_ms), b"" if seen is None else _RECORD_HEAD + encode(seen))
+        reply = await self._timed("lease", self._run(LEASE, name, args))
+        kind, record = int(reply[0]), _as_bytes(reply[1]) or b""
         if kind == 1:
             self.stats.count("lease", "hit")
             return Found(record)
         self.stats.count("lease", "leased" if kind == 2 else "wait")
         if kind == 3:
-            return Wait(int(answer[2]), record or None)
+            return Wait(int(reply[2]), record or None)
         self.holding.have(name, _token(token), lease_ms)
         return Leased(token, record or None)
 
     async def release(self, key: Key, token: int) -> bool:
         name = self.names.record(key.namespace, key.key)
         self.holding.forget(name, _token(token))
-        answer = await self._timed("lease", self._run(RELEASE, name, (_token(token),)))
+        reply = await self._timed("lease", self._run(RELEASE, name, (_token(token),)))
         self.stats.count("lease", "done")
-        return bool(answer)
+        return bool(reply)
 
     async def put(
         self, key: Key, record: bytes, ttl_ms: int, *, token: int = 0, expect: Version | Absent | None = None
@@ -113,18 +113,18 @@ class RedisTier:
         calls: list[Call] = []
         for key, record, ttl_ms in items:
             name = self.names.record(key.namespace, key.key)
-            calls.append((name, ("EVALSHA", PUT.sha1, 1, name, *_put_words(record, ttl_ms, 0, None, b"0"))))
+            calls.append((name, ("EVALSHA", PUT.sha1, 1, name, *_put_args(record, ttl_ms, 0, None, b"0"))))
         began = perf_counter()
         found: list[Stored | Older | TierError] = []
-        for answer, (key, record, ttl_ms) in zip(await call_each(self.client, calls, True), items, strict=True):
-            if type(answer) is ReplyError:  # the script is not there yet, or what `_put` makes of it
-                answer = await _or_error(self._put_one("put", key, record, ttl_ms, b"0"))
-            elif isinstance(answer, TierError):
-                self.stats.fail("put", answer.reason)
+        for reply, (key, record, ttl_ms) in zip(await call_each(self.client, calls, True), items, strict=True):
+            if type(reply) is ReplyError:  # `_put` loads a missing script or handles the error
+                reply = await _or_error(self._put_one("put", key, record, ttl_ms, b"0"))
+            elif isinstance(reply, TierError):
+                self.stats.fail("put", reply.reason)
             else:
-                answer = self._put_answer("put", answer)
-            assert isinstance(answer, Stored | Older | TierError)
-            found.append(answer)
+                reply = self._put_result("put", reply)
+            assert isinstance(reply, Stored | Older | TierError)
+            found.append(reply)
         self.stats.latency.add(perf_counter() - began)
         return found
 
@@ -133,7 +133,7 @@ class RedisTier:
 
     async def drop(self, key: Key) -> None:
         name = self.names.record(key.namespace, key.key)
-        _good(await self._timed("delete", self.client.call(name, ("DEL", name), True)))
+        _checked(await self._timed("delete", self.client.call(name, ("DEL", name), True)))
         self.stats.count("delete", "done")
 
     async def tag_clocks(self, tags: Sequence[tuple[str, str]]) -> list[int]:
@@ -174,37 +174,37 @@ class RedisTier:
         return await call_each(self.client, [(name, ("ZSCORE", name, member)) for name, member in named], False)
 
     async def _put_one(self, operation: str, key: Key, record: bytes, ttl_ms: int, ends_lease: bytes) -> Stored | Older:
-        answer = await self._put(operation, key, record, ttl_ms, 0, None, ends_lease)
-        assert isinstance(answer, Stored | Older)  # the others are answers to a token and an expectation
-        return answer
+        reply = await self._put(operation, key, record, ttl_ms, 0, None, ends_lease)
+        assert isinstance(reply, Stored | Older)  # the other results require a token or an expected version
+        return reply
 
     async def _put(
         self, operation: str, key: Key, record: bytes, ttl_ms: int, token: int, expect: Version | Absent | None, ends_lease: bytes
     ) -> Stored | Older | Void | Mismatch:
-        words = _put_words(record, ttl_ms, token, expect, ends_lease)
+        args = _put_args(record, ttl_ms, token, expect, ends_lease)
         name = self.names.record(key.namespace, key.key)
         try:
-            return self._put_answer(operation, await self._timed(operation, self._run(PUT, name, words)))
+            return self._put_result(operation, await self._timed(operation, self._run(PUT, name, args)))
         finally:
             if token:
-                self.holding.forget(name, _token(token))  # also where it failed: nobody puts with it again, and others may load
+                self.holding.forget(name, _token(token))  # even on failure: the token is never reused, and others may load the key
 
-    def _put_answer(self, operation: str, answer: Reply) -> Stored | Older | Void | Mismatch:
-        kind = int(answer[0])
+    def _put_result(self, operation: str, reply: Reply) -> Stored | Older | Void | Mismatch:
+        kind = int(reply[0])
         self.stats.count(operation, ("stored", "older", "void", "mismatch")[kind - 1])
         if kind == 1:
             return Stored()
         if kind == 3:
             return Void()
-        there = _octets(answer[1]) or b""
+        there = _as_bytes(reply[1]) or b""
         return Older(there) if kind == 2 else Mismatch(there or None)
 
-    def _takes_writes(self, name: bytes) -> bool:
+    def _accepts_writes(self, name: bytes) -> bool:
         node = self.client.roster.of(name)
         return node is None or node.writes.state == CLOSED or node.reads.state != CLOSED
 
     async def _found_or_raise(self, name: bytes) -> Found:
-        """Of a node that answers reads alone: the record, or the TierError that nobody can be told to load it."""
+        """Read from a read-only node. Raises TierError on a miss, because no lease can be granted."""
         record = await self._get(name)
         if record is not None and layout.rank(record) is not None and not layout.is_tombstone(record):
             return Found(record)
@@ -213,13 +213,13 @@ class RedisTier:
         self.stats.fail("lease", error.reason)
         raise error
 
-    async def _run(self, script: Script, name: bytes, words: tuple[Argument, ...]) -> Reply:
-        remember = script is LEASE  # the one that reads for somebody who may keep it
+    async def _run(self, script: Script, name: bytes, args: tuple[Argument, ...]) -> Reply:
+        remember = script is LEASE  # the only script whose result may be cached
         try:
-            answer = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *words), True, remember)
-            if type(answer) is ReplyError and str(answer).startswith("NOSCRIPT"):
-                answer = await self.client.call(name, ("EVAL", script.text, 1, name, *words), True, remember)
-            _good(answer)
+            reply = await self.client.call(name, ("EVALSHA", script.sha1, 1, name, *args), True, remember)
+            if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):
+                reply = await self.client.call(name, ("EVAL", script.text, 1, name, *args), True, remember)
+            _checked(reply)
         except TierError as error:
             if error.reason in ("protocol", "refused"):
                 if script.sha1 not in self.script_errors:
@@ -227,24 +227,24 @@ class RedisTier:
                 self.script_errors[script.sha1] = error.detail
             raise
         self.script_errors.pop(script.sha1, None)
-        return answer
+        return reply
 
     async def _timed(self, operation: str, work: Awaitable[T]) -> T:
         began = perf_counter()
         try:
-            answer = await work
+            reply = await work
         except TierError as error:
             self.stats.fail(operation, error.reason)
             raise
         self.stats.latency.add(perf_counter() - began)
-        return answer
+        return reply
 
     async def _values(self, operation: str, names: Sequence[bytes], remember: bool = False) -> list[bytes | TierError | None]:
-        """What is under each of the names, or why that is not known."""
+        """Return each key's value or error."""
         began = perf_counter()
         values: list[bytes | TierError | None] = []
-        for answer in await get_each(self.client, names, remember):
-            value = answer if answer is None or isinstance(answer, bytes | TierError) else TierError("protocol", str(answer))
+        for reply in await get_each(self.client, names, remember):
+            value = reply if reply is None or isinstance(reply, bytes | TierError) else TierError("protocol", str(reply))
             if isinstance(value, TierError):
                 self.stats.fail(operation, value.reason)
             else:
@@ -261,7 +261,7 @@ async def _or_error(work: Awaitable[T]) -> T | TierError:
         return error
 
 
-def _put_words(record: bytes, ttl_ms: int, token: int, expect: Version | Absent | None, ends_lease: bytes) -> tuple[Argument, ...]:
+def _put_args(record: bytes, ttl_ms: int, token: int, expect: Version | Absent | None, ends_lease: bytes) -> tuple[Argument, ...]:
     if layout.rank(record) is None:
         raise ValueError("not a record")
     expected = b"" if expect is None else b"-" if isinstance(expect, Absent) else _RECORD_HEAD + encode(expect)
@@ -271,7 +271,7 @@ def _put_words(record: bytes, ttl_ms: int, token: int, expect: Version | Absent 
 def _score(reply: Reply | TierError) -> int:
     if isinstance(reply, TierError):
         raise reply
-    return abs(int(float(_good(reply) or 0)))
+    return abs(int(float(_checked(reply) or 0)))
 
 
 def _last_stamp(ms: int) -> int:
@@ -283,14 +283,14 @@ def _token(token: int) -> bytes:
     return token.to_bytes(8, "big")
 
 
-def _good(answer: Reply) -> Reply:
-    if type(answer) is ReplyError:
-        raise TierError("protocol", str(answer).partition(", with args")[0])  # the arguments are user data
-    return answer
+def _checked(reply: Reply) -> Reply:
+    if type(reply) is ReplyError:
+        raise TierError("protocol", str(reply).partition(", with args")[0])  # the arguments are user data
+    return reply
 
 
-def _octets(answer: Reply) -> bytes | None:
-    answer = _good(answer)
-    if answer is None or isinstance(answer, bytes):
-        return answer
-    raise TierError("protocol", f"expected bytes, found {type(answer).__name__}")
+def _as_bytes(reply: Reply) -> bytes | None:
+    reply = _checked(reply)
+    if reply is None or isinstance(reply, bytes):
+        return reply
+    raise TierError("protocol", f"expected bytes, found {type(reply).__name__}")

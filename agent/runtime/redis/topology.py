@@ -16,71 +16,75 @@ Share = tuple[int, int, Place]
 """First and last slot, and their primary."""
 
 
-def parse_slots(answer: Reply, asked: Place) -> list[Share]:
-    """Of CLUSTER SLOTS. A node that does not know its own address gives none: it is the one that was asked. TierError: it is none."""
-    shares: list[Share] = []
+def parse_slots(reply: Reply, asked: Place) -> list[Share]:
+    """Parse a CLUSTER SLOTS reply. An empty host means the queried node. Raises TierError if it is malformed."""
+    ranges: list[Share] = []
     try:
-        for first, last, primary, *_ in answer:
+        for first, last, primary, *_ in reply:
             host = bytes(primary[0] or b"").decode() or asked[0]
-            shares.append((int(first), int(last), (host if host != "?" else asked[0], int(primary[1]) or asked[1])))
+            ranges.append((int(first), int(last), (host if host != "?" else asked[0], int(primary[1]) or asked[1])))
     except (TypeError, ValueError, IndexError, UnicodeDecodeError) as error:
         raise TierError("protocol", f"CLUSTER SLOTS: {error}") from None
-    if any(not 0 <= first <= last < SLOTS for first, last, _ in shares):
+    if any(not 0 <= first <= last < SLOTS for first, last, _ in ranges):
         raise TierError("protocol", "CLUSTER SLOTS: slots out of range")
-    return shares
+    return ranges
 
 
-async def ask_sentinels(config: TierConfig, places: Sequence[Place], current: Place | None) -> Place:
-    """The primary that the first Sentinel names which is one indeed (it says so itself, but where it is the `current` one, which is
-    well). Raises TierError of the last that failed."""
-    failed = TierError("gone", "no Sentinel")
-    for host, port in places:
+async def ask_sentinels(config: TierConfig, addresses: Sequence[Place], current: Place | None) -> Place:
+    """Return the first primary reported by a Sentinel that confirms its role. The healthy `current` one needs no confirmation.
+
+    Raises the last TierError if all Sentinels fail.
+    """
+    last_error = TierError("gone", "no Sentinel")
+    for host, port in addresses:
         try:
-            answer = await _ask(config, (host, port), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", config.master), sentinel=True)
-            if answer is None:
+            reply = await _ask(config, (host, port), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", config.master), sentinel=True)
+            if reply is None:
                 raise TierError("gone", f"the Sentinel {host}:{port} knows no {config.master!r}")
-            place = (bytes(answer[0]).decode(), int(answer[1]))
-            if place == current or (await _ask(config, place, ("ROLE",)))[0] == b"master":
-                return place
-            raise TierError("read_only", f"{place[0]}:{place[1]} is not a primary, although the Sentinel {host}:{port} reports it as one")
+            address = (bytes(reply[0]).decode(), int(reply[1]))
+            if address == current or (await _ask(config, address, ("ROLE",)))[0] == b"master":
+                return address
+            raise TierError(
+                "read_only", f"{address[0]}:{address[1]} is not a primary, although the Sentinel {host}:{port} reports it as one"
+            )
         except TierError as error:
-            failed = error
+            last_error = error
         except (TypeError, ValueError, IndexError, UnicodeDecodeError) as error:
-            failed = TierError("protocol", f"the Sentinel {host}:{port}: {error}")
-    raise failed
+            last_error = TierError("protocol", f"the Sentinel {host}:{port}: {error}")
+    raise last_error
 
 
 async def ask_cluster(config: TierConfig, connections: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
-    """The slots' primaries as the first that answers sees them. Raises TierError of the last that failed."""
-    failed = TierError("gone", "no node")
-    words: tuple[Argument, ...] = ("CLUSTER", "SLOTS")
-    for place, connection in connections:
+    """Return the slot map from the first node that responds. Raises the last TierError if all fail."""
+    last_error = TierError("gone", "no node")
+    command: tuple[Argument, ...] = ("CLUSTER", "SLOTS")
+    for address, connection in connections:
         try:
-            return parse_slots(_good(await connection.call(*words)), place)
+            return parse_slots(_checked(await connection.call(*command)), address)
         except TierError as error:
-            failed = error
-    for place in seeds:
+            last_error = error
+    for address in seeds:
         try:
-            return parse_slots(await _ask(config, place, words), place)
+            return parse_slots(await _ask(config, address, command), address)
         except TierError as error:
-            failed = error
-    raise failed
+            last_error = error
+    raise last_error
 
 
-async def _ask(config: TierConfig, place: Place, words: tuple[Argument, ...], sentinel: bool = False) -> Reply:
-    connection = await connect(config, *place, sentinel=sentinel)
+async def _ask(config: TierConfig, address: Place, command: tuple[Argument, ...], sentinel: bool = False) -> Reply:
+    connection = await connect(config, *address, sentinel=sentinel)
     try:
-        return _good(await connection.call(*words, timeout_s=config.connect_timeout))
+        return _checked(await connection.call(*command, timeout_s=config.connect_timeout))
     finally:
         connection.close()
 
 
-def _good(answer: Reply) -> Reply:
-    if isinstance(answer, ReplyError):
-        raise TierError("protocol", str(answer))
-    return answer
+def _checked(reply: Reply) -> Reply:
+    if isinstance(reply, ReplyError):
+        raise TierError("protocol", str(reply))
+    return reply
 
 
 def places_of(config: TierConfig) -> list[Place]:
-    """The (valid) configuration's nodes."""
-    return [place for place in map(split_place, config.nodes) if place is not None]
+    """Return the addresses of a validated configuration's nodes."""
+    return [address for address in map(split_place, config.nodes) if address is not None]

@@ -1,9 +1,8 @@
-"""Redis's server-assisted client-side caching on the connections that values are read on (RESP3, CLIENT TRACKING, default mode, OPTIN).
+"""Redis server-assisted client-side caching on the connections that read values (RESP3, CLIENT TRACKING, default mode, OPTIN).
 
-Each connection asks for it when it is made; a read whose value is to be kept is preceded by CLIENT CACHING YES, so that the server
-remembers the key for that connection, and says on it, once, when the key changes, expires, is evicted or moves away. Default mode
-rather than broadcast: a server then says no more than was read, where broadcast says every write to every agent
-(docs/design/caching.md on coherence has the measurement). The rules of what may be trusted are `core.objects.guards`.
+Each connection enables tracking when it opens, and precedes cacheable reads with CLIENT CACHING YES. The server then sends one invalidation
+on that connection when the key changes, expires, is evicted or migrates. Default mode reports only keys that were read, whereas broadcast
+mode would send every write to every agent (measured in docs/design/caching.md). `core.objects.guards` decides which copies are valid.
 """
 
 import asyncio
@@ -13,123 +12,128 @@ from typing import Any, Final, Protocol
 from agent.core.objects.guards import Guard, Guards, PendingRead, TrackingToken
 
 HELLO: Final = ("CLIENT", "TRACKING", "ON", "OPTIN")
-"""To be said once on each connection."""
+"""Sent once per connection."""
 REMEMBER: Final = b"*3\r\n$6\r\nCLIENT\r\n$7\r\nCACHING\r\n$3\r\nYES\r\n"
-"""CLIENT CACHING YES: right before a read whose value may be kept."""
+"""CLIENT CACHING YES, sent immediately before a cacheable read."""
 
 
 class Wire(Protocol):
-    """A connection to a primary: the part of a client's that this needs. A new object for each life."""
+    """The connection interface that tracking uses. Each reconnection is a new object."""
 
     def call(self, *words: bytes | str | int) -> "asyncio.Future[Any]":
-        """The answer to one command; answers come in the order of the commands."""
+        """Send a command. Replies arrive in command order."""
         ...
 
 
 class Tracker:
-    """Of one tier. The tier's client says `up`, `lost`, `push`, `asks` and `failed`; whoever caches asks `begin`, `end` and `trusts`.
+    """Tracks one tier's invalidations. The Redis client reports connection events; the cache calls `begin`, `end` and `trusts`.
 
-    changed: told the keys that changed, so that what is held of them goes. beat_s: seconds between beats of a connection."""
+    `changed` receives the invalidated keys. `beat_s` is the heartbeat interval per connection.
+    """
 
     def __init__(self, guards: Guards, beat_s: float, changed: Callable[[Sequence[bytes]], None]) -> None:
         self.guards = guards
         self.refusals = 0
-        """Connections that do not tell of changes: an old server, or rights that lack CLIENT."""
+        """Connections on which tracking was refused, by an old server or an ACL without CLIENT."""
         self.refusal = ""
         self.told: Callable[[str], None] = lambda text: None
-        """Hears of each new refusal."""
+        """Called with each new refusal message."""
         self._beat_s = beat_s
         self._changed = changed
         self._loop = asyncio.get_running_loop()
-        self._wires: dict[Wire, Guard] = {}
+        self._connections: dict[Wire, Guard] = {}
         self._timers: dict[Wire, asyncio.Handle] = {}
 
-    # -- what the client says
+    # -- called by the Redis client
 
-    def up(self, wire: Wire, name: str, sent_at: float) -> None:
-        """HELLO was sent then (the loop's time), and has been answered well."""
-        guard = self._wires[wire] = Guard(name)
+    def up(self, connection: Wire, name: str, sent_at: float) -> None:
+        """Record that the tracking command sent at loop time `sent_at` succeeded."""
+        guard = self._connections[connection] = Guard(name)
         self.guards.confirm(guard, sent_at)
-        self._timers[wire] = self._loop.call_later(self._beat_s, self._beat, wire, guard)
+        self._timers[connection] = self._loop.call_later(self._beat_s, self._beat, connection, guard)
 
     def refused(self, text: str) -> None:
-        """The server does not tell of changes: what is read on that connection is not kept."""
+        """Record that the server refused tracking. Values read on that connection are not cached."""
         self.refusals += 1
         if text[:200] != self.refusal:
             self.refusal = text[:200]
             self.told(self.refusal)
 
-    def lost(self, wire: Wire) -> None:
-        guard = self._wires.pop(wire, None)
+    def lost(self, connection: Wire) -> None:
+        guard = self._connections.pop(connection, None)
         if guard is not None:
-            self._timers.pop(wire).cancel()
+            self._timers.pop(connection).cancel()
             self.guards.lose(guard)
 
-    def renew(self, wire: Wire) -> None:
-        """The server may not hear of all changes any more: what was read there is stale, and what is read from the next answered beat
-        on is warranted again."""
-        guard = self._wires.get(wire)
+    def renew(self, connection: Wire) -> None:
+        """Invalidate everything read on a connection whose server may miss changes. Trust resumes after the next heartbeat."""
+        guard = self._connections.get(connection)
         if guard is not None:
-            self.lost(wire)
-            fresh = self._wires[wire] = Guard(guard.name)
-            self._timers[wire] = self._loop.call_soon(self._beat, wire, fresh)
+            self.lost(connection)
+            fresh = self._connections[connection] = Guard(guard.name)
+            self._timers[connection] = self._loop.call_soon(self._beat, connection, fresh)
 
-    def push(self, wire: Wire, message: Sequence[Any]) -> None:
-        """What the server said without having been asked, in its place among the answers."""
+    def push(self, connection: Wire, message: Sequence[Any]) -> None:
+        """Handle a push message, in order with the replies."""
         if len(message) != 2 or message[0] != b"invalidate":
             return
         keys = message[1]
         if keys is None:
-            guard = self._wires.get(wire)
+            guard = self._connections.get(connection)
             if guard is not None:
                 self.guards.flush(guard)
         else:
             self.guards.change(keys)
             self._changed(keys)
 
-    def asks(self, key: bytes, wire: Wire) -> bool:
-        """A read of the key is about to be sent on that connection. Whether the server is to remember it."""
+    def asks(self, key: bytes, connection: Wire) -> bool:
+        """Register a read that is about to be sent, and return whether the server should track its key."""
         if not self.guards.wants(key):
             return False
-        guard = self._wires.get(wire)
+        guard = self._connections.get(connection)
         self.guards.ask(key, guard)
         return guard is not None
 
     def failed(self, key: bytes) -> None:
-        """It brought no answer."""
+        """Record that a read of the key failed."""
         self.guards.doubt(key)
 
-    # -- what the cache asks
+    # -- called by the cache
 
     def begin(self, key: bytes) -> PendingRead:
         """Before a read (`Guards.begin`)."""
         return self.guards.begin(key)
 
     def end(self, mark: PendingRead) -> TrackingToken | None:
-        """After it (`Guards.end`)."""
+        """After a read (`Guards.end`)."""
         return self.guards.end(mark)
 
-    def trusts(self, seal: TrackingToken) -> bool:
-        return self.guards.trusts(seal, self._loop.time())
+    def trusts(self, token: TrackingToken) -> bool:
+        return self.guards.trusts(token, self._loop.time())
 
-    # -- for people
+    # -- status
 
     def standing(self) -> tuple[int, int]:
-        """Connections that are trusted now, and all."""
+        """Return the numbers of trusted and total connections."""
         now = self._loop.time()
-        return sum(self.guards.stands(guard, now) for guard in self._wires.values()), len(self._wires)
+        return sum(self.guards.stands(guard, now) for guard in self._connections.values()), len(self._connections)
 
     def close(self) -> None:
-        for wire in list(self._wires):
-            self.lost(wire)
+        for connection in list(self._connections):
+            self.lost(connection)
 
-    def _beat(self, wire: Wire, guard: Guard) -> None:
-        """An answer proves that all that was said before it has come. None proves nothing: the horizon passes by itself."""
+    def _beat(self, connection: Wire, guard: Guard) -> None:
+        """Send a heartbeat. Its reply proves that all earlier invalidations have arrived; without one, trust expires at the horizon."""
         sent_at = self._loop.time()
-        self._timers[wire] = self._loop.call_later(self._beat_s, self._beat, wire, guard)
+        self._timers[connection] = self._loop.call_later(self._beat_s, self._beat, connection, guard)
 
-        def answered(answer: "asyncio.Future[Any]") -> None:
-            if not answer.cancelled() and answer.exception() is None and answer.result() == b"PONG" and self._wires.get(wire) is guard:
+        def on_reply(reply: "asyncio.Future[Any]") -> None:
+            if (
+                not reply.cancelled()
+                and reply.exception() is None
+                and reply.result() == b"PONG"
+                and self._connections.get(connection) is guard
+            ):
                 self.guards.confirm(guard, sent_at)
 
-        wire.call("PING").add_done_callback(answered)
+        connection.call("PING").add_done_callback(on_reply)

@@ -5,14 +5,14 @@ from typing import Final
 from agent.runtime.redis.config import TierConfig, TiersConfig
 
 PREFIX_BYTES_MAX: Final = 64
-"""It is in every key."""
+"""The prefix is part of every key."""
 NODES_MAX: Final = 64
 TIMEOUT_S: Final = (0.001, 10.0)
 BACKOFF_S_MAX: Final = 300.0
 
 
 def problems(config: TiersConfig) -> list[tuple[str, str]]:
-    """(path in the section, what was found and expected)."""
+    """Return the errors as (path in the section, message)."""
     found: list[tuple[str, str]] = []
     for name in ("l2", "l3"):
         tier: TierConfig | None = getattr(config, name)

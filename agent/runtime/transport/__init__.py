@@ -10,32 +10,32 @@ from agent.core.swim.messages import Place
 
 
 class Stream(Protocol):
-    """An open stream. Whoever has it closes it."""
+    """An open stream. Its user must close it."""
 
     async def read(self) -> bytes:
-        """What has come, or b"" where the peer has ended its direction. Raises OSError where the stream broke."""
+        """Return received data, or b"" at EOF. Raises OSError if the stream failed."""
 
     async def write(self, data: bytes) -> None:
-        """Give `data` to the network. Returns when there is room for more. Raises OSError where the stream broke."""
+        """Write `data` and wait for buffer space. Raises OSError if the stream failed."""
 
     def close(self) -> None:
-        """Send what is written, then close. Never raises; a second time does nothing."""
+        """Flush and close. Idempotent, and never raises."""
 
 
 class Connection(Protocol):
-    """Somebody has connected and nothing has been spent on it yet. Either `open` it or `refuse` it."""
+    """An incoming connection with no resources allocated yet. Call either `open` or `refuse`."""
 
     source: Place
 
     async def open(self) -> Stream:
-        """The stream; with mTLS after the handshake and the check of the peer's identity. Raises OSError where that fails."""
+        """Return the stream, after the handshake and identity check if mTLS is enabled. Raises OSError on failure."""
 
     def refuse(self) -> None:
-        """Close it unheard."""
+        """Close the connection without reading from it."""
 
 
 class Receiver(Protocol):
-    """What a transport calls, on its loop. Neither call may raise."""
+    """A transport's callbacks. They run on the event loop and must not raise."""
 
     def on_packet(self, source: Place, data: bytes) -> None: ...
 
@@ -43,22 +43,22 @@ class Receiver(Protocol):
 
 
 class Transport(Protocol):
-    """Where a member is heard: packets and streams at the same place."""
+    """Sends and receives datagrams and streams on one address."""
 
     @property
     def place(self) -> Place:
         """Where this transport listens; known once it has started."""
 
     async def start(self, receiver: Receiver) -> None:
-        """Listen. Raises OSError where the place is taken or not this machine's."""
+        """Listen. Raises OSError if the address is in use or not local."""
 
     def send(self, to: Place, data: bytes) -> None:
-        """Send one datagram, or lose it. Never raises; a failure is counted in `send_errors`."""
+        """Send a datagram, best effort. Never raises; failures are counted in `send_errors`."""
 
     async def connect(self, to: Place) -> Stream:
-        """Open a stream. Raises OSError where nobody is there. The caller sets the time limit."""
+        """Open a stream. Raises OSError if the peer is unreachable. The caller applies the timeout."""
 
     async def close(self) -> None:
-        """Stop listening. Streams that are open are their users'."""
+        """Stop listening. Open streams are left to their users."""
 
     send_errors: int

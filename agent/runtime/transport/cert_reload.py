@@ -7,8 +7,11 @@ from agent.runtime.log import Logger
 
 
 class ReloadingFiles:
-    """A base class. `read` takes what the files hold, at the construction and after each change of one; where it raises OSError, as `ssl`
-    does too, it must have changed nothing. The first of `paths` is what the log calls them; empty ones are passed over."""
+    """Base class for state loaded from files. `read` runs at construction and after any file changes.
+
+    If `read` raises OSError, which includes `ssl` errors, it must leave the state unchanged. Empty `paths` are ignored, and the first path
+    identifies the files in logs.
+    """
 
     watch_interval_s = 5.0
 
@@ -23,7 +26,7 @@ class ReloadingFiles:
         raise NotImplementedError
 
     def refresh(self) -> bool:
-        """Read the files where they have changed; whether they had. Raises as `read`, and then what was read before stays."""
+        """Reload the files if they changed, and return whether they did. If `read` raises, the previous state stays in effect."""
         signature = self._signature()
         if signature == self._seen:
             return False
@@ -33,7 +36,7 @@ class ReloadingFiles:
         return True
 
     async def watch(self, log: Logger) -> None:
-        """Refresh for ever."""
+        """Refresh periodically until cancelled."""
         while True:
             await asyncio.sleep(self.watch_interval_s)
             try:

@@ -10,7 +10,7 @@ WINDOW_BYTES = 65_536
 
 
 class MemoryNetwork:
-    """Transports that share one reach each other. `cut` holds pairs of places between which nothing passes."""
+    """Connects in-memory transports. `cut` holds the partitioned address pairs."""
 
     def __init__(self) -> None:
         self.transports: dict[Place, MemoryTransport] = {}
@@ -26,7 +26,7 @@ class MemoryNetwork:
 
 
 class Pipe:
-    """One direction of a stream, with a window as a socket has it."""
+    """One direction of a stream, with a socket-like flow control window."""
 
     def __init__(self) -> None:
         self.pieces: deque[bytes] = deque()

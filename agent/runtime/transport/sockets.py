@@ -13,16 +13,16 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 RECEIVE_BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""Asked of the kernel, which may give less (net.core.rmem_max): what waits while this process does not run must not be lost."""
+"""Requested UDP receive buffer, which holds packets while this process is stalled. net.core.rmem_max may cap it."""
 STREAM_BUFFER_BYTES: Final = 65_536
 BACKLOG: Final = 128
 TAKEN_TRIES: Final = 16
-"""With port 0: the kernel finds a port that is free for TCP; another is tried where that one is not free for UDP."""
+"""Bind attempts with port 0, because a port that is free for TCP may be in use for UDP."""
 HANDSHAKE_TIMEOUT_S: Final = 5.0
 CLOSE_TIMEOUT_S: Final = 5.0
-"""For what is written to a peer that does not read."""
+"""Time limit for flushing to a peer that is not reading."""
 ACCEPT_PAUSE_S: Final = 0.5
-"""Before the next accept where this one failed for want of file descriptors or memory."""
+"""Delay after an accept fails for lack of file descriptors or memory."""
 
 
 class SocketStream:
@@ -75,7 +75,7 @@ class SocketConnection:
 
 
 def check_peer(tls: "MutualTls", writer: asyncio.StreamWriter) -> None:
-    """Close and raise where the certificate, which verified, names somebody whom we do not talk to."""
+    """Close the stream and raise if the verified certificate's identity is not allowed."""
     try:
         tls.check(writer.get_extra_info("peercert"))
     except ssl.SSLError:
@@ -96,12 +96,12 @@ class PacketProtocol(asyncio.DatagramProtocol):
         self._receiver.on_packet((addr[0], addr[1]), data)
 
     def error_received(self, exc: Exception) -> None:
-        """The kernel's late word on an earlier datagram: nobody was there."""
+        """Count an asynchronous error for an earlier datagram, such as port unreachable."""
         self._owner.send_errors += 1
 
 
 class SocketTransport:
-    """Listens at `place`; port 0 takes a free one. `tls` secures streams both ways; packets have the key ring."""
+    """A UDP and TCP transport. Port 0 picks a free port. `tls` secures streams; the key ring secures packets."""
 
     def __init__(self, place: Place, tls: "MutualTls | None" = None) -> None:
         self._place = place
@@ -164,7 +164,7 @@ class SocketTransport:
         if self._packets is not None and self._protocol is not None:
             self._packets.close()
             await self._protocol.lost.wait()
-            await asyncio.sleep(0)  # uvloop closes the socket behind that call
+            await asyncio.sleep(0)  # uvloop closes the socket after that callback
 
 
 def bind_both(place: Place) -> tuple[socket.socket, socket.socket]:

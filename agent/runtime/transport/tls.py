@@ -17,7 +17,7 @@ ID_BYTES_MAX: Final = 2048
 
 
 class TlsFiles(Struct, frozen=True):
-    """PEM files: our certificate (and the chain behind it), its key, the authorities whom we believe."""
+    """Paths of the PEM certificate chain, private key and trusted CAs."""
 
     certificate: str
     key: str
@@ -25,7 +25,7 @@ class TlsFiles(Struct, frozen=True):
 
 
 def spiffe_id(certificate: Any) -> tuple[str, str]:
-    """Trust domain and path of the one URI name of a verified certificate (as `ssl` shows it). Raises ssl.SSLError."""
+    """Return the trust domain and path from the single URI SAN of a `getpeercert` result. Raises ssl.SSLError."""
     names = (certificate or {}).get("subjectAltName", ())
     uris = [value for kind, value in names if kind == "URI"]
     if len(uris) != 1:
@@ -37,9 +37,9 @@ def spiffe_id(certificate: Any) -> tuple[str, str]:
 
 
 class MutualTls(ReloadingFiles):
-    """Both sides' contexts. `paths`: whom we talk to in the trust domain, as paths or what they begin with; none is everybody.
+    """Client and server mTLS contexts. `paths` lists the allowed SPIFFE paths or prefixes; empty allows the whole trust domain.
 
-    Raises OSError or ssl.SSLError where the files cannot be read.
+    Raises OSError or ssl.SSLError if the files are unreadable.
     """
 
     def __init__(self, files: TlsFiles, trust_domain: str, paths: tuple[str, ...] = ()) -> None:
@@ -49,15 +49,15 @@ class MutualTls(ReloadingFiles):
         super().__init__(files.certificate, files.key, files.authorities)
 
     def server_context(self) -> ssl.SSLContext:
-        """For the next stream that comes."""
+        """Return the context for the next incoming stream."""
         return self._server
 
     def client_context(self) -> ssl.SSLContext:
-        """For the next stream that we open."""
+        """Return the context for the next outgoing stream."""
         return self._client
 
     def check(self, certificate: Any) -> str:
-        """The SPIFFE ID of the peer. Raises ssl.SSLError where we do not talk to it."""
+        """Return the peer's SPIFFE ID. Raises ssl.SSLError if it is not allowed."""
         domain, path = spiffe_id(certificate)
         if domain != self.trust_domain:
             raise ssl.SSLError(f"the peer belongs to the trust domain {domain!r}, expected {self.trust_domain!r}")
@@ -70,10 +70,10 @@ class MutualTls(ReloadingFiles):
         for protocol in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT):
             context = ssl.SSLContext(protocol)
             context.minimum_version = ssl.TLSVersion.TLSv1_3
-            context.check_hostname = False  # identity is the URI name, which `check` looks at
+            context.check_hostname = False  # `check` verifies the URI SAN instead
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(self.files.authorities)
             context.load_cert_chain(self.files.certificate, self.files.key)
             contexts.append(context)
-        contexts[0].num_tickets = 0  # a resumed session would pass by what the authorities now are
+        contexts[0].num_tickets = 0  # session resumption would bypass the current CAs
         self._server, self._client = contexts

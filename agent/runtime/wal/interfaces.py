@@ -10,29 +10,29 @@ SYNC_BUCKETS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.
 
 
 class WalHost(Protocol):
-    """Is called on the loop."""
+    """Storage callbacks, which run on the event loop."""
 
     def stored(self, number: int) -> None:
-        """Everything up to the `Persist` of this number is as durable as it asked to be."""
+        """All `Persist` batches up to this number have reached their requested durability."""
 
     def storage(self, writable: bool, why: str) -> None:
-        """The disk is full: nothing is stored from here on, and everything is kept in memory and tried again. Or there is space again."""
+        """The disk became full or writable again. While it is full, writes are kept in memory and retried."""
 
     def storage_failed(self, error: Exception) -> None:
-        """The log is broken (WalFailed); the replica must stop. Nothing is stored any more, and nothing more is called."""
+        """The log failed permanently (WalFailed), and the replica must stop. No further writes or callbacks happen."""
 
 
 class WalStats:
-    """Counts, since the log was opened; plain numbers that others collect."""
+    """Counters since the log was opened."""
 
     def __init__(self) -> None:
         self.persists = 0
         self.writes = 0
         self.written_bytes = 0
         self.synced_s = 0.0
-        """Seconds in writes that were made durable,"""
+        """Total seconds spent in durable writes."""
         self.sync_counts = [0] * (len(SYNC_BUCKETS_S) + 1)
-        """and how many took how long, by `SYNC_BUCKETS_S`; the last: longer."""
+        """Durable writes by `SYNC_BUCKETS_S` latency bucket, plus an overflow bucket."""
         self.full = 0
         """How often the disk became full."""
         self.torn_tails = 0
@@ -42,7 +42,7 @@ class WalStats:
         self.snapshots_taken = 0
         self.snapshots_failed = 0
         self.snapshot_bytes = 0
-        """Of the newest."""
+        """Size of the newest snapshot."""
 
     def count_sync(self, took_s: float, size: int) -> None:
         self.writes += 1
@@ -56,50 +56,54 @@ class WalStats:
 
 
 class SnapshotSink(Protocol):
-    """A snapshot that is being written aside. Pieces in order; then `commit`, or `abandon`."""
+    """A snapshot being written to temporary storage. Append its chunks in order, then call `commit` or `abandon`."""
 
     def append(self, data: bytes) -> None:
-        """Returns at once."""
+        """Append a chunk without blocking."""
 
     def commit(self, done: Callable[[SnapshotMeta, bool], None]) -> None:
-        """Check size and digest (where the meta that it was begun with has them; else they are filled in), make it durable, then call
-        `done(meta, ok)` on the loop. Not ok: it was thrown away; `meta` is then what it was begun with."""
+        """Verify or fill in the size and digest, make the snapshot durable, then call `done(meta, ok)` on the event loop.
+
+        On failure, the snapshot is discarded and `meta` is the original one.
+        """
 
     def abandon(self) -> None:
-        """Throw it away."""
+        """Discard the snapshot."""
 
 
 class LogStore(Protocol):
-    """The durable half of a replica. `me`: the member's id, which lives as long as the log. All methods are the loop's."""
+    """A replica's durable storage. `me` is the member ID, which lasts as long as the log. Call all methods on the event loop."""
 
     me: int
     stats: WalStats
 
     def start(self, host: WalHost) -> None:
-        """Begin to write; with the loop running."""
+        """Start writing. Requires a running event loop."""
 
     def persist(self, batch: Persist) -> None:
-        """Queue it; `stored` tells. One that is not to be synchronised waits in memory for one that is, or a tenth of a second."""
+        """Queue a batch; `stored` reports completion. A batch that needs no sync waits for one that does, or for 0.1 s."""
 
     def compact(self, index: int) -> None:
-        """What is up to this index may be forgotten. Kept all the same is what an older snapshot that is kept would need."""
+        """Allow entries up to `index` to be discarded, except those that an older retained snapshot needs."""
 
     def begin_snapshot(self, meta: SnapshotMeta) -> SnapshotSink:
-        """Without size and digest: the own state machine's. With them: one that another member sends."""
+        """Start writing a snapshot. A received snapshot's `meta` has its size and digest; a local one's does not."""
 
     def install(self, meta: SnapshotMeta) -> None:
-        """The replica stands on this snapshot of another's from here on: call it right before the core hears `SnapshotStored`, as what is
-        persisted afterwards follows the snapshot. Where the log has not the entry that it ends with, the log begins anew behind it."""
+        """Make a received snapshot the base of the log. If the log lacks the snapshot's last entry, it restarts after that entry.
+
+        Call this immediately before feeding `SnapshotStored` to the core, because later writes follow the snapshot.
+        """
 
     def read_chunk(self, meta: SnapshotMeta, offset: int, size: int) -> bytes | None:
-        """Of a snapshot that is kept; None where it is not (any more), or cannot be read."""
+        """Read part of a snapshot, or return None if it is not retained or is unreadable."""
 
     def read_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """All of it, in pieces: for the state machine, at start. Raises OSError where it is gone."""
+        """Yield a snapshot's chunks to restore the state machine at start-up. Raises OSError if it is missing."""
 
     @property
     def slow_s(self) -> float:
-        """How long the oldest `Persist` that is under way has been."""
+        """The age in seconds of the oldest pending `Persist`."""
 
     async def close(self) -> None:
-        """Write what is queued, and stop. Without an answer from a full or broken disk it is not waited for."""
+        """Flush queued writes and stop, without waiting indefinitely for a full or failed disk."""

@@ -18,7 +18,7 @@ SNAPSHOTS_KEPT = WalConfig().snapshots_kept
 
 
 class MemoryWal:
-    """`LogStore` in memory: `stored` is said in the next turn of the loop. The replica itself holds the entries; this holds snapshots."""
+    """An in-memory `LogStore` that calls `stored` on the next event-loop iteration. It holds snapshots; the replica holds the entries."""
 
     def __init__(self, me: int) -> None:
         self.me = me
@@ -31,7 +31,7 @@ class MemoryWal:
 
     @classmethod
     def open(cls, draw_id: Callable[[], int], beginning: InitialLog | None = None) -> tuple["MemoryWal", Recovered]:
-        """Always a new log."""
+        """Create a new log."""
         wal = cls(draw_id())
         if beginning is None:
             return wal, Recovered()
@@ -49,24 +49,24 @@ class MemoryWal:
         self._stored = batch.number
         if self._told and self._loop is not None:
             self._told = False
-            self._loop.call_soon(self._tell)
+            self._loop.call_soon(self._notify_stored)
 
-    def _tell(self) -> None:
+    def _notify_stored(self) -> None:
         self._told = True
         if self._host is not None:
             self._host.stored(self._stored)
 
     def compact(self, index: int) -> None:
-        """Nothing is kept that could be forgotten."""
+        """Do nothing: no entries are stored."""
 
     def begin_snapshot(self, meta: SnapshotMeta) -> "MemorySink":
         return MemorySink(self, meta)
 
     def install(self, meta: SnapshotMeta) -> None:
-        """There is no log that would have to know."""
+        """Do nothing: there is no log to update."""
 
     def keep(self, meta: SnapshotMeta, data: bytes) -> None:
-        """As the newest."""
+        """Retain a snapshot as the newest."""
         self._kept[meta] = data
         self.stats.snapshots_taken += 1
         self.stats.snapshot_bytes = meta.size
@@ -74,7 +74,7 @@ class MemoryWal:
             del self._kept[old]
 
     def say(self, call: Callable[[], None]) -> None:
-        """In the loop's next turn."""
+        """Schedule a callback for the next event-loop iteration."""
         if self._loop is not None:
             self._loop.call_soon(call)
 

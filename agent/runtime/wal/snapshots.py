@@ -19,12 +19,12 @@ from agent.runtime.wal.folder import RealFolder
 from agent.runtime.wal.interfaces import WalStats
 
 SYNC_BYTES: Final = 1 << 18
-"""After so many octets what was written is made durable: the log's writes wait behind it in the disk's queue, 4 MiB for some 15 ms."""
+"""Sync after this many bytes, because log writes wait behind snapshot data in the disk queue (about 15 ms for 4 MiB)."""
 PIECE_BYTES: Final = 1 << 20
 
 
 class Snapshots:
-    """`kept`: the good ones, newest first. `tell(function)` has the function called on the loop."""
+    """Manages snapshot files. `kept` lists the valid ones, newest first. `tell(function)` schedules a call on the event loop."""
 
     def __init__(
         self,
@@ -48,11 +48,11 @@ class Snapshots:
         self._closed = threading.Event()
 
     def begin(self, meta: SnapshotMeta) -> "FileSink":
-        """Write one aside; one of the same index that is unfinished is thrown away."""
+        """Start a snapshot in a temporary file, discarding any unfinished one with the same index."""
         return FileSink(self, meta)
 
     def submit(self, work: Callable[[], None]) -> None:
-        """On the thread, in order; dropped after `close`."""
+        """Queue work for the snapshot thread. Ignored after `close`."""
         if not self._closed.is_set():
             self._pool.submit(self._work, work)
 
@@ -74,7 +74,7 @@ class Snapshots:
             folder.close()
 
     def read(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """All of it. Raises OSError where it is gone."""
+        """Yield a snapshot's chunks. Raises OSError if it is missing."""
         for offset in range(0, meta.size, PIECE_BYTES):
             data = self.read_chunk(meta, offset, PIECE_BYTES)
             if not data:
@@ -82,7 +82,7 @@ class Snapshots:
             yield data
 
     def close(self) -> None:
-        """Finish what is begun; unfinished ones are thrown away at the next start."""
+        """Wait for work in progress. Unfinished snapshots are discarded at the next start."""
         self._closed.set()
         self._pool.shutdown(wait=True)
         self.folder.close()

@@ -30,9 +30,9 @@ from agent.runtime.wal.snapshots import FileSink, Snapshots
 from agent.runtime.wal.writer import Stop, Writer
 
 LAZY_S: Final = 0.1
-"""So long a batch that need not be durable for its own sake waits for company."""
+"""How long a batch that needs no sync waits to be combined with another."""
 CLOSE_S: Final = 5.0
-"""So long `close` waits for the disk."""
+"""How long `close` waits for the disk."""
 
 
 class Wal:
@@ -47,7 +47,7 @@ class Wal:
         self._held = held
         self._host: WalHost | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._under_way: deque[tuple[int, bool, float]] = deque()
+        self._pending: deque[tuple[int, bool, float]] = deque()
         self._lazy: list[Persist] = []
         self._lazy_timer: asyncio.TimerHandle | None = None
         self._closed = False
@@ -55,15 +55,15 @@ class Wal:
             opened.log,
             folder,
             self.stats,
-            lambda number: self._tell(partial(self._on_stored, number)),
-            lambda writable, why: self._tell(partial(self._on_storage, writable, why)),
-            lambda error: self._tell(partial(self._on_failed, error)),
+            lambda number: self._call_on_loop(partial(self._on_stored, number)),
+            lambda writable, why: self._call_on_loop(partial(self._on_storage, writable, why)),
+            lambda error: self._call_on_loop(partial(self._on_failed, error)),
         )
-        self._snapshots = Snapshots(path, opened.log.group, opened.snapshots, config, self.stats, log, self._tell)
+        self._snapshots = Snapshots(path, opened.log.group, opened.snapshots, config, self.stats, log, self._call_on_loop)
         self.stats.segments = len(opened.log.segments)
         self.stats.log_bytes = opened.log.bytes_on_disk
         self.stats.snapshot_bytes = opened.snapshots[0].size if opened.snapshots else 0
-        self._say_what_was_found(opened)
+        self._log_recovery(opened)
 
     @classmethod
     def open(
@@ -75,7 +75,7 @@ class Wal:
         beginning: InitialLog | None = None,
         config: WalConfig = WalConfig(),  # noqa: B008 - frozen
     ) -> tuple["Wal", Recovered]:
-        """Open the folder's log, or make one: then `draw_id` gives the member's id, and `beginning` what the log begins from."""
+        """Open the directory's log, or create one with a member ID from `draw_id` and the initial state in `beginning`."""
         make_folder(path)
         held = lock(path)
         folder = RealFolder(path)
@@ -87,7 +87,7 @@ class Wal:
             raise
         return cls(path, opened, folder, held, config, log), opened.recovered
 
-    def _say_what_was_found(self, opened: OpenedLog) -> None:
+    def _log_recovery(self, opened: OpenedLog) -> None:
         found = opened.recovery
         if found is None:
             self._log.info("wal_made", folder=str(self._path), group=opened.log.group, member=opened.me)
@@ -112,7 +112,7 @@ class Wal:
             segments=len(found.segments),
         )
 
-    # -- the loop's side
+    # -- called on the event loop
 
     def start(self, host: WalHost) -> None:
         self._host = host
@@ -123,19 +123,19 @@ class Wal:
         if self._closed:
             return
         self.stats.persists += 1
-        self._under_way.append((batch.number, batch.sync, time.monotonic()))
+        self._pending.append((batch.number, batch.sync, time.monotonic()))
         if batch.sync or batch.entries:
             self._put_lazy()
             self._writer.put(batch)
             return
-        # Only the last hard state of several counts.
+        # Only the latest hard state matters.
         if self._lazy and batch.hard is not None:
             self._lazy.clear()
         self._lazy.append(batch)
         if self._loop is not None:
             if self._lazy_timer is None:
                 self._lazy_timer = self._loop.call_later(LAZY_S, self._put_lazy)
-            if self._under_way[0][0] == batch.number:
+            if self._pending[0][0] == batch.number:
                 self._loop.call_soon(self._on_stored, 0)
 
     def _put_lazy(self) -> None:
@@ -155,7 +155,7 @@ class Wal:
 
     @property
     def slow_s(self) -> float:
-        return time.monotonic() - self._under_way[0][2] if self._under_way else 0.0
+        return time.monotonic() - self._pending[0][2] if self._pending else 0.0
 
     # -- snapshots
 
@@ -173,20 +173,20 @@ class Wal:
     def read_snapshot(self, meta: SnapshotMeta) -> Iterator[bytes]:
         return self._snapshots.read(meta)
 
-    # -- what the threads say
+    # -- callbacks from the threads
 
-    def _tell(self, call: Callable[[], None]) -> None:
+    def _call_on_loop(self, call: Callable[[], None]) -> None:
         loop = self._loop
         if loop is not None:
-            # A loop that is closed has nobody who wants to know.
+            # The loop may already be closed.
             with suppress(RuntimeError):
                 loop.call_soon_threadsafe(call)
 
     def _on_stored(self, number: int) -> None:
-        """With what follows it and asked for nothing. 0: only such."""
-        under_way, last = self._under_way, 0
-        while under_way and (under_way[0][0] <= number or not under_way[0][1]):
-            last = under_way.popleft()[0]
+        """Acknowledge batches up to `number`, and those directly after it that have nothing to wait for. 0 acknowledges only the latter."""
+        pending, last = self._pending, 0
+        while pending and (pending[0][0] <= number or not pending[0][1]):
+            last = pending.popleft()[0]
         if last and self._host is not None and not self._closed:
             self._host.stored(last)
 
@@ -210,7 +210,7 @@ class Wal:
         loop = asyncio.get_running_loop()
         self._writer.put(Stop())
         ended = asyncio.Event()
-        # No thread of the loop's pool: the process would wait for it at its end, however long a disk takes.
+        # Use a daemon thread: at exit, the process would wait indefinitely for an executor thread blocked on the disk.
         Thread(target=self._end, args=(loop, ended), name="wal-end", daemon=True).start()
         with suppress(TimeoutError):
             await asyncio.wait_for(ended.wait(), CLOSE_S)
@@ -221,5 +221,5 @@ class Wal:
         self._snapshots.close()
         self._folder.close()
         os.close(self._held)
-        with suppress(RuntimeError):  # nobody waits any more
+        with suppress(RuntimeError):  # the loop has closed
             loop.call_soon_threadsafe(ended.set)

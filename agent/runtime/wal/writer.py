@@ -19,11 +19,11 @@ from agent.runtime.wal.interfaces import WalStats
 
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 RETRY_S: Final = 0.25
-"""How long after the disk was full the first try is made; then twice as long each time,"""
+"""First retry delay after the disk becomes full. It doubles on each attempt."""
 RETRY_S_MAX: Final = 5.0
-"""up to this. Each try writes what is to be written and nothing else, so it costs little."""
+"""Maximum retry delay. Retries write only the pending data, so they are cheap."""
 WRITE_BYTES_MAX: Final = 8 << 20
-"""Of entries in one write, unless one batch has more: a longer one would let acknowledgements wait."""
+"""Maximum entry bytes per write, unless a single batch is larger. Longer writes would delay acknowledgements."""
 
 
 class Stop(Struct, frozen=True):
@@ -101,13 +101,13 @@ class Writer:
     def _store(self, batches: list[Persist | SnapshotMeta]) -> None:
         retry_s, full = RETRY_S, ""
         while True:
-            why = self._try(self._log.plan_roll) or self._try(lambda: self._log.plan_append(batches))
-            if not why:
+            reason = self._execute(self._log.plan_roll) or self._execute(lambda: self._log.plan_append(batches))
+            if not reason:
                 break
             if not full:
                 self._stats.full += 1
-                self._tell_storage(False, why)
-            full = why
+                self._tell_storage(False, reason)
+            full = reason
             if not self._wait_for_space(batches, retry_s):
                 return
             retry_s = min(retry_s * 2, RETRY_S_MAX)
@@ -119,8 +119,8 @@ class Writer:
         if numbers:
             self._tell_stored(numbers[-1])
 
-    def _try(self, plan: Callable[[], tuple[Op, ...]]) -> str:
-        """Carry a plan out; why the disk takes nothing, or an empty text. Raises WalFailed."""
+    def _execute(self, plan: Callable[[], tuple[Op, ...]]) -> str:
+        """Execute the planned operations. Returns the error message if the disk is full, otherwise an empty string. Raises WalFailed."""
         ops = plan()
         if not ops:
             return ""
@@ -139,7 +139,7 @@ class Writer:
         return ""
 
     def _undo(self) -> None:
-        """Nothing of the write that did not fit stays behind."""
+        """Roll back a write that did not fit."""
         for op in self._log.undo():
             try:
                 self._folder.run(op)
@@ -149,7 +149,7 @@ class Writer:
                 raise WalFailed(f"{self._folder.path}: after the disk was full: {error}") from error
 
     def _wait_for_space(self, batches: list[Persist | SnapshotMeta], retry_s: float) -> bool:
-        """False where the log is closed meanwhile. What comes meanwhile is put to the rest; a compaction may be what makes space."""
+        """Wait before a retry, collecting new batches and running compactions, which may free space. Returns False if the log closes."""
         end = time.monotonic() + retry_s
         while not self._stopping and (left := end - time.monotonic()) > 0:
             try:

@@ -1,8 +1,8 @@
-"""Small caches without contents, on a sample of the keys: what another shape would have answered.
+"""Metadata-only caches that simulate each shape on a sample of the keys.
 
-A key is in the sample when the lowest bits of its hash are 0; a cache of a 64th of the room that sees a 64th of the keys has
-nearly the hit ratio of the whole (Waldspurger et al., Cache Modeling and Optimization using Miniature Simulations, USENIX ATC
-2017). All shadows see the same sample, so what they differ in is the shape, not the luck.
+A key is sampled if the low bits of its hash are 0. A cache with 1/64 of the capacity that sees 1/64 of the keys has nearly the full cache's
+hit ratio (Waldspurger et al., Cache Modeling and Optimization using Miniature Simulations, USENIX ATC 2017). All shadows use the same
+sample, so their differences come from the shape, not from sampling noise.
 """
 
 from math import sqrt
@@ -12,7 +12,7 @@ from agent.core.cache.eviction.queues import Queues, Shape
 
 
 class ShadowNode(Node):
-    """Where a shadow has a key."""
+    """A key's node in one shadow cache."""
 
     __slots__ = ("key",)
 
@@ -22,7 +22,7 @@ class ShadowNode(Node):
 
 
 class Key:
-    """A key of the sample, which one shadow at least holds: found once for all of them."""
+    """A sampled key that at least one shadow holds. One lookup serves all shadows."""
 
     __slots__ = ("holders", "ident", "places")
 
@@ -31,37 +31,37 @@ class Key:
         self.holders = 0
         """How many shadows hold it."""
         self.places = [ShadowNode(self) for _ in range(shadows)]
-        """One for each shadow; that of one that does not hold it is in no queue."""
+        """One node per shadow. It is in no queue if that shadow does not hold the key."""
 
 
 class Shadow:
-    """One shape on the sample."""
+    """The simulation of one shape."""
 
     def __init__(self, capacity: int, shape: Shape) -> None:
         self.queues = Queues(capacity, shape)
         self.saved = 0.0
-        """Cost of what it answered since the last judgement."""
+        """Miss cost saved by hits since the last evaluation."""
 
     def entries(self) -> int:
         return self.queues.small.count + self.queues.main.count
 
 
 class Shadows:
-    """All shapes on one sample."""
+    """The simulations of all shapes on one sample."""
 
     def __init__(self, capacity: int, shapes: tuple[Shape, ...]) -> None:
         self.capacity = capacity
         self.each = [Shadow(capacity, shape) for shape in shapes]
         self.keys: dict[int, Key] = {}
         self._spare: list[Key] = []
-        """Keys that no shadow holds any more, to be used for others: making one takes longer than all shadows do."""
+        """A free list, because allocating a `Key` takes longer than updating all shadows."""
 
     def access(self, ident: int, size: int, cost: float) -> None:
-        """A request of a sampled key."""
+        """Simulate a request for a sampled key."""
         key = self.keys.get(ident)
         if key is None:
             key = self._add(ident)
-        key.holders += 1  # This request: the key may go and come while it lasts.
+        key.holders += 1  # pin the key, which may be evicted and reinserted during this call
         number = 0
         for shadow in self.each:
             place = key.places[number]
@@ -90,7 +90,7 @@ class Shadows:
             self._drop(key)
 
     def resample(self, mask: int) -> None:
-        """Take a sample that is part of the present one, or of which the present one is part."""
+        """Switch to a sample that is a subset or superset of the current one."""
         for ident in [ident for ident in self.keys if ident & mask]:
             self.forget(ident)
         self._spare.clear()
@@ -102,7 +102,7 @@ class Shadows:
                 self._release(shadow.queues.resize(capacity))
 
     def entries(self) -> int:
-        """Of the one that holds the most."""
+        """Return the largest shadow's entry count."""
         return max([shadow.entries() for shadow in self.each])
 
     def _add(self, ident: int) -> Key:
@@ -113,8 +113,8 @@ class Shadows:
         self.keys[ident] = key
         return key
 
-    def _release(self, gone: list[Node]) -> None:
-        for place in gone:
+    def _release(self, evicted: list[Node]) -> None:
+        for place in evicted:
             assert isinstance(place, ShadowNode)
             key = place.key
             key.holders -= 1
@@ -128,9 +128,10 @@ class Shadows:
 
 
 class Lead:
-    """By how much one is ahead of another, block by block, the latest counting most; and how sure that is.
+    """One shape's exponentially weighted lead over another, with its variance.
 
-    The spread is that of whole blocks: a burst that favours one of them is one observation, not a thousand."""
+    Variance is measured per block, so a burst that favours one shape counts as a single observation.
+    """
 
     __slots__ = ("spread", "total")
 
@@ -143,5 +144,5 @@ class Lead:
         self.spread = self.spread * decay + difference * difference
 
     def certainty(self, least_spread: float) -> float:
-        """In standard deviations."""
+        """Return the lead in standard deviations."""
         return self.total / sqrt(self.spread + least_spread) if self.total else 0.0
