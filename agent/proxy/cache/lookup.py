@@ -1,4 +1,4 @@
-"""From a cacheable request to a stored response, a flight to wait for, or a flight of its own."""
+"""Cache lookup: serves a stored response, joins a fill in flight, or starts a new fill."""
 
 from typing import Final
 
@@ -25,15 +25,15 @@ from agent.proxy.telemetry.request_record import note_look
 from agent.proxy.upstream.forward import Forward
 from agent.proxy.upstream.wire import upstream_wire
 
-_OWN_WISHES: Final = f.CACHE_CONTROL | f.PRAGMA
-"""What a client wants of the response's age is not told to others."""
+_CLIENT_DIRECTIVES: Final = f.CACHE_CONTROL | f.PRAGMA
+"""Requests with their own freshness directives skip remote lookups, which do not carry them."""
 
 
 class Lookup(WaiterDispatcher):
-    """Stateless but for its name: everything it needs hangs on the exchange."""
+    """Stateless: all per-request state is on the exchange."""
 
     def run(self, exchange: Exchange, policy: RoutePolicy) -> None:
-        """Answer from the store, or see to it that somebody asks the upstream."""
+        """Serve the request from the cache, or arrange an upstream fetch."""
         path = exchange.path
         head = exchange.head
         now = path.wall()
@@ -81,8 +81,10 @@ class Lookup(WaiterDispatcher):
         self._to_upstream(exchange, policy, flight, entry, part, fwd, now)
 
     def _answer(self, exchange: Exchange, policy: RoutePolicy, entry: Entry, flight: bytes, now: float) -> bool:
-        """Answer from a stored response if it may be done without asking. flight: empty for a part, which is not validated in
-        the background."""
+        """Serve the entry if it is usable without revalidating first, and return whether it was.
+
+        `flight` is empty for a partial entry, which is never revalidated in the background.
+        """
         path = exchange.path
         verdict = evaluate(entry, exchange.head, now)
         if exchange.record is not None:
@@ -98,7 +100,7 @@ class Lookup(WaiterDispatcher):
             exchange.outcome = counters.STALE
             policy.counters.stale_served += 1
             serve_entry(exchange, entry, now, cache_status.hit(entry, now))
-            self._revalidate_behind(exchange, policy, entry, flight)
+            self._revalidate_in_background(exchange, policy, entry, flight)
         return True
 
     def _to_upstream(
@@ -106,7 +108,7 @@ class Lookup(WaiterDispatcher):
     ) -> None:
         path = exchange.path
         if exchange.deadline > 0.0:
-            exchange.keep_deadline()  # a flight has no client's deadline
+            exchange.keep_deadline()  # a shared fill does not enforce a client's deadline
         head = exchange.head
         if head.method != b"GET" or (head.flags & f.RANGE and stale is None):
             exchange.outcome = counters.MISS
@@ -123,12 +125,12 @@ class Lookup(WaiterDispatcher):
             start_forward(exchange, policy, [], False)
             return
         if not alone:
-            flying = path.fills.get(flight)
-            if isinstance(flying, Fill):
-                if flying.join(exchange):
+            in_flight = path.fills.get(flight)
+            if isinstance(in_flight, Fill):
+                if in_flight.join(exchange):
                     policy.counters.collapsed += 1
                     if exchange.record is not None:
-                        exchange.record.note("collapsed", len(flying.readers))
+                        exchange.record.note("collapsed", len(in_flight.readers))
                     return
                 alone = True
         fill = Fill(path, self, flight, head, exchange.plan.key, policy)
@@ -141,12 +143,12 @@ class Lookup(WaiterDispatcher):
         if not alone:
             path.fills[flight] = fill
         policy.counters.fills += 1
-        if path.remote_cache is not None and policy.cache.tiers and not alone and fill.part is None and not head.flags & _OWN_WISHES:
+        if path.remote_cache is not None and policy.cache.tiers and not alone and fill.part is None and not head.flags & _CLIENT_DIRECTIVES:
             path.remote_cache.seek(fill, exchange)
             return
-        self._fly(fill, exchange, policy, stale)
+        self._fetch(fill, exchange, policy, stale)
 
-    def _fly(self, fill: Fill, exchange: Exchange, policy: RoutePolicy, stale: Entry | None) -> None:
+    def _fetch(self, fill: Fill, exchange: Exchange, policy: RoutePolicy, stale: Entry | None) -> None:
         validators = revalidation_fields(stale) if stale is not None else []
         part = fill.part
         if part is not None:
@@ -166,8 +168,8 @@ class Lookup(WaiterDispatcher):
         fill.forward = forward
         forward.start()
 
-    def _revalidate_behind(self, exchange: Exchange, policy: RoutePolicy, entry: Entry, flight: bytes) -> None:
-        """One background validation at a time for a key (RFC 5861 section 3)."""
+    def _revalidate_in_background(self, exchange: Exchange, policy: RoutePolicy, entry: Entry, flight: bytes) -> None:
+        """Start a background revalidation unless one is in flight for the key (RFC 5861 section 3)."""
         path = exchange.path
         if flight in path.fills:
             return
@@ -180,12 +182,12 @@ class Lookup(WaiterDispatcher):
         if path.remote_cache is not None and policy.cache.tiers:
             path.remote_cache.seek(fill, exchange)
             return
-        self._fly(fill, exchange, policy, entry)
+        self._fetch(fill, exchange, policy, entry)
 
     def depart(self, fill: Fill, exchange: Exchange) -> None:
-        """Nobody else has it: ask the upstream. exchange: the one that `fill` was made for, over or not."""
+        """Fetch from upstream after a remote miss. `exchange` started the fill and may have ended since."""
         fill.depart()
-        self._fly(fill, exchange, fill.policy, fill.stale)
+        self._fetch(fill, exchange, fill.policy, fill.stale)
 
     # -- Leaver
 
@@ -205,16 +207,16 @@ class Lookup(WaiterDispatcher):
         if leader is None:
             fill._cancel()
             return
-        self._fly(fill, leader, fill.policy, None)
+        self._fetch(fill, leader, fill.policy, None)
 
 
-def _note_miss(exchange: Exchange, what: str, section: str) -> None:
+def _note_miss(exchange: Exchange, reason: str, section: str) -> None:
     if exchange.record is not None:
-        note_look(exchange.record, exchange.started, what, section)
+        note_look(exchange.record, exchange.started, reason, section)
 
 
 def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], strip_conditionals: bool) -> None:
-    """Send the exchange's own request to the upstream, its response straight to the client."""
+    """Forward the request without a fill, streaming the response directly to the client."""
     wire = upstream_wire(exchange, policy, extra, strip_conditionals)
     exchange.epoch = exchange.path.store.epoch
     head: RequestHead = exchange.head

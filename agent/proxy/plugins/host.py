@@ -1,7 +1,7 @@
-"""Runs plugins: calls their hooks, counts their faults, and switches off what keeps failing.
+"""Runs plugins: calls their hooks, counts their faults and disables those that keep failing.
 
-Whatever a plugin does, raising SystemExit included, stays in here; only the fault of one that is marked required gets out, as
-`RequiredPluginFault`, and fails the request.
+All plugin exceptions are contained, including SystemExit. Only a required plugin's fault propagates, as `RequiredPluginFault`, and fails
+the request.
 """
 
 import sys
@@ -22,7 +22,7 @@ from agent.proxy.plugins.watchdog import Watchdog
 from agent.proxy.telemetry.request_record import RequestRecord
 
 STOP_S: Final = 2.0
-"""How long background work that still waits is given at the end."""
+"""Shutdown grace period for queued background work."""
 
 Log = Callable[..., None]
 Sender = Callable[[str, str, str, Mapping[str, str], bytes], bool]
@@ -33,7 +33,7 @@ class RequiredPluginFault(Exception):
 
 
 class PluginHost:
-    """All loaded plugins. Each tuple of hooks is empty where no plugin has that hook, so that asking costs one test."""
+    """All loaded plugins. A hook's tuple is empty if no plugin implements it, so an unused hook costs one check."""
 
     def __init__(self, log: Log, info: Log | None = None) -> None:
         self.loaded: list[LoadedPlugin] = []
@@ -46,15 +46,15 @@ class PluginHost:
         self.tick_hooks: tuple[LoadedPlugin, ...] = ()
         self.watch: Watchdog | None = None
         self.copied = 0
-        """Octets of bodies under way that are kept for plugins."""
+        """Total bytes of in-flight request bodies buffered for plugins."""
         self.sender: Sender | None = None
         self.services: Mapping[str, object] = {}
-        """The services there are; swapped at a reload."""
+        """The configured services, replaced on reload."""
         self._log = log
         self.info = info or log
 
     def load(self, configs: tuple[PluginConfig, ...]) -> None:
-        """Build every configured plugin. Raises `PluginError` with all that is wrong."""
+        """Build every configured plugin. Raises one `PluginError` that covers all problems."""
         loaded: list[LoadedPlugin] = []
         problems: list[PluginError] = []
         for index, config in enumerate(configs):
@@ -83,11 +83,11 @@ class PluginHost:
     # -- lifecycle
 
     def start(self, agent_id: str) -> None:
-        """Start every plugin. Raises `PluginError` at the first that refuses."""
+        """Start every plugin. Raises `PluginError` on the first failure."""
         self.agent_id = agent_id
         if self.loaded:
             files = {str(getattr(sys.modules.get(type(entry.plugin).__module__), "__file__", "")): entry.name for entry in self.loaded}
-            self.watch = Watchdog(files, self._stands_still)
+            self.watch = Watchdog(files, self._on_stall)
         for index, entry in enumerate(self.loaded):
             try:
                 entry.plugin.start(PluginContext(self, entry))
@@ -95,8 +95,8 @@ class PluginHost:
                 raise PluginError(f"plugins[{index}]", f"{entry.name} did not start: {error!r}") from error
             self.info("plugin started", plugin=entry.name, hooks=[hook for hook in HOOKS if entry.overrides(hook)])
 
-    def _stands_still(self, name: str, place: str, seconds: float) -> None:
-        self._log("a plugin holds the agent up", plugin=name, at=place, seconds=round(seconds, 1))
+    def _on_stall(self, name: str, location: str, seconds: float) -> None:
+        self._log("a plugin holds the agent up", plugin=name, at=location, seconds=round(seconds, 1))
 
     async def stop(self) -> None:
         """Stop every plugin, then finish or drop the background work; a plugin that fails to stop is logged."""
@@ -112,7 +112,7 @@ class PluginHost:
             self.watch.end()
 
     def enqueue(self, entry: LoadedPlugin, work: Callable[..., Awaitable[None]], args: tuple[Any, ...]) -> bool:
-        """Put work behind the requests; False (and counted) where the plugin's queue is full or the plugin is off."""
+        """Queue background work. Returns False and counts a drop if the queue is full or the plugin is disabled."""
         if entry.backlog is None:
             entry.backlog = Backlog(entry, self.fault)
         if entry.enabled and entry.backlog.put(work, args):
@@ -120,7 +120,7 @@ class PluginHost:
         entry.background_dropped += 1
         return False
 
-    # -- one call, one fault
+    # -- calls and faults
 
     def call(self, entry: LoadedPlugin, hook: Callable[..., object], *args: object) -> object:
         """One call of one hook: counted, timed, and isolated. Raises `RequiredPluginFault`."""
@@ -141,28 +141,28 @@ class PluginHost:
         return result
 
     def _refuse(self, entry: LoadedPlugin, hook: str, error: BaseException) -> None:
-        trace = extract_tb(error.__traceback__)  # empty where nothing was raised: the answer was wrong
-        what = f"{hook}: {error!r}" + (f" at {trace[-1].filename}:{trace[-1].lineno}" if trace else "")
-        self.fault(entry, what)
+        trace = extract_tb(error.__traceback__)  # empty if the hook returned an invalid value instead of raising
+        detail = f"{hook}: {error!r}" + (f" at {trace[-1].filename}:{trace[-1].lineno}" if trace else "")
+        self.fault(entry, detail)
         if entry.required:
             raise RequiredPluginFault(f"required plugin {entry.name} failed in {hook}") from error
 
-    def fault(self, entry: LoadedPlugin, what: str) -> None:
-        """Count a fault; log the first, the second, the fourth and so on; switch the plugin off at its limit."""
+    def fault(self, entry: LoadedPlugin, detail: str) -> None:
+        """Count a fault, log it if the count is a power of two, and disable the plugin at its fault limit."""
         entry.faults += 1
         entry.strikes += 1
-        entry.last_fault = what
+        entry.last_fault = detail
         if entry.faults & (entry.faults - 1) == 0:
-            self._log("plugin fault", plugin=entry.name, faults=entry.faults, fault=what)
+            self._log("plugin fault", plugin=entry.name, faults=entry.faults, fault=detail)
         if entry.strikes >= entry.faults_max and entry.enabled and not entry.required:
             entry.enabled = False
             self._sort()
-            self._log("plugin switched off", plugin=entry.name, faults=entry.faults, last=what)
+            self._log("plugin switched off", plugin=entry.name, faults=entry.faults, last=detail)
 
     # -- hooks, as the data path calls them
 
     def decide(self, head: RequestHead, client: bytes, service: str, route: str, listener: str, record: RequestRecord | None) -> Decision:
-        """What on_request and on_route make of a request. Raises `RequiredPluginFault`."""
+        """Run the `on_request` and `on_route` hooks. Raises `RequiredPluginFault`."""
         decision = Decision(head)
         sender = client.decode("latin-1")
         view = RequestView(head, sender, service, route, listener)
@@ -199,7 +199,7 @@ class PluginHost:
         return ""
 
     def copy_of_body(self, decision: Decision) -> BodyCopy:
-        """Where to put the body that plugins asked for."""
+        """Create the buffer for a request body that plugins requested."""
         assert decision.view is not None
         return BodyCopy(self, decision.view, decision.wants)
 
@@ -208,7 +208,7 @@ class PluginHost:
             self._isolated(entry, entry.plugin.on_request_body, view, body)
 
     def on_response(self, view: RequestView, fields: list[Field], status: int, cached: bool) -> tuple[list[Field], frozenset[bytes]]:
-        """Fields to set on a response and names to remove (those set among them). Raises `RequiredPluginFault`."""
+        """Return the response headers to set and the names to remove, which include those set. Raises `RequiredPluginFault`."""
         seen = ResponseView(fields, status, cached)
         added: list[Field] = []
         dropped: set[bytes] = set()
@@ -236,7 +236,7 @@ class PluginHost:
             self._isolated(entry, entry.plugin.on_upstream_result, result)
 
     def may_store(self, service: str, host: bytes, target: bytes, status: int, ttl_s: float) -> bool:
-        """False where a plugin keeps the response out, or a required one failed."""
+        """Return False if a plugin vetoes caching the response or a required plugin fails."""
         view = CacheStoreView(service, host.decode("latin-1"), target.decode("latin-1"), status, ttl_s)
         try:
             return all(self.call(entry, entry.plugin.on_cache_store, view) is not False for entry in self.store_hooks)
@@ -244,14 +244,14 @@ class PluginHost:
             return False
 
     def tick(self, now: float) -> None:
-        """About once a second."""
+        """Feed the watchdog and run the `on_tick` hooks. Called about once a second."""
         if self.watch is not None:
             self.watch.alive()
         for entry in self.tick_hooks:
             self._isolated(entry, entry.plugin.on_tick, now)
 
     def _isolated(self, entry: LoadedPlugin, hook: Callable[..., object], *args: object) -> None:
-        """A call behind which there is no request to fail: the fault of a required plugin is counted, and that is all."""
+        """Call a hook outside any request, so that even a required plugin's fault is only counted."""
         try:
             self.call(entry, hook, *args)
         except RequiredPluginFault:
@@ -281,9 +281,9 @@ class PluginHost:
         ]
 
 
-def _note(record: RequestRecord | None, entry: LoadedPlugin, did: str) -> None:
+def _note(record: RequestRecord | None, entry: LoadedPlugin, action: str) -> None:
     if record is not None:
-        record.note("plugin", entry.name, did)
+        record.note("plugin", entry.name, action)
 
 
 class PluginContext:

@@ -54,8 +54,10 @@ class FillLimiter:
 
 
 class RemoteCache:
-    """fellows: other agents, where there is a cluster that shares; tiers: the nearest first; holders: which peers say of
-    themselves that a key is among their hottest."""
+    """Consults peers, if the cluster shares its cache, and then `tiers`, nearest first.
+
+    `holders` returns the peers that advertise a key as hot.
+    """
 
     def __init__(
         self,

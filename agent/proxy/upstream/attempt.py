@@ -1,4 +1,4 @@
-"""One try of a request on one endpoint."""
+"""One attempt of a request on one endpoint."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ from agent.proxy.upstream.pool import Pool
 
 
 class AttemptOwner:
-    """What tries and their time limits know of the request that they are tries of (`agent.proxy.upstream.forward.Forward`)."""
+    """The request state that attempts and their timeouts share. The base of `agent.proxy.upstream.forward.Forward`."""
 
     def __init__(self, path: DataPath, policy: RoutePolicy, sink: ResponseSink) -> None:
         self.path = path
@@ -25,13 +25,12 @@ class AttemptOwner:
         self.sink = sink
         self.winner: Attempt | None = None
         self.deadline = 0.0
-        """Loop time by which the response head must be there: the client's own deadline, or the configured limit if that is
-        sooner."""
+        """Loop time by which the response head must arrive: the earlier of the client's deadline and the configured timeout."""
         self.clients_deadline = False
         self.is_tunnel = False
         """Whether the request is a CONNECT."""
         self.timer: Any = None
-        """Of the next retry or hedge."""
+        """Timer for the next retry or hedge."""
 
     def stop_timer(self) -> None:
         if self.timer is not None:
@@ -39,32 +38,32 @@ class AttemptOwner:
             self.timer = None
 
     def on_connected(self, attempt: "Attempt", connection: UpstreamConnection) -> None:
-        """A try has its connection."""
+        """An attempt obtained a connection."""
         raise NotImplementedError
 
     def on_informational(self, attempt: "Attempt", head: ResponseHead) -> None:
-        """A try has a 1xx response."""
+        """An attempt received a 1xx response."""
         raise NotImplementedError
 
     def on_head(self, attempt: "Attempt", head: ResponseHead) -> None:
-        """A try has a response head."""
+        """An attempt received a response head."""
         raise NotImplementedError
 
     def on_progress(self, connection: UpstreamConnection) -> None:
-        """Some of the response has come, and more is to come."""
+        """Part of the response arrived, and more is expected."""
         raise NotImplementedError
 
     def on_try_end(self, attempt: "Attempt", trailers: list[Field]) -> None:
-        """A try has its whole response."""
+        """An attempt received its complete response."""
         raise NotImplementedError
 
     def on_try_failed(self, attempt: "Attempt", code: int, detail: str) -> None:
-        """A try ended without a whole response."""
+        """An attempt ended without a complete response."""
         raise NotImplementedError
 
 
 class Attempt(AttemptHandler):
-    """One try on one endpoint."""
+    """One attempt on one endpoint."""
 
     def __init__(self, forward: AttemptOwner, endpoint: Endpoint, started: float, number: int) -> None:
         self.forward = forward
@@ -82,12 +81,12 @@ class Attempt(AttemptHandler):
         """An HTTP/2 upstream guarantees that it did not process the request."""
         self.multiplexer: Multiplexer | None = None
         self.answered = False
-        """Its response is the request's, and a good one."""
+        """Whether this attempt won with a successful response."""
         self.over = False
         self.prediction: Prediction | None = None
 
     def finish(self, now: float, code: int) -> None:
-        """Tell the endpoint how it went, once."""
+        """Report the outcome to the endpoint, at most once."""
         if not self.over:
             self.over = True
             latency = self.head_latency_s if self.head_latency_s >= 0.0 else now - self.started
@@ -96,14 +95,14 @@ class Attempt(AttemptHandler):
                 self.prediction.finish(now, code)
 
     def answer(self, cluster: Cluster, now: float) -> None:
-        """Its response head is what the client gets."""
+        """Record that this attempt's response was chosen for the client."""
         if self.code == outcome.OK:
             self.answered = True
             self.endpoint.answered(now, self.head_latency_s)
             cluster.answered(now, self.head_latency_s)
 
     def abandon(self, now: float) -> None:
-        """The answer is no longer wanted."""
+        """Cancel the attempt."""
         if self.over:
             return
         connection = self.connection

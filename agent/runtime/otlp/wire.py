@@ -8,21 +8,21 @@ from typing import Final
 INTERNAL: Final = 1
 SERVER: Final = 2
 CLIENT: Final = 3
-"""Kinds of a span."""
+"""Span kinds."""
 ERROR: Final = 2
-"""The status of one that failed."""
+"""The status code of a failed span."""
 REMOTE_KNOWN: Final = 0x100
 REMOTE: Final = 0x200
-"""Bits of `flags`: the trace's own, whether it is known where the parent is, and that it is in another process."""
+"""Span `flags` bits: sampled, whether the parent's location is known, and whether the parent is remote."""
 TEXT_BYTES_MAX: Final = 2048
-"""Longer texts are cut."""
+"""Longer strings are truncated."""
 
 _KEYS_MAX: Final = 1024
 _keys: Final[dict[str, bytes]] = {}
 
 
 def varint(number: int) -> bytes:
-    """A whole number ≥ 0, seven bits an octet, the lowest first."""
+    """Encode a non-negative integer, seven bits per byte, least significant first."""
     if number < 128:
         return bytes((number,))
     data = bytearray()
@@ -34,19 +34,19 @@ def varint(number: int) -> bytes:
 
 
 def part(tag: bytes, content: bytes) -> bytes:
-    """A field with a length: text, octets or a message. tag: number and wire type 2, as one or two octets."""
+    """Encode a length-delimited field. `tag` is the encoded field number with wire type 2."""
     return tag + varint(len(content)) + content
 
 
 def text_of(value: bytes) -> bytes:
-    """Octets from a message as the UTF-8 that a string field must be, cut where they are too many."""
+    """Truncate bytes and convert them to the valid UTF-8 that string fields require."""
     if len(value) > TEXT_BYTES_MAX:
         value = value[:TEXT_BYTES_MAX]
     return value if value.isascii() else value.decode("utf-8", "replace").encode("utf-8")
 
 
 def attribute(key: str, value: str | bytes | int) -> bytes:
-    """A KeyValue, without the tag that tells whose it is."""
+    """Encode a KeyValue without its enclosing field tag."""
     known = _keys.get(key)
     if known is None:
         if len(_keys) >= _KEYS_MAX:
@@ -62,7 +62,7 @@ def attribute(key: str, value: str | bytes | int) -> bytes:
 
 
 def event(when_ns: int, name: str, attributes: list[bytes]) -> bytes:
-    """Something that happened at a moment of a span."""
+    """Encode a span event."""
     found = b"\x09" + when_ns.to_bytes(8, "little") + part(b"\x12", name.encode())
     for one in attributes:
         found += part(b"\x1a", one)
@@ -83,8 +83,7 @@ def span(
     events: list[bytes],
     error: bytes | None,
 ) -> bytes:
-    """One Span. Ids are hexadecimal digits, as headers have them; parent_id: empty where there is none; error: why it failed, None where
-    it did not."""
+    """Encode a Span. IDs are hexadecimal, as in headers. `parent_id` is empty for a root span, and `error` is None on success."""
     found = b"\x0a\x10" + bytes.fromhex(trace_id.decode()) + b"\x12\x08" + bytes.fromhex(span_id.decode())
     if state:
         found += part(b"\x1a", text_of(state))
@@ -102,25 +101,25 @@ def span(
 
 
 def request(resource: list[bytes], scope: str, version: str, schema: str, spans: list[bytes]) -> bytes:
-    """An ExportTraceServiceRequest. resource: attributes; schema: URL of the conventions that the attributes keep to."""
+    """Encode an ExportTraceServiceRequest. `resource` holds attributes, and `schema` is the semantic conventions URL."""
     about = b"".join([part(b"\x0a", one) for one in resource])
     scoped = part(b"\x0a", part(b"\x0a", scope.encode()) + part(b"\x12", version.encode()))
     scoped += b"".join([part(b"\x12", one) for one in spans]) + part(b"\x1a", schema.encode())
     return part(b"\x0a", part(b"\x0a", about) + part(b"\x12", scoped) + part(b"\x1a", schema.encode()))
 
 
-def rejected(answer: bytes) -> tuple[int, str]:
-    """What an ExportTraceServiceResponse says that was not taken: how many spans, and why. Nonsense counts as nothing."""
-    count, why = 0, b""
-    found = _fields(_fields(answer).get(1, b""))
+def rejected(response: bytes) -> tuple[int, str]:
+    """Return the rejected span count and message of an ExportTraceServiceResponse. Malformed data counts as no rejections."""
+    count, message = 0, b""
+    found = _fields(_fields(response).get(1, b""))
     if 1 in found:
         count, _ = _number(found[1], 0)
-    why = found.get(2, b"")
-    return count, why.decode("utf-8", "replace")
+    message = found.get(2, b"")
+    return count, message.decode("utf-8", "replace")
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:
-    """A varint, and where it ends."""
+    """Decode a varint and return it with its end offset."""
     value = shift = 0
     while at < len(data) and shift < 64:
         value |= (data[at] & 127) << shift
@@ -132,7 +131,7 @@ def _number(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _fields(message: bytes) -> dict[int, bytes]:
-    """The last value of each field of wire type 0 or 2, up to the first octet that makes no sense."""
+    """Return the last value of each field of wire type 0 or 2, stopping at malformed data."""
     found: dict[int, bytes] = {}
     at = 0
     while at < len(message):

@@ -10,10 +10,9 @@ from agent.core.wal.disk import LOCK, Op, Remove, Rename, Sync, SyncFolder, Trun
 from agent.runtime.atomic_file import sync_directory
 
 DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)
-"""One system call writes and makes durable (Linux 4.7), and one is what a thread wants: after each, it must get the interpreter's lock
-back from a busy loop."""
+"""Writes and syncs in one system call (Linux 4.7). Each call saved avoids reacquiring the GIL from a busy event loop."""
 _NO_FLAGS: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL})
-"""What a kernel, or a sandbox in its place, says that does not know the call or its flag."""
+"""Errors from a kernel or sandbox that does not support the call or its flag."""
 _datasync: Final = getattr(os, "fdatasync", os.fsync)
 
 
@@ -22,7 +21,7 @@ class WalInUse(Exception):
 
 
 class RealFolder:
-    """`agent.core.wal.disk.Disk` on files. Not for two threads at once; two objects on one folder are fine."""
+    """`agent.core.wal.disk.Disk` on real files. Not thread-safe, but several instances may share a directory."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -105,7 +104,7 @@ class RealFolder:
         return file
 
     def forget(self, name: str) -> None:
-        """Close the file, where it is open."""
+        """Close the file if it is open."""
         file = self._open.pop(name, None)
         if file is not None:
             os.close(file)
@@ -117,7 +116,7 @@ class RealFolder:
 
 
 def make_folder(path: Path) -> None:
-    """With every folder above it, each durable in the one above."""
+    """Durably create a directory and any missing parents."""
     missing = [folder for folder in (path, *path.parents) if not folder.is_dir()]
     for folder in reversed(missing):
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -125,7 +124,7 @@ def make_folder(path: Path) -> None:
 
 
 def lock(path: Path) -> int:
-    """The open file that holds the folder; closing it, or the end of the process, lets it go. Raises WalInUse."""
+    """Lock the directory and return a descriptor that holds the lock until it is closed or the process exits. Raises WalInUse."""
     file = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
