@@ -44,33 +44,33 @@ from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import Invalidation
 
 PARTS: Final = 8
-"""Keys for a region's endpoints, each of which is one of them by its address: a change of one tells an eighth again."""
+"""Gossip keys per region. Endpoints are hashed to one by address, so a change republishes only an eighth of them."""
 PART_BYTES_MAX: Final = 4_000
 PART_ENDPOINTS_MAX: Final = 256
 REGIONS_MAX: Final = 20
-"""Others; so that with their keys there is room for the gateway's own (256 in all)."""
+"""Limit on other regions, which leaves room for the gateway's own keys within the 256-key limit."""
 ALONE_S: Final = 5.0
-"""Who has met nobody by then is the first there."""
+"""A node that has met no peer by then assumes that it is the first."""
 
 
 class Gateway:
-    """Beside `lan`, which starts and stops it. The second cluster is a `ClusterNode` of its own, with the same keys and certificates."""
+    """Started and stopped by `lan`. The WAN cluster is a separate `ClusterNode` with the same keys and certificates."""
 
     def __init__(self, lan: ClusterNode, config: ClusterWan) -> None:
         self.lan = lan
         self.config = config
         self.wan: ClusterNode | None = None
         self.left_out = 0
-        """Endpoints for which there was no room when they were told last."""
+        """Endpoints that did not fit in the last publication."""
         self._own: tuple[EndpointFact, ...] = ()
-        self._across: list[AnnouncedEndpoint] = []
+        self._imported: list[AnnouncedEndpoint] = []
         self.bridge = Bridge(lan.region, lan.name)
         self.passage = EndpointRelay(lan)
         self.far: RemoteRegions | None = None
         self._started_at = 0.0
 
     async def start(self) -> None:
-        """Listen, and look for other gateways. Raises OSError as `ClusterNode.start` does."""
+        """Listen and discover other gateways. Raises OSError like `ClusterNode.start`."""
         lan, config = self.lan, self.config
         settings = replace(
             lan.config,
@@ -86,7 +86,7 @@ class Gateway:
         wan.on_endpoints = self._on_endpoints
         wan.on_invalidation = self._on_invalidation
         wan.passes_fences = True
-        # What is lost between gateways the region's members see themselves, by the numbers that they miss.
+        # The region's members detect invalidations lost between gateways from their own sequence gaps.
         wan.act = self.act_far
         lan.act = self.act
         with blamed("wan"):
@@ -97,7 +97,7 @@ class Gateway:
         self._on_endpoints(wan.peers.endpoints)
 
     async def leave(self) -> None:
-        """Tell the other gateways that this one goes."""
+        """Leave the WAN cluster gracefully."""
         if self.wan is not None:
             await self.wan.leave()
 
@@ -108,49 +108,49 @@ class Gateway:
     # -- endpoints
 
     def on_own(self, endpoints: tuple[EndpointFact, ...]) -> None:
-        """What this agent itself announces."""
+        """Update the endpoints that this agent itself announces."""
         if endpoints != self._own:
             self._own = endpoints
             self.export()
 
     def export(self) -> None:
-        """Tell the other gateways what the region announces now."""
+        """Publish the region's endpoints to the other gateways."""
         if self.wan is None or not self.wan.running:
             return
         region = self.lan.region
-        found = [*self._own, *(one.fact for each in self.lan.peers.endpoints.values() for one in each if not one.far)]
+        found = [*self._own, *(endpoint.fact for each in self.lan.peers.endpoints.values() for endpoint in each if not endpoint.far)]
         values, left_out = parts(region, (replace(fact, region=region) for fact in found))
         self.wan.publisher.tell_far(values)
         self._note(left_out)
 
     def beside(self, endpoints: Endpoints) -> Endpoints:
-        """These, and what other regions' gateways tell this one."""
+        """Return `endpoints` merged with those imported from other regions."""
         found = {service: list(each) for service, each in endpoints.items()}
-        for one in self._across:
-            found.setdefault(one.fact.service, []).append(one)
+        for endpoint in self._imported:
+            found.setdefault(endpoint.fact.service, []).append(endpoint)
         return {service: tuple(each) for service, each in found.items()}
 
     def _on_endpoints(self, endpoints: Endpoints) -> None:
-        """The gateways say these now. A region is what a gateway is in: none can speak for another, or for ours."""
+        """Import the WAN endpoints. Each is attributed to its gateway's region, so no gateway can speak for another region."""
         wan, lan = self.wan, self.lan
         if wan is None:
             return
         regions = {name: profile.region for name, profile in wan.peers.live.items() if profile.region not in ("", lan.region)}
-        taken = sorted(set(regions.values()))[:REGIONS_MAX]
-        self._across = [
-            AnnouncedEndpoint(one.member, replace(one.fact, region=regions[one.member]), True)
+        imported = sorted(set(regions.values()))[:REGIONS_MAX]
+        self._imported = [
+            AnnouncedEndpoint(endpoint.member, replace(endpoint.fact, region=regions[endpoint.member]), True)
             for each in endpoints.values()
-            for one in each
-            if one.far and regions.get(one.member) in taken
+            for endpoint in each
+            if endpoint.far and regions.get(endpoint.member) in imported
         ]
         lan.tell_endpoints()
         if lan.running:
             values: dict[str, bytes] = {}
             left_out = 0
-            for region in taken:
-                more, without = parts(region, (one.fact for one in self._across if one.fact.region == region))
+            for region in imported:
+                more, dropped = parts(region, (endpoint.fact for endpoint in self._imported if endpoint.fact.region == region))
                 values.update(more)
-                left_out += without
+                left_out += dropped
             lan.publisher.tell_far(values)
             self._note(left_out)
 
@@ -164,36 +164,36 @@ class Gateway:
     # -- invalidations
 
     def on_lan_invalidation(self, item: Invalidation) -> None:
-        """A member of the region, this one among them, issued it, or it came from outside."""
+        """Forward an invalidation seen on the LAN if it originated in this region."""
         self._carry(self.bridge.carry_out(item))
 
     def _on_invalidation(self, item: Invalidation) -> None:
-        """A gateway says it. The region hears of it as of any other; so do we, by that way."""
+        """Forward a WAN invalidation to the LAN core, through which this agent also applies it."""
         self._carry(self.bridge.carry_in(item))
 
-    def _carry(self, carried: BridgedInput | None) -> None:
-        if carried is not None and self.wan is not None:
-            side = self.wan if carried.to_wan else self.lan
+    def _carry(self, bridged: BridgedInput | None) -> None:
+        if bridged is not None and self.wan is not None:
+            side = self.wan if bridged.to_wan else self.lan
             if side.running:
-                side.gossiper.feed(carried.item)
+                side.gossiper.feed(bridged.item)
 
     def look(self, now: float) -> None:
-        """Each second: make up for what one side has missed, and tell the region which others there are, and how far they are."""
+        """Once a second, repair missed invalidations and publish the other regions and their round-trip times."""
         lan, wan = self.lan, self.wan
         if wan is None or not wan.running or not lan.running:
             return
-        self.far = self._far(wan)
+        self.far = self._remote_regions(wan)
         lan.publisher.tell_regions(self.far)
         self.passage.look(wan)
         alone = now - self._started_at > ALONE_S
         if (lan.gossiper.core.met or alone) and (wan.gossiper.core.met or alone):
-            for carried in self.bridge.compare(now, lan.gossiper.core.invalidations, wan.gossiper.core.invalidations):
-                self._carry(carried)
+            for bridged in self.bridge.compare(now, lan.gossiper.core.invalidations, wan.gossiper.core.invalidations):
+                self._carry(bridged)
 
     # -- other regions
 
     def by_region(self) -> dict[str, list[str]]:
-        """Other regions and their gateways that are there, the nearest first."""
+        """Return each other region's live gateways, nearest first."""
         wan = self.wan
         if wan is None:
             return {}
@@ -205,7 +205,7 @@ class Gateway:
             names.sort(key=lambda name: (wan.swim.rtt_s(name) or float("inf"), name))
         return dict(sorted(found.items()))
 
-    def _far(self, wan: ClusterNode) -> RemoteRegions:
+    def _remote_regions(self, wan: ClusterNode) -> RemoteRegions:
         by_region = self.by_region()
         return RemoteRegions(
             self.lan.region, {name: round(wan.swim.rtt_s(names[0]), 5) for name, names in list(by_region.items())[:REGIONS_MAX]}
@@ -231,54 +231,54 @@ class Gateway:
     # -- cross-region requests
 
     async def act(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-        """A member of the region asks. Raises ValueError."""
+        """Handle an RPC from a member of this region. Raises ValueError."""
         if what == WAN_MEMBERS:
             return (msgspec.json.encode(self.members()).decode(),)
         found = await self.across(arguments[0], arguments[1], min(float(arguments[2]), 60.0))
         return tuple(text for pair in found.items() for text in pair)
 
     async def across(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
-        """Ask a gateway of every other region."""
+        """Send a request to one gateway of every other region."""
         by_region = self.by_region()
-        asked = [self._ask(names, what, argument, wait_s * SHARE_ACROSS) for names in by_region.values()]
-        return {region: text for region, text in zip(by_region, await asyncio.gather(*asked), strict=True) if text}
+        requests = [self._ask(names, what, argument, wait_s * SHARE_ACROSS) for names in by_region.values()]
+        return {region: text for region, text in zip(by_region, await asyncio.gather(*requests), strict=True) if text}
 
     async def _ask(self, names: list[str], what: str, argument: str, wait_s: float) -> str:
         wan = self.wan
         assert wan is not None
         name = await greeted(wan, names, wait_s)
-        answers = await wan.rpc.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
-        found = answers.get(name)
+        responses = await wan.rpc.ask((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
+        found = responses.get(name)
         return found.values[0] if found is not None and found.values else ""
 
     async def act_far(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-        """Another region's gateway asks. Raises ValueError."""
+        """Handle an RPC from another region's gateway. Raises ValueError."""
         lan = self.lan
         if what == PURGE:
-            wish = msgspec.json.decode(arguments[0], type=FarPurge)
-            after = renamed(wish.context, lan.region, out=False)
-            result = await lan.purges.issue_and_wait(FENCE, b"", b"", True, wish.wait_s, after)
+            purge = msgspec.json.decode(arguments[0], type=FarPurge)
+            after = renamed(purge.context, lan.region, out=False)
+            result = await lan.purges.issue_and_wait(FENCE, b"", b"", True, purge.wait_s, after)
             missing = (*result.missing, *result.early)[:NAMED_MAX]
             return (said(RegionPurged(lan.region, result.acked, result.of, missing)),)
         if what == KEYS:
-            order = msgspec.json.decode(arguments[0], type=FarKeys)
-            return (said(await lan.key_orders.give_here(order.operation, order.key)),)
+            command = msgspec.json.decode(arguments[0], type=FarKeys)
+            return (said(await lan.key_orders.give_here(command.operation, command.key)),)
         return await not_known(what, arguments)
 
 
 def parts(region: str, endpoints: Iterable[EndpointFact]) -> tuple[dict[str, bytes], int]:
-    """Endpoints of a region as keys and values of gossiped state, the same whoever makes them; and how many found no room."""
+    """Encode a region's endpoints as gossip keys and values, deterministically. Also return how many did not fit."""
     found = {(each.service, each.address, each.port): each for each in endpoints}
     chosen: dict[int, list[EndpointFact]] = {}
-    room: dict[int, int] = {}
+    remaining: dict[int, int] = {}
     left_out = 0
     for key in sorted(found):
         part = crc32("\0".join((key[0], key[1], str(key[2]))).encode()) % PARTS
         size = len(encode(found[key]))
-        several = chosen.setdefault(part, [])
-        if size > room.setdefault(part, PART_BYTES_MAX) or len(several) == PART_ENDPOINTS_MAX:
+        bucket = chosen.setdefault(part, [])
+        if size > remaining.setdefault(part, PART_BYTES_MAX) or len(bucket) == PART_ENDPOINTS_MAX:
             left_out += 1
             continue
-        several.append(found[key])
-        room[part] -= size
+        bucket.append(found[key])
+        remaining[part] -= size
     return {f"far:{region}:{part}": encode(RemoteEndpoints(tuple(each))) for part, each in sorted(chosen.items()) if each}, left_out

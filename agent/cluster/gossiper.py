@@ -13,11 +13,11 @@ from agent.runtime.driver import TIMER_SLACK_S
 from agent.runtime.log import Logger
 
 WAITING_MAX: Final = 10_000
-"""Inputs that came while effects were carried out."""
+"""Limit on inputs queued while effects are executing."""
 
 
 class Gossiper:
-    """`carry_out` takes each effect; it may `feed` again, which waits until the effects of this step are done."""
+    """`carry_out` executes each effect. If it calls `feed`, the input waits until the current step's effects are done."""
 
     def __init__(self, core: GossipCore, carry_out: Callable[[Effect], None], log: Logger) -> None:
         self.core = core
@@ -25,7 +25,7 @@ class Gossiper:
         self._carry_out = carry_out
         self._log = log
         self._inputs: deque[Input] = deque()
-        self._carrying = False
+        self._executing = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = float("inf")
         self._running = False
@@ -35,30 +35,29 @@ class Gossiper:
         self._set_timer()
 
     def stop(self) -> None:
-        """Fall silent."""
         self._running = False
         if self._timer is not None:
             self._timer.cancel()
 
     def order(self, order: Invalidate | Publish) -> tuple[Effect, ...]:
-        """An order of the host's own: its effects, which are carried out besides. Raises ValueError where it cannot be said."""
+        """Run a local command, and both execute and return its effects. Raises ValueError if it is invalid."""
         effects = self.core.step(time.monotonic(), order)
-        if self._carrying:
-            asyncio.get_running_loop().call_soon(self._do, effects)
+        if self._executing:
+            asyncio.get_running_loop().call_soon(self._execute, effects)
         else:
-            self._do(effects)
-            self._go_on()
+            self._execute(effects)
+            self._drain_inputs()
         return effects
 
     def feed(self, item: Input) -> None:
-        """Something from outside: whatever it does to the core, the agent goes on."""
+        """Process an external input. Exceptions from the core are logged, not raised."""
         if not self._running or len(self._inputs) >= WAITING_MAX:
             return
         self._inputs.append(item)
-        if not self._carrying:
-            self._go_on()
+        if not self._executing:
+            self._drain_inputs()
 
-    def _go_on(self) -> None:
+    def _drain_inputs(self) -> None:
         while self._inputs:
             item = self._inputs.popleft()
             try:
@@ -66,12 +65,12 @@ class Gossiper:
             except Exception:
                 self._fault(type(item).__name__)
                 continue
-            self._do(effects)
+            self._execute(effects)
         self._set_timer()
 
-    def _do(self, effects: tuple[Effect, ...]) -> None:
-        nested = self._carrying
-        self._carrying = True
+    def _execute(self, effects: tuple[Effect, ...]) -> None:
+        nested = self._executing
+        self._executing = True
         try:
             for effect in effects:
                 try:
@@ -79,7 +78,7 @@ class Gossiper:
                 except Exception:
                     self._fault(type(effect).__name__)
         finally:
-            self._carrying = nested
+            self._executing = nested
 
     def _fault(self, where: str) -> None:
         self.faults += 1

@@ -15,16 +15,16 @@ from agent.core.swim.serf import decode_tags, encode_tags
 from agent.runtime.discovery import parse_place
 
 GOSSIP_VERSION: Final = "1"
-"""Of what we say in user data. Members that say no such number (Serf's, for one) are not talked to beyond membership."""
+"""Version of our user messages. Members without one, such as Serf agents, take part only in membership."""
 WILDCARDS: Final = ("0.0.0.0", "::")
 SIOCGIFADDR: Final = 0x8915
 """Linux's request for the address of an interface (netdevice(7))."""
 ANYWHERE: Final = "192.0.2.1"
-"""No packet goes there (RFC 5737): the kernel is asked from which address one would."""
+"""A documentation address (RFC 5737), used only to ask the kernel for a source address. No packet is sent."""
 
 
 class Profile(Struct, frozen=True):
-    """What a member says of itself."""
+    """A member's advertised metadata."""
 
     region: str = ""
     zone: str = ""
@@ -42,7 +42,7 @@ def own_profile(region: str, zone: str, admin: str, tags: dict[str, str]) -> Pro
 
 
 def encode_profile(profile: Profile) -> bytes:
-    """As a member's metadata. Raises ValueError where that is too much."""
+    """Encode a profile as member metadata. Raises ValueError if it is too large."""
     own = {
         "role": ",".join(profile.roles),
         "region": profile.region,
@@ -56,9 +56,9 @@ def encode_profile(profile: Profile) -> bytes:
 
 @lru_cache(maxsize=4096)
 def decode_profile(meta: bytes) -> Profile:
-    """What a member says of itself; of what is not in our form, nothing."""
+    """Decode member metadata. Malformed metadata gives an empty profile."""
     try:
-        tags = {intern(key): intern(value) for key, value in decode_tags(meta).items()}  # most of it is the same for all
+        tags = {intern(key): intern(value) for key, value in decode_tags(meta).items()}  # mostly identical across members
     except WireError:
         return Profile()
     roles = tuple(role for role in tags.pop("role", "").split(",") if role)
@@ -67,21 +67,21 @@ def decode_profile(meta: bytes) -> Profile:
 
 
 def address_octets(host: str) -> bytes:
-    """4 or 16 octets. Raises OSError for what is no address."""
+    """Pack an IP address into 4 or 16 bytes. Raises OSError if it is invalid."""
     return socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
 
 
 def place_to_bind(bind: str) -> Place:
-    """As configured; port 0 is any that is free."""
+    """Parse a bind address. Port 0 picks a free port."""
     host, _, port = bind.rpartition(":")
     return (host.strip("[]"), 0) if port == "0" else parse_place(bind, 0)
 
 
 def advertised(advertise: str, bound: Place, towards: str = "") -> Place:
-    """The place that others are told: as configured, or where we are bound, or the address that packets to `towards` would bear, or an
+    """Return the address to advertise. In order of preference: the configured one, the bound one, the source address for `towards`, or an
     interface's.
 
-    Raises OSError where a name does not resolve or there is no way.
+    Raises OSError if a name does not resolve or no address can be determined.
     """
     if advertise:
         host, port = parse_place(advertise, bound[1])
@@ -93,16 +93,16 @@ def advertised(advertise: str, bound: Place, towards: str = "") -> Place:
         try:
             probe.connect((towards or ("2001:db8::1" if family == socket.AF_INET6 else ANYWHERE), 9))
             return str(probe.getsockname()[0]), bound[1]
-        except OSError:  # a network that leads nowhere else
-            return (_of_interface6() or "::1" if family == socket.AF_INET6 else _of_interface(probe) or "127.0.0.1"), bound[1]
+        except OSError:  # no route out of this network
+            return (_interface_ipv6() or "::1" if family == socket.AF_INET6 else _interface_ipv4(probe) or "127.0.0.1"), bound[1]
 
 
-def _of_interface(probe: socket.socket) -> str:
-    """The first IPv4 address of this machine that is not the loopback's; empty where it has none."""
+def _interface_ipv4(probe: socket.socket) -> str:
+    """Return the first non-loopback IPv4 address, or an empty string."""
     for _, name in socket.if_nameindex():
         try:
             found = ioctl(probe, SIOCGIFADDR, name.encode().ljust(40, b"\0"))
-        except OSError:  # it has none
+        except OSError:  # the interface has no address
             continue
         address = socket.inet_ntoa(found[20:24])
         if not address.startswith("127."):
@@ -110,8 +110,8 @@ def _of_interface(probe: socket.socket) -> str:
     return ""
 
 
-def _of_interface6() -> str:
-    """The same of IPv6; not one that needs its link's name."""
+def _interface_ipv6() -> str:
+    """Return the first IPv6 address with global scope, or an empty string."""
     try:
         with open("/proc/net/if_inet6", encoding="ascii") as file:
             rows = [line.split() for line in file]

@@ -16,7 +16,7 @@ from agent.core.swim.messages import DEAD
 
 WAIT_S: Final = 5.0
 FAR_WAIT_S: Final = 8.0
-"""The other regions' members have `WAIT_S` of it."""
+"""Timeout for other regions, which includes their members' `WAIT_S`."""
 OPERATIONS: Final = ("list", "install", "use", "remove")
 UNHEARD: Final = "no response; is it running, and is its clock within 30 s of this agent's?"
 FOREIGN: Final = "not a Pilotfish agent: change its keyring directly"
@@ -28,44 +28,47 @@ class KeyRotation:
         self._cluster = cluster
 
     async def give(self, operation: str, key: str) -> dict[str, Any]:
-        """Do it here, then ask everybody to, in other regions through the gateways. The order in which members do it does not matter:
-        each step leaves all able to hear all. A region where no gateway answers is among the errors."""
+        """Run a key operation locally, then on all members, reaching other regions through the gateways.
+
+        Member order does not matter, since each step keeps all traffic readable. A region with no responding gateway is reported as an
+        error.
+        """
         cluster = self._cluster
         if operation in ("use", "remove"):
             await self._check(operation, key)
-        here = await self.give_here(operation, key)
-        far = {each.region: each for each in await self._regions.keys(operation, key, FAR_WAIT_S)} if self._regions.names else {}
-        errors = dict(here.errors)
+        local = await self.give_here(operation, key)
+        remote = {each.region: each for each in await self._regions.keys(operation, key, FAR_WAIT_S)} if self._regions.names else {}
+        errors = dict(local.errors)
         for region in self._regions.names:
-            if region in far:
-                errors.update((far_name(region, name), text) for name, text in far[region].errors.items())
+            if region in remote:
+                errors.update((far_name(region, name), text) for name, text in remote[region].errors.items())
             else:
                 errors[f"region {region}"] = "no gateway responds: retry, or run the command in that region"
-        holders, sealing = Counter(here.holders), Counter(here.sealing)
-        for each in far.values():
+        holders, encrypting = Counter(local.holders), Counter(local.sealing)
+        for each in remote.values():
             holders.update(each.holders)
-            sealing.update(each.sealing)
+            encrypting.update(each.sealing)
         own = [str(each["fingerprint"]) for each in cluster.keys.fingerprints()]
-        regions = {here.region: here, **far} if self._regions.names else {}
+        regions = {local.region: local, **remote} if self._regions.names else {}
         return {
             "op": operation,
-            "scope": "cluster" if here.of > 1 or regions else "local",
-            "acknowledged": here.acknowledged + sum(each.acknowledged for each in far.values()),
-            "of": here.of + sum(each.of for each in far.values()),
+            "scope": "cluster" if local.of > 1 or regions else "local",
+            "acknowledged": local.acknowledged + sum(each.acknowledged for each in remote.values()),
+            "of": local.of + sum(each.of for each in remote.values()),
             "errors": errors,
             "keys": [
-                {"fingerprint": name, "primary": name in own[:1], "members": count, "sealing": sealing[name]}
+                {"fingerprint": name, "primary": name in own[:1], "members": count, "sealing": encrypting[name]}
                 for name, count in holders.items()
             ],
             "regions": {name: {"acknowledged": each.acknowledged, "of": each.of} for name, each in sorted(regions.items())},
         }
 
     async def _check(self, operation: str, key: str) -> None:
-        """Refuse what would leave members that answer unable to hear the others, or to be heard: they missed an earlier step."""
+        """Refuse an operation that would cut off responsive members that missed an earlier step."""
         own = [str(each["fingerprint"]) for each in self._cluster.keys.fingerprints()]
         name = key if key in own else fingerprint(key_octets(key))
         if name not in own or (operation == "remove" and name == own[0]):
-            return  # it is refused here already
+            return  # the local key ring will refuse it
         found = await self.give("list", "")
         row = next(each for each in found["keys"] if each["fingerprint"] == name)
         if operation == "use" and row["members"] < found["acknowledged"]:
@@ -76,27 +79,27 @@ class KeyRotation:
             raise ValueError(f"{row['sealing']} of {found['of']} members still encrypt with the key; switch them to the other key first")
 
     async def give_here(self, operation: str, key: str) -> RegionKeys:
-        """In this region."""
+        """Run a key operation in this region only."""
         cluster = self._cluster
         if operation not in OPERATIONS:
             raise ValueError(f"found {operation!r}, expected one of {', '.join(OPERATIONS)}")
         own = self.obey(operation, key)
         names = sorted(cluster.peers.live)
-        answers = await cluster.rpc.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
-        errors = {name: answers[name].error if name in answers else UNHEARD for name in names}
+        responses = await cluster.rpc.ask(names, cluster.stamps.now(), "keys", (operation, key), WAIT_S) if cluster.running else {}
+        errors = {name: responses[name].error if name in responses else UNHEARD for name in names}
         errors = {name: text for name, text in errors.items() if text}
         errors.update(
             (node.name, FOREIGN)
             for node in cluster.swim.members()
             if node.state < DEAD and node.name != cluster.name and node.name not in cluster.peers.live
         )
-        rings = [own, *(answer.values for answer in answers.values())]
-        holders, sealing = Counter(name for ring in rings for name in ring), Counter(ring[0] for ring in rings if ring)
-        acknowledged = 1 + sum(not answer.error for answer in answers.values())
-        return RegionKeys(cluster.region, acknowledged, 1 + len(names), errors, dict(holders), dict(sealing))
+        rings = [own, *(response.values for response in responses.values())]
+        holders, encrypting = Counter(name for ring in rings for name in ring), Counter(ring[0] for ring in rings if ring)
+        acknowledged = 1 + sum(not response.error for response in responses.values())
+        return RegionKeys(cluster.region, acknowledged, 1 + len(names), errors, dict(holders), dict(encrypting))
 
     def obey(self, operation: str = "", key: str = "") -> tuple[str, ...]:
-        """Do it here. The fingerprints of the ring, the primary first. ValueError: it is not possible."""
+        """Run a key operation locally and return the ring's fingerprints, primary first. Raises ValueError."""
         cluster = self._cluster
         if operation != "list":
             try:

@@ -17,12 +17,12 @@ FILE_BYTES_MAX: Final = 65_536
 
 
 def fingerprint(key: bytes) -> str:
-    """What names a key without giving it away."""
+    """Return an identifier that does not reveal the key."""
     return hashlib.sha256(b"pilotfish-key:" + key).hexdigest()[:12]
 
 
 def read_file(path: str) -> tuple[bytes, ...]:
-    """A JSON list of base64, the primary first. Raises OSError or ValueError."""
+    """Read a JSON list of base64 keys, primary first. Raises OSError or ValueError."""
     with open(path, "rb") as file:
         content = file.read(FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
@@ -37,29 +37,30 @@ def read_file(path: str) -> tuple[bytes, ...]:
 
 
 def write_file(path: str, keys: tuple[bytes, ...]) -> None:
-    """As `read_file` wants it, by rename, readable by nobody else. Raises OSError."""
+    """Write the keys atomically in `read_file`'s format, readable only by the owner. Raises OSError."""
     atomic_file.write(Path(path), json.dumps([base64.b64encode(key).decode() for key in keys]).encode())
 
 
 class Keys:
-    """This agent's ring. None of it where the cluster is plain. Raises OSError or ValueError where the file cannot be used."""
+    """This agent's keys. `ring` is None in a plaintext cluster. Raises OSError or ValueError if the file is unusable."""
 
     def __init__(self, config: ClusterConfig) -> None:
         self.path = config.keyring_file
         keys = read_file(self.path) if self.path else tuple(key_octets(key) for key in config.keys)
         self.ring = KeyRing(keys, os.urandom) if keys else None
-        self._seen = self._look()
+        self._seen = self._file_signature()
         self.last_error = ""
 
     def fingerprints(self) -> list[dict[str, object]]:
-        """The primary first."""
+        """Describe the keys, primary first."""
         keys = self.ring.keys if self.ring is not None else ()
         return [{"fingerprint": fingerprint(key), "bits": len(key) * 8, "primary": index == 0} for index, key in enumerate(keys)]
 
     def change(self, operation: str, text: str) -> str:
-        """install, use or remove; a key in base64 or, to use or remove, its fingerprint. What was done, for people.
+        """Install, use or remove a key, and return a description for the log.
 
-        Raises ValueError, KeyRingError, OSError (the file; the ring is changed all the same).
+        `text` is a base64 key or, for use and remove, a fingerprint. Raises ValueError or KeyRingError, or OSError if the ring changed but
+        the file could not be written.
         """
         ring = self.ring
         if ring is None:
@@ -76,11 +77,11 @@ class Keys:
             raise ValueError(f"found {operation!r}, expected install, use or remove")
         if self.path:
             write_file(self.path, ring.keys)
-            self._seen = self._look()
+            self._seen = self._file_signature()
         return f"{operation} {fingerprint(key)}"
 
     def take(self, keys: tuple[bytes, ...]) -> bool:
-        """Make the ring hold exactly these, the first as primary; whether anything changed."""
+        """Replace the ring's keys, making the first one primary. Return whether anything changed."""
         ring = self.ring
         if ring is None or not keys or ring.keys == keys:
             return False
@@ -100,11 +101,11 @@ class Keys:
         return True
 
     def refresh(self) -> bool:
-        """Read the file again where it changed; whether the ring did. What cannot be used leaves it, and `last_error` says so."""
-        seen = self._look()
-        if not self.path or seen == self._seen or not seen:
+        """Reload the file if it changed, and return whether the ring did. An invalid file only sets `last_error`."""
+        signature = self._file_signature()
+        if not self.path or signature == self._seen or not signature:
             return False
-        self._seen = seen
+        self._seen = signature
         try:
             keys = read_file(self.path)
         except (OSError, ValueError) as error:
@@ -113,7 +114,7 @@ class Keys:
         self.last_error = ""
         return self.take(keys)
 
-    def _look(self) -> tuple[int, ...]:
+    def _file_signature(self) -> tuple[int, ...]:
         try:
             stat = os.stat(self.path) if self.path else None
         except OSError:

@@ -9,13 +9,13 @@ from agent.runtime.throttle import Throttle
 
 LEVEL_MAX: Final = 7
 CROWD: Final = 100
-"""So many members that came make news worth a megabyte of memory, which is free again when all have been told."""
+"""This many joins queue about a megabyte of broadcasts, which can be released once they are sent."""
 LEVELS_A_SECOND: Final = 8.0
-"""Levels for a second lost a second: an eighth of the time lost is level 1, seven eighths are level 7."""
+"""Converts the fraction of time lost to a level: one eighth is level 1, and seven eighths is level 7."""
 
 
 class LocalHealth:
-    """`level` each second. Up at once, down by one a second, so that a burst of throttling each few seconds counts as what it is."""
+    """Updates `level` once a second. It rises immediately but falls by one per second, so that periodic throttling keeps it raised."""
 
     def __init__(self, throttle: Throttle) -> None:
         self.throttle = throttle
@@ -26,7 +26,7 @@ class LocalHealth:
         self._at = float("-inf")
 
     def look(self, now: float, lag_s: float) -> int:
-        """lag_s: all the time that the event loop has lost so far."""
+        """Update and return the level. `lag_s` is the cumulative event-loop lag."""
         elapsed = now - self._at
         lost = max(lag_s - self._lag_s, 0.0)
         self.lag_share = lost / elapsed if 0.0 < elapsed < float("inf") else 0.0
@@ -38,14 +38,14 @@ class LocalHealth:
 
 
 class MemoryTrimmer:
-    """Has memory given back once a crowd has come (a joining, mostly) and its news have been told."""
+    """Returns memory to the OS once many members have appeared, usually on joining, and their broadcasts are sent."""
 
     def __init__(self, give_back: Callable[[], bool]) -> None:
         self._give_back = give_back
         self._members = 0
 
     def look(self, members: int, queued: int) -> None:
-        """Each second. queued: news that are still to be told."""
+        """Call it once a second. `queued` is the number of pending broadcasts."""
         if members < self._members:
             self._members = members
         if queued == 0 and members - self._members >= CROWD:

@@ -16,31 +16,31 @@ PING_WAIT_S: Final = 2.0
 
 
 def holders(cluster: ClusterState, keys: tuple[bytes, ...]) -> tuple[list[str], int]:
-    """The live members whose digest of hot keys has one of these (0.8 % of the others seem to), and how many have a digest at all."""
+    """Return the live members whose hot key filter matches any key (0.8% false positives), and how many publish a filter."""
     found: list[str] = []
-    told = 0
+    publishers = 0
     for name in sorted(cluster.peers.live):
         hot = cluster.fact_of(name, "hot")
         if isinstance(hot, HotKeys):
-            told += 1
+            publishers += 1
             if any(may_hold(hot, key) for key in keys):
                 found.append(name)
-    return found, told
+    return found, publishers
 
 
 def objects_asked(cluster: ClusterState) -> list[dict[bytes, float]]:
-    """What each other live member says of the objects that it is asked for most."""
+    """Return each live peer's request rates for its hottest objects."""
     facts = (cluster.fact_of(name, "asked") for name in cluster.peers.live)
     return [fact.rates for fact in facts if isinstance(fact, HotObjects)]
 
 
 def live_places(cluster: ClusterState) -> list[Place]:
-    """Where members are that are not known to be dead."""
+    """Return the addresses of alive and suspect members."""
     return [place_of(node.address, node.port) for node in cluster.swim.members() if node.state < DEAD]
 
 
 def remove(cluster: ClusterState, name: str) -> None:
-    """A member that is dead does not come back. LookupError: no such member. ValueError: it is not dead."""
+    """Mark a dead member as having left. Raises LookupError if it is unknown, or ValueError if it is alive."""
     node = cluster.swim.member(name)
     if node is None or not cluster.running:
         raise LookupError(f"no member is called {name}")
@@ -51,24 +51,24 @@ def remove(cluster: ClusterState, name: str) -> None:
 
 
 async def ping(cluster: ClusterState, name: str) -> float:
-    """Seconds to a member and back. LookupError: no such member. TimeoutError: no answer."""
+    """Return the round-trip time to a member in seconds. Raises LookupError if it is unknown, or TimeoutError."""
     node = cluster.swim.member(name)
     if node is None or not cluster.running:
         raise LookupError(f"no member is called {name}")
     if name == cluster.name:
         return 0.0
     if name not in cluster.peers.live and node.state < DEAD and cluster.swim.rtt_s(name) > 0.0:
-        return cluster.swim.rtt_s(name)  # a member of another program: what probing measured
+        return cluster.swim.rtt_s(name)  # not a Pilotfish agent, so use the probe measurement
     began = time.monotonic()
-    answers = await cluster.rpc.ask((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
-    if name not in answers:
+    responses = await cluster.rpc.ask((name,), cluster.stamps.now(), "echo", (), PING_WAIT_S)
+    if name not in responses:
         raise TimeoutError(f"{name} has not answered within {PING_WAIT_S:g} s")
     return time.monotonic() - began
 
 
 async def load_of(cluster: ClusterState, name: str, wait_s: float) -> Load:
-    """How busy a member is now. TimeoutError: no answer. ValueError: none that can be read."""
-    answers = await cluster.rpc.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
-    if name not in answers:
+    """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
+    responses = await cluster.rpc.ask((name,), cluster.stamps.now(), "load", (), wait_s) if cluster.running else {}
+    if name not in responses:
         raise TimeoutError(f"{name} has not answered within {wait_s:g} s")
-    return heard("".join(answers[name].values[:1]), Load)
+    return heard("".join(responses[name].values[:1]), Load)

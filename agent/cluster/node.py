@@ -62,59 +62,61 @@ if TYPE_CHECKING:
 SECOND_S: Final = 1.0
 LEAVE_SLACK_S: Final = 0.5
 TOGETHER_S: Final = 0.02
-"""New endpoints that come within this time are told together."""
+"""Window for batching notifications of new endpoints."""
 DATAGRAM_BYTES: Final = 1400
 MOVES: Final = frozenset({"join", "suspect", "refute", "fail", "leave"})
 FRAME_BYTES_MAX: Final = 1024 * 1024
-"""A larger one would take the loop for too long at once. Positions of 5,000 nodes and 10,000 streams, and 256 KiB of deltas, fit."""
+"""A larger frame would block the event loop too long. This fits the positions of 5,000 nodes and 10,000 streams, and 256 KiB of deltas."""
 LOG_LEVELS: Final = {"join": "info", "leave": "info", "suspect": "info", "fail": "warning", "conflict": "warning"}
-"""Events that the agent's log has."""
+"""The member events that are logged, and their levels."""
 INCARNATION_EPOCH: Final = 1_704_067_200
-"""Incarnations of a life begin at its seconds since 2024: a restarted member is heard at once. One whose clock went back refutes."""
+"""The initial incarnation is the seconds since 2024, so peers accept a restarted member at once. If its clock went back, it refutes."""
 
 
 class ClusterNode(ClusterState):
-    """Made where `cluster` is configured. What others set before `start`: the callables below. Everything runs on the agent's loop."""
+    """Created when `cluster` is configured. Set the callback attributes before `start`. Everything runs on the agent's event loop."""
 
     def __init__(self, config: ClusterConfig, name: str, region: str, zone: str, log: Logger, keys: Keys | None = None) -> None:
         super().__init__(config, name, region, zone, log, Peers(self._on_peers, _soon), Events(self._count_fault))
         self.on_endpoints: Callable[[Endpoints], None] = lambda endpoints: None
-        """Service → its endpoints, as live members announce them; called when they change, at once when a member dies or leaves."""
+        """Called with live members' endpoints by service when they change, and immediately when a member fails or leaves."""
         self.on_invalidation: Callable[[Invalidation], None] = lambda invalidation: None
         self.passes_fences = False
-        """Whether it hears of fences too, which name nothing."""
+        """Whether `on_invalidation` also receives fences."""
         self.on_mark_stale: Callable[[float, tuple[bytes, ...]], None] = lambda older_than, hosts: None
-        """What was asked of an upstream before then (`time.perf_counter`), of these hosts or (none) of all, is to be validated first."""
+        """Revalidate entries requested from upstream before this `time.perf_counter` value, for the given hosts or, if none, for all."""
         self.on_judgements: Callable[[dict[str, dict[str, EndpointReports]]], None] = lambda judgements: None
         self.on_loads: Callable[[dict[str, ReportedLoad]], None] = lambda loads: None
         self.facts: Callable[[], LocalFacts] = LocalFacts
-        """Asked each second, and at `publish`."""
+        """Called once a second and on `publish`."""
         self.cache_use: Callable[[], CacheUse | None] = lambda: None
         self.stats = ClusterStats(self)
         self.gateway: Gateway | None = None
-        """Set before `start` where this agent speaks for its region to others."""
+        """Set before `start` if this agent is a gateway."""
         self.act: Callable[[str, tuple[str, ...]], Acting] = not_known
-        """Answers other questions than those about this member: a gateway's part."""
+        """Handles the RPCs that are not about this member. A gateway sets it."""
         self.regions = WanRpc(self)
         self._keys_given = keys
         self.standing = Diagnostics(log)
         self.trimmer = MemoryTrimmer(give_back)
         self.since: dict[str, float] = {}
-        """Member → when its state changed last, of the monotonic clock."""
+        """Monotonic time of each member's last state change."""
         self.left = asyncio.Event()
-        """Set once the others have been told that we leave."""
+        """Set once our leave announcement has been sent."""
         self._profile = own_profile(region, zone, "", config.tags)
         self._load = Load()
         self._leaving = False
         self._tasks: list[asyncio.Task[None]] = []
         self.tls: MutualTls | None = None
-        """What proves streams between members, where certificates are configured."""
+        """Authenticates streams between members, if certificates are configured."""
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Listen and begin to look for others. Raises OSError, which begins with the setting, where the place is taken, or keys or
-        certificates cannot be read."""
+        """Listen and start discovery.
+
+        Raises OSError, prefixed with the setting, if the address is in use or keys or certificates cannot be read.
+        """
         config, log = self.config, self.log
         rng = SystemRandom()
         with blamed("keyring_file"):
@@ -127,7 +129,7 @@ class ClusterNode(ClusterState):
             await self.throttle.listen()
         try:
             with blamed("advertise"):
-                own = self._own()
+                own = self._local_state()
         except OSError:
             await self.throttle.close()
             raise
@@ -163,7 +165,7 @@ class ClusterNode(ClusterState):
         tls = self.config.tls
         return MutualTls(TlsFiles(tls.certificate, tls.key, tls.authorities), tls.trust_domain, tls.paths) if tls is not None else None
 
-    def _own(self) -> NodeState:
+    def _local_state(self) -> NodeState:
         seeds = [parse_place(seed, 1)[0] for seed in self.config.seeds]
         towards = next((host for host in seeds if host.replace(".", "").isdecimal() or ":" in host), "")
         host, port = advertised(self.config.advertise, self.throttle.place, towards)
@@ -171,11 +173,11 @@ class ClusterNode(ClusterState):
         return NodeState(self.name, address_octets(host), port, incarnation, 0, encode_profile(self._profile))
 
     async def leave(self) -> None:
-        """Tell the others, and fall silent; what the agent does locally goes on. Within the preset's bound."""
+        """Leave gracefully within the preset's timeout and stop gossiping. The rest of the agent keeps running."""
         if not self.running or self._leaving:
             return
         self._leaving = True
-        across = asyncio.ensure_future(self.gateway.leave()) if self.gateway is not None else None
+        wan_leave = asyncio.ensure_future(self.gateway.leave()) if self.gateway is not None else None
         self.driver.feed(leave_intent(self.name, int(time.time())))
         self.driver.feed(Leave())
         try:
@@ -183,8 +185,8 @@ class ClusterNode(ClusterState):
                 await self.left.wait()
         except TimeoutError:
             self.log.warning("cluster_leave_unheard", text="other members may mark this agent as failed")
-        if across is not None:
-            await across
+        if wan_leave is not None:
+            await wan_leave
         await self._end()
 
     async def stop(self) -> None:
@@ -207,19 +209,19 @@ class ClusterNode(ClusterState):
         for name in list(self.peers.live):
             self.peers.gone(name)
 
-    # -- what is known
+    # -- queries
 
     def members(self) -> list[Row]:
-        """Everybody that is remembered, ourselves first."""
+        """Return all known members, this one first."""
         now = time.monotonic()
         return [row(node, now - self.since.get(node.name, now), self.swim.rtt_s(node.name)) for node in self.swim.members()]
 
     def holders(self, keys: tuple[bytes, ...]) -> tuple[list[str], int]:
-        """Which members seem to have one of these keys of the cache among their hot ones, and how many say which theirs are."""
+        """Return the members whose hot key filter matches any of these cache keys, and how many publish a filter."""
         return member_queries.holders(self, keys)
 
     def snapshot(self) -> dict[str, Any]:
-        """All that the admin API shows."""
+        """Return the cluster status for the admin API."""
         rows = self.members()
         own = next(each for each in rows if each.name == self.name)
         health = self.facts_of(self.name).get("health")
@@ -245,17 +247,17 @@ class ClusterNode(ClusterState):
         }
 
     async def wan(self) -> dict[str, Any]:
-        """Other regions, and the gateways of all."""
+        """Return the other regions and all gateways."""
         return await self.regions.shown()
 
     def subscribe(self, watcher: Callable[[Event], None]) -> Callable[[], None]:
-        """Call `watcher` with each event from now on; the result ends it. It must not block."""
+        """Call `watcher`, which must not block, with each event. Return a function that unsubscribes."""
         return self.events.subscribe(watcher)
 
-    # -- what the agent tells
+    # -- publishing
 
     def publish(self) -> None:
-        """Ask `facts` now and tell what changed; what is urgent goes at once."""
+        """Collect `facts` now and publish the changes. Urgent ones are sent immediately."""
         if self.running and not self._leaving:
             facts = self.facts()
             self._load = facts.load
@@ -264,12 +266,12 @@ class ClusterNode(ClusterState):
                 self.gateway.on_own(facts.endpoints)
 
     def admin_at(self, address: str) -> None:
-        """Tell the others where our admin API is."""
+        """Advertise the admin API's address."""
         self._profile = replace(self._profile, admin=address[:64])
         self._update_meta()
 
     def reconfigure(self, config: ClusterConfig) -> None:
-        """Take what changes while running: keys, tags."""
+        """Apply the reloadable settings: keys and tags."""
         before, self.config = self.config, config
         if config.keys != before.keys and self.keys.take(tuple(key_octets(key) for key in config.keys)):
             self.note_keys("the configuration")
@@ -282,54 +284,54 @@ class ClusterNode(ClusterState):
             self.driver.feed(UpdateMeta(encode_profile(self._profile)))
 
     def invalidate(self, kind: str, host: bytes, value: bytes, soft: bool) -> str:
-        """Tell everyone to drop what is named; it has been dropped here. The context for a later one's `after`. Never waits.
+        """Broadcast an invalidation that was already applied locally, without waiting.
 
-        ValueError: it cannot be said.
+        Return the context for a later purge's `after`. Raises ValueError if the invalidation is invalid or too large.
         """
         return self.purges.issue(kind, host, value, soft) if self.running else ""
 
     async def invalidate_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str = "") -> PurgeResult:
-        """The same, and how many have it within the time. ValueError also for an `after` that is no context."""
+        """Like `invalidate`, but wait for acknowledgements. Also raises ValueError for a malformed `after`."""
         if not self.running:
             return PurgeResult(1, 1)
         return await waited(self, self.regions, kind, host, value, soft, wait_s, self._positions(after))
 
     def _context(self, positions: tuple[Stream, ...]) -> str:
-        """What a caller carries names streams as other regions do, where there are any."""
+        """Encode a context for callers, with region-qualified origins if there are other regions."""
         return encode_context(renamed(positions, self.regions.own, out=True))
 
     def _positions(self, context: str) -> tuple[Stream, ...]:
         return renamed(decode_context(context), self.regions.own or self.region, out=False) if context else ()
 
     def region_round_trips(self) -> dict[str, float]:
-        """To other regions, seconds between the nearest gateways; those that can be reached."""
+        """Return the seconds of round trip between the nearest gateways, for each reachable region."""
         return self.regions.round_trips()
 
-    # -- questions
+    # -- RPCs
 
     async def ping(self, name: str) -> float:
-        """Seconds to a member and back. LookupError: no such member. TimeoutError: no answer."""
+        """Return the round-trip time to a member in seconds. Raises LookupError if it is unknown, or TimeoutError."""
         return await member_queries.ping(self, name)
 
     def remove(self, name: str) -> None:
         member_queries.remove(self, name)
 
     async def ask_load(self, name: str, wait_s: float) -> Load:
-        """How busy a member is now. TimeoutError: no answer. ValueError: none that can be read."""
+        """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
         return await member_queries.load_of(self, name, wait_s)
 
     async def change_keys(self, operation: str, key: str = "") -> dict[str, Any]:
-        """list, install, use or remove, on every member. ValueError says what is wrong, and never holds the key."""
+        """Run list, install, use or remove on every member. Raises ValueError, whose message never contains the key."""
         return await self.key_orders.give(operation, key)
 
-    def _act(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...] | Acting:
-        if what == "echo":
+    def _act(self, method: str, arguments: tuple[str, ...]) -> tuple[str, ...] | Acting:
+        if method == "echo":
             return ()
-        if what == "keys":
+        if method == "keys":
             return self.key_orders.obey(*arguments[:2])
-        if what == "load":
+        if method == "load":
             return (said(self._load),)
-        return self.act(what, arguments)
+        return self.act(method, arguments)
 
     # -- effects of the membership and gossip cores
 
@@ -337,9 +339,9 @@ class ClusterNode(ClusterState):
         """Our part of a push/pull."""
         return self.stamps.close(GOSSIP, self.gossiper.core.push_pull(time.monotonic()))
 
-    def _send_rpc(self, name: str, is_answer: bool, data: bytes) -> None:
-        """A question, or an answer, in a packet where it fits one."""
-        frame = self.stamps.close(ANSWER if is_answer else ASK, data)
+    def _send_rpc(self, name: str, is_response: bool, data: bytes) -> None:
+        """Send an RPC request or response, as a packet if it fits."""
+        frame = self.stamps.close(ANSWER if is_response else ASK, data)
         self.driver.feed(swim.SendUser(name, frame, reliable=len(frame) > PACKET_BYTES))
 
     def _on_gossip_effect(self, effect: gossip.Effect) -> None:
@@ -367,20 +369,20 @@ class ClusterNode(ClusterState):
             self.purges.on_answer(effect)
 
     def _on_member_effect(self, effect: swim.Effect) -> None:
-        """Take one effect of membership that is not the network's."""
+        """Handle a membership effect other than network I/O."""
         if isinstance(effect, swim.Deliver):
             self._deliver(f"{effect.source[0]}:{effect.source[1]}", effect.payload)
         elif isinstance(effect, swim.MemberEvent):
             self._on_event(effect)
         elif isinstance(effect, swim.MergeState):
-            kind, body = self._opened("a push/pull", effect.payload)
+            kind, body = self._decode_frame("a push/pull", effect.payload)
             if kind == GOSSIP:
                 self.gossiper.feed(gossip.PushPullIn(body, effect.join and effect.asked))
         elif isinstance(effect, swim.JoinEnded):
             self.joiner.on_ended(effect)
 
     def _deliver(self, source: str, payload: bytes) -> None:
-        kind, body = self._opened(source, payload)
+        kind, body = self._decode_frame(source, payload)
         if kind == GOSSIP:
             self.gossiper.feed(gossip.Received(body))
         elif kind == ASK:
@@ -388,8 +390,8 @@ class ClusterNode(ClusterState):
         elif kind == ANSWER:
             self.rpc.on_answer(body)
 
-    def _opened(self, source: str, payload: bytes) -> tuple[int, bytes]:
-        """Kind and body. Kind -1, which is counted: no frame, one that is too large, or a newer agent's."""
+    def _decode_frame(self, source: str, payload: bytes) -> tuple[int, bytes]:
+        """Return (kind, body). A malformed, oversized or unknown frame is counted and gets kind -1."""
         if len(payload) <= FRAME_BYTES_MAX:
             try:
                 kind, body = self.stamps.open(payload, source)
@@ -415,9 +417,9 @@ class ClusterNode(ClusterState):
                 self.peers.up(name, profile)
                 self.gossiper.feed(gossip.MemberUp(name))
             elif name in self.peers.live:  # another program has taken the name
-                self._gone(name)
+                self._remove_member(name)
         elif kind in ("fail", "leave", "reap"):
-            self._gone(name)
+            self._remove_member(name)
             if kind == "reap":
                 self.since.pop(name, None)
         level = LOG_LEVELS.get(kind)
@@ -425,8 +427,8 @@ class ClusterNode(ClusterState):
             self.log.write(level, f"member_{kind}", member=name, detail=event.detail)
         self.events.tell(kind, name, event.detail)
 
-    def _gone(self, name: str) -> None:
-        """Its endpoints are out of use before anything else is done."""
+    def _remove_member(self, name: str) -> None:
+        """Remove a member, taking its endpoints out of use first."""
         self.peers.gone(name)
         self.gossiper.feed(gossip.MemberGone(name))
 
@@ -435,13 +437,13 @@ class ClusterNode(ClusterState):
     async def _each_second(self) -> None:
         while True:
             await asyncio.sleep(SECOND_S)
-            for work in (self._look, self.publish, self._tell_path):
+            for work in (self._poll, self.publish, self._update_data_path):
                 try:
                     work()
                 except Exception:
                     self._fault(work.__name__)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         now = time.monotonic()
         self.stamps.next_second()
         self.swim.note_local_health(self.local_health.look(now, self.swim.counters.lag_s))
@@ -455,19 +457,19 @@ class ClusterNode(ClusterState):
         self.standing.look(self, now)
         self.trimmer.look(self.swim.live_count, self.swim.queued[0])
 
-    def _tell_path(self) -> None:
+    def _update_data_path(self) -> None:
         self.on_judgements(self.peers.judgements())
         self.on_loads(self.peers.loads(time.monotonic()))
 
-    # -- for the parts
+    # -- component callbacks
 
     def tell_endpoints(self) -> None:
-        """Tell what is to be used now, of other regions too."""
+        """Report the current endpoints, including other regions', to `on_endpoints`."""
         endpoints = self.peers.endpoints
         self.on_endpoints(dict(endpoints) if self.gateway is None else self.gateway.beside(endpoints))
 
     def take_invalidation(self, invalidation: Invalidation) -> None:
-        """Another agent issued it."""
+        """Apply an invalidation issued by another agent."""
         if invalidation.kind != FENCE or self.passes_fences:
             self.on_invalidation(invalidation)
         if self.gateway is not None:
@@ -495,5 +497,5 @@ class ClusterNode(ClusterState):
         self.log.error("cluster_fault", where=where, text=traceback.format_exc(limit=-4))
 
 
-def _soon(what: Callable[[], None]) -> None:
-    asyncio.get_running_loop().call_later(TOGETHER_S, what)
+def _soon(callback: Callable[[], None]) -> None:
+    asyncio.get_running_loop().call_later(TOGETHER_S, callback)

@@ -15,7 +15,7 @@ from agent.runtime.transport import Connection, Receiver, Stream, Transport
 
 WINDOW_S: Final = 0.05
 BUSY_S: Final = 0.015
-"""Of each window: at most 30 % of the loop's time goes into packets, in turns of at most a millisecond or so."""
+"""Processing budget per window: 30% of event-loop time, in slices of about a millisecond."""
 TURN_S: Final = 0.001
 WAITING_MAX: Final = 2048
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -24,7 +24,7 @@ HOST_SHARE: Final = 4
 
 
 class PacketThrottle:
-    """A transport whose receiver is fed at a bounded pace. `listen` comes before `start`, so that the port is known before the core is."""
+    """A transport that paces its receiver. `listen` precedes `start`, so that the port is known before the core is created."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -36,7 +36,7 @@ class PacketThrottle:
         self._spent_s = 0.0
         self._timer: asyncio.Handle | None = None
         self.shed = 0
-        """Packets for which there was no room."""
+        """Packets dropped because the queue was full."""
 
     @property
     def place(self) -> Place:
@@ -44,7 +44,7 @@ class PacketThrottle:
 
     @property
     def waiting(self) -> int:
-        """Packets that wait for their turn."""
+        """Number of queued packets."""
         return len(self._queue)
 
     @property
@@ -56,7 +56,7 @@ class PacketThrottle:
         self._transport.send_errors = value
 
     async def listen(self) -> None:
-        """Bind. What comes before `start` is dropped."""
+        """Bind the socket. Traffic is dropped until `start`."""
         await self._transport.start(self)
 
     async def start(self, receiver: Receiver) -> None:
@@ -84,8 +84,8 @@ class PacketThrottle:
     def on_packet(self, source: Place, data: bytes) -> None:
         if self._receiver is None:
             return
-        if not self._queue and self._may_work(time.monotonic()):
-            self._work(source, data)
+        if not self._queue and self._has_budget(time.monotonic()):
+            self._process(source, data)
         elif (
             len(self._queue) < WAITING_MAX
             and self._queued_bytes + len(data) <= WAITING_BYTES_MAX
@@ -98,13 +98,13 @@ class PacketThrottle:
         else:
             self.shed += 1
 
-    def _may_work(self, now: float) -> bool:
+    def _has_budget(self, now: float) -> bool:
         if now - self._window_at >= WINDOW_S:
             self._window_at = now
             self._spent_s = 0.0
         return self._spent_s < BUSY_S
 
-    def _work(self, source: Place, data: bytes) -> None:
+    def _process(self, source: Place, data: bytes) -> None:
         assert self._receiver is not None
         before = time.monotonic()
         self._receiver.on_packet(source, data)
@@ -114,15 +114,15 @@ class PacketThrottle:
         if self._timer is None:
             loop = asyncio.get_running_loop()
             now = time.monotonic()
-            wait = 0.0 if self._may_work(now) else max(self._window_at + WINDOW_S - now, 0.001)
+            wait = 0.0 if self._has_budget(now) else max(self._window_at + WINDOW_S - now, 0.001)
             self._timer = loop.call_later(wait, self._drain) if wait else loop.call_soon(self._drain)
 
     def _drain(self) -> None:
-        """Take from the queue for one turn."""
+        """Process queued packets for one time slice."""
         self._timer = None
         began = time.monotonic()
         now = began
-        while self._queue and self._receiver is not None and self._may_work(now) and now - began < TURN_S:
+        while self._queue and self._receiver is not None and self._has_budget(now) and now - began < TURN_S:
             source, data = self._queue.popleft()
             self._queued_bytes -= len(data)
             left = self._hosts[source[0]] - 1
@@ -130,7 +130,7 @@ class PacketThrottle:
                 self._hosts[source[0]] = left
             else:
                 del self._hosts[source[0]]
-            self._work(source, data)
+            self._process(source, data)
             now = time.monotonic()
         if self._queue:
             self._set_timer()

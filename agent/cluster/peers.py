@@ -31,37 +31,37 @@ Endpoints = dict[str, tuple[AnnouncedEndpoint, ...]]
 
 
 class Peers:
-    """Facts by member. Those of members that are not live are kept (they may be back) and not used.
+    """Facts by member. Those of failed members are kept in case they return, but are not used.
 
-    What goes is told at once; what comes together within a moment is told together: `defer` calls back after it.
+    Endpoint removals are reported immediately. Additions are batched until `defer` calls back.
     """
 
     def __init__(self, tell_endpoints: Callable[[Endpoints], None], defer: Callable[[Callable[[], None]], object]) -> None:
-        self._tell_endpoints = tell_endpoints
+        self._notify_endpoints = tell_endpoints
         self._defer = defer
         self._facts: dict[str, tuple[tuple[str, Fact], ...]] = {}
-        """Member → keys and what they say, sorted; a dictionary for each member would be larger than what is in it."""
+        """Sorted (key, fact) pairs per member. A dictionary per member would be larger than its contents."""
         self._loads: dict[str, tuple[Load, float]] = {}
-        """And when it was told."""
+        """Each member's load and when it was received."""
         self._live: dict[str, Profile] = {}
         self._announcing: set[str] = set()
-        """Members that announce endpoints, or tell of other regions'."""
+        """Members that announce endpoints or relay other regions'."""
         self._endpoints: Endpoints = {}
         self._deferred = False
         self._changed: set[str] = set()
-        """Services whose endpoints are to be put together again."""
+        """Services whose endpoint lists must be rebuilt."""
         self.version = 0
-        """Rises whenever somebody comes or goes, or shares something else."""
+        """Incremented when a member joins, leaves or changes its shared caches."""
         self.unreadable = 0
         """Values that did not fit their type or bounds."""
 
     @property
     def live(self) -> dict[str, Profile]:
-        """Members of ours that are there (alive or suspect), without this one."""
+        """The other Pilotfish agents that are alive or suspect."""
         return self._live
 
     def facts(self, member: str) -> dict[str, Fact]:
-        """Judgements, endpoints, seats and doors of a member, by key; empty where nothing is known."""
+        """Return a member's decoded facts by key: endpoints, endpoint reports and consensus advertisements, among others."""
         return dict(self._facts.get(member, ()))
 
     def place_of(self, member: str) -> tuple[str, str]:
@@ -70,23 +70,23 @@ class Peers:
         return profile.region, profile.zone
 
     def up(self, member: str, profile: Profile) -> None:
-        """It is there."""
+        """Mark a member as live."""
         new = member not in self._live
         self._live[member] = profile
         self.version += 1
         if new and member in self._announcing:
-            self._touch(self._of(member), at_once=False)
+            self._touch(self._endpoints_of(member), at_once=False)
 
     def gone(self, member: str) -> None:
-        """It left or died: out of use at once."""
+        """Stop using a departed or failed member immediately."""
         if self._live.pop(member, None) is None:
             return
         self.version += 1
         if member in self._announcing:
-            self._touch(self._of(member), at_once=True)
+            self._touch(self._endpoints_of(member), at_once=True)
 
     def changed(self, member: str, key: str, value: bytes | None, now: float = 0.0) -> None:
-        """A key has another value, or (None) is gone."""
+        """Apply a change to a member's key. A `value` of None deletes it."""
         fact = None
         if value is not None:
             try:
@@ -101,10 +101,10 @@ class Peers:
             return
         if key == "shares":
             self.version += 1
-        held = self._facts.get(member, ())
-        old = next((_announced(each) for name, each in held if name == key), ())
+        stored = self._facts.get(member, ())
+        old = next((_announced(each) for name, each in stored if name == key), ())
         new: tuple[EndpointFact, ...] = ()
-        others = [pair for pair in held if pair[0] != key]
+        others = [pair for pair in stored if pair[0] != key]
         if isinstance(
             fact,
             EndpointReports
@@ -117,15 +117,15 @@ class Peers:
             | CacheSharing
             | CoordinatorEndpoint,
         ):
-            lean = _lean(fact)
-            new = _announced(lean)
-            others.append((intern(key), lean))
+            interned = _intern_fact(fact)
+            new = _announced(interned)
+            others.append((intern(key), interned))
         if others:
             self._facts[member] = tuple(sorted(others, key=_by_key))
         else:
             self._facts.pop(member, None)
         if old or new:
-            if self._of(member):
+            if self._endpoints_of(member):
                 self._announcing.add(member)
             else:
                 self._announcing.discard(member)
@@ -133,8 +133,8 @@ class Peers:
                 self._touch(old + new, at_once=bool(old))
 
     def forgot(self, member: str) -> None:
-        """Nothing is known of it any more."""
-        announced = self._of(member)
+        """Drop all of a member's facts."""
+        announced = self._endpoints_of(member)
         self._facts.pop(member, None)
         self._loads.pop(member, None)
         self._announcing.discard(member)
@@ -142,20 +142,20 @@ class Peers:
             self._touch(announced, at_once=True)
 
     def loads(self, now: float) -> dict[str, ReportedLoad]:
-        """Of live peers, as told last."""
+        """Return each live peer's last reported load."""
         return {member: ReportedLoad(load, now - at) for member, (load, at) in self._loads.items() if member in self._live}
 
     def judgements(self) -> dict[str, dict[str, EndpointReports]]:
-        """Member → service → its judgements, of live peers."""
+        """Return live peers' breaker and ejection reports, by member and service."""
         found = {}
         for member in self._live:
-            said = {key.partition(":")[2]: fact for key, fact in self._facts.get(member, ()) if isinstance(fact, EndpointReports)}
-            if said:
-                found[member] = said
+            reports = {key.partition(":")[2]: fact for key, fact in self._facts.get(member, ()) if isinstance(fact, EndpointReports)}
+            if reports:
+                found[member] = reports
         return found
 
     def far_regions(self) -> dict[str, RemoteRegions]:
-        """Gateway → what it says of other regions, of live peers."""
+        """Return each live gateway's report on other regions."""
         return {
             member: fact
             for member in self._live
@@ -165,10 +165,10 @@ class Peers:
 
     @property
     def endpoints(self) -> Endpoints:
-        """As told last."""
+        """The endpoints as last reported."""
         return self._endpoints
 
-    def _of(self, member: str) -> list[EndpointFact]:
+    def _endpoints_of(self, member: str) -> list[EndpointFact]:
         return [each for _, fact in self._facts.get(member, ()) for each in _announced(fact)]
 
     def _touch(self, announced: Iterable[EndpointFact], *, at_once: bool) -> None:
@@ -180,20 +180,20 @@ class Peers:
             self._defer(self._refresh)
 
     def _refresh(self) -> None:
-        """Put together what changed; tell where it makes a difference."""
+        """Rebuild the changed services' endpoint lists, and report them if they differ."""
         self._deferred = False
         services, self._changed = self._changed, set()
         found: dict[str, list[AnnouncedEndpoint]] = {service: [] for service in services}
         for member in sorted(self._announcing & self._live.keys()) if services else ():
-            for key, said in self._facts[member]:
-                for fact in _announced(said):
+            for key, stored in self._facts[member]:
+                for fact in _announced(stored):
                     if fact.service in services:
                         found[fact.service].append(AnnouncedEndpoint(member, fact, key.startswith("far:")))
         endpoints = {service: each for service, each in self._endpoints.items() if service not in services}
         endpoints.update((service, tuple(each)) for service, each in found.items() if each)
         if endpoints != self._endpoints:
             self._endpoints = endpoints
-            self._tell_endpoints(dict(endpoints))
+            self._notify_endpoints(dict(endpoints))
 
 
 def _announced(fact: Fact | None) -> tuple[EndpointFact, ...]:
@@ -202,12 +202,12 @@ def _announced(fact: Fact | None) -> tuple[EndpointFact, ...]:
     return fact.endpoints if isinstance(fact, RemoteEndpoints) else ()
 
 
-def _lean(fact: Fact) -> Fact:
-    """As much of it as is used, with one object for what many members say: of a thousand of them everything is there a thousand times."""
+def _intern_fact(fact: Fact) -> Fact:
+    """Intern the fields that many members share, so that a large cluster stores them once."""
     if isinstance(fact, EndpointFact):
-        return _shared(fact)
+        return _intern_endpoint(fact)
     if isinstance(fact, RemoteEndpoints):
-        return RemoteEndpoints(tuple(_shared(each) for each in fact.endpoints))
+        return RemoteEndpoints(tuple(_intern_endpoint(each) for each in fact.endpoints))
     return fact
 
 
@@ -215,9 +215,9 @@ def _by_key(pair: tuple[str, Fact]) -> str:
     return pair[0]
 
 
-def _shared(one: EndpointFact) -> EndpointFact:
-    tags = _tags(tuple(sorted(one.tags.items())))
-    return replace(one, service=intern(one.service), zone=intern(one.zone), region=intern(one.region), tags=tags)
+def _intern_endpoint(endpoint: EndpointFact) -> EndpointFact:
+    tags = _tags(tuple(sorted(endpoint.tags.items())))
+    return replace(endpoint, service=intern(endpoint.service), zone=intern(endpoint.zone), region=intern(endpoint.region), tags=tags)
 
 
 @lru_cache(maxsize=256)

@@ -12,8 +12,11 @@ WAIT_S_MAX: Final = 60.0
 
 
 class Purges:
-    """`order` gives one to the core and returns its effects; `PurgeAnswer`s come to `on_answer`. `issued` hears of each of this agent's
-    own (number, kind, host, value, soft) after it has its number; `context` makes of positions what a caller carries."""
+    """`order` passes an invalidation to the core and returns its effects.
+
+    Feed each `PurgeAnswer` to `on_answer`. `issued` receives (sequence, kind, host, value, soft) for each local invalidation. `context`
+    encodes stream positions for callers.
+    """
 
     def __init__(
         self,
@@ -28,9 +31,9 @@ class Purges:
         self._waiting: dict[int, asyncio.Future[PurgeAnswer]] = {}
 
     def issue(self, kind: str, host: bytes, value: bytes, soft: bool) -> str:
-        """The context that a later one may name. Raises ValueError where it cannot be said."""
+        """Issue an invalidation and return its causal context. Raises ValueError if it is invalid or too large."""
         self._number += 1
-        return self._context(self._do(Invalidate(self._number, kind, host, value, soft)).context)
+        return self._context(self._submit(Invalidate(self._number, kind, host, value, soft)).context)
 
     async def issue_and_wait(
         self,
@@ -42,18 +45,17 @@ class Purges:
         after: tuple[Stream, ...],
         on_number: Callable[[int], None] = lambda number: None,
     ) -> PurgeResult:
-        """How far it came within the time, in this region. on_number: told its number at once. Raises ValueError where it
-        cannot be said."""
+        """Like `issue`, but wait for this region's acknowledgements. `on_number` receives the sequence number immediately."""
         self._number += 1
         number = self._number
         wait_s = min(max(wait_s, 0.001), WAIT_S_MAX)
-        answered: asyncio.Future[PurgeAnswer] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = answered
+        future: asyncio.Future[PurgeAnswer] = asyncio.get_running_loop().create_future()
+        self._waiting[number] = future
         try:
-            issued = self._do(Invalidate(number, kind, host, value, soft, wait_s, after))
+            issued = self._submit(Invalidate(number, kind, host, value, soft, wait_s, after))
             on_number(issued.sequence)
             async with asyncio.timeout(wait_s + 5.0):
-                answer = await answered
+                answer = await future
         finally:
             self._waiting.pop(number, None)
         return PurgeResult(answer.acked, answer.total, answer.missing, answer.early, self._context(issued.context))
@@ -63,7 +65,7 @@ class Purges:
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
 
-    def _do(self, order: Invalidate) -> Issued:
+    def _submit(self, order: Invalidate) -> Issued:
         issued = next(effect for effect in self._order(order) if isinstance(effect, Issued))
         self._issued(issued.sequence, order.kind, order.host, order.value, order.soft)
         return issued

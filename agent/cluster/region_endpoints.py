@@ -13,29 +13,29 @@ from agent.cluster.state import ClusterState
 from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, encode
 
 DOORS_MAX: Final = 8
-"""Of a region, told to others; whoever leads it among them."""
+"""Endpoints relayed per region. The regional leader's is always included."""
 REGIONS_MAX: Final = 16
 EndpointsByRegion = dict[str, dict[str, RegionEndpoint]]
-"""Region → agent → its door, with its name."""
+"""Region -> agent -> its endpoint, with `name` filled in."""
 
 
 def chosen(endpoints: Iterable[RegionEndpoint]) -> tuple[RegionEndpoint, ...]:
-    """Those that are told, the leader's first."""
+    """Select the endpoints to relay, the leader's first."""
     return tuple(sorted(endpoints, key=lambda endpoint: (not endpoint.leads, endpoint.name))[:DOORS_MAX])
 
 
 class EndpointRelay:
-    """What a gateway does for it."""
+    """The gateway's relay of consensus endpoints."""
 
     def __init__(self, lan: ClusterState) -> None:
         self._lan = lan
         self.own: dict[str, RegionEndpoint] = {}
-        """This agent's own, by group."""
+        """This agent's endpoint, by group."""
         self.far: dict[str, EndpointsByRegion] = {}
-        """Other regions', by group."""
+        """Other regions' endpoints, by group."""
 
     def look(self, wan: ClusterState) -> None:
-        """Each second: tell either side what the other says."""
+        """Once a second, publish the LAN's endpoints to the WAN and the reverse."""
         lan = self._lan
         out: dict[str, list[RegionEndpoint]] = {group: [replace(endpoint, name=lan.name)] for group, endpoint in self.own.items()}
         for name, profile in lan.peers.live.items():
@@ -64,6 +64,6 @@ class EndpointRelay:
 
 
 def place_in(key: str) -> tuple[str, str]:
-    """Group and region of a key of `RegionEndpoints`; empty where it is none."""
+    """Parse (group, region) from a `RegionEndpoints` key. Both are empty for any other key."""
     parts = key.split(":", 2)
     return (parts[1], parts[2]) if len(parts) == 3 and parts[0] == "doors" else ("", "")

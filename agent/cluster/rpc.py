@@ -17,18 +17,18 @@ from agent.core.gossip.messages import UNREADABLE
 
 WAITING_MAX: Final = 256
 AGE_MAX_MS: Final = 30_000
-"""How old or how far ahead a question's stamp may be."""
+"""Maximum distance of a request's timestamp from our clock, in either direction."""
 NAMED_MAX: Final = 64
 AGAIN_S: Final = 0.4
-"""After so long without an answer a question is sent again, then after twice that, and so on."""
+"""Initial retry delay, which doubles with each attempt."""
 HEARD_MAX: Final = 256
-"""Questions of which the answer is remembered."""
+"""Responses cached for duplicate requests."""
 ACTING_MAX: Final = 64
-"""Questions that are being worked on."""
+"""Asynchronous requests handled concurrently."""
 
 
 class RpcRequest(Struct, frozen=True, array_like=True):
-    """what: echo, keys, or what `act` knows. stamp: the asker's hybrid clock."""
+    """A request. `what` is the method: echo, keys or another that `act` handles. `stamp` is the caller's hybrid clock."""
 
     number: int
     asker: Annotated[str, Meta(max_length=255)]
@@ -38,7 +38,7 @@ class RpcRequest(Struct, frozen=True, array_like=True):
 
 
 class RpcResponse(Struct, frozen=True, array_like=True):
-    """error: empty for success."""
+    """A response. `error` is empty on success."""
 
     number: int
     sender: Annotated[str, Meta(max_length=255)]
@@ -53,7 +53,7 @@ _answer = msgspec.msgpack.Decoder(RpcResponse)
 
 
 class PendingRequest:
-    """One question that was put to several."""
+    """A request sent to one or more members."""
 
     def __init__(self, names: Iterable[str], enough: int, done: "asyncio.Future[None]") -> None:
         self.left = set(names)
@@ -63,8 +63,10 @@ class PendingRequest:
 
 
 class MemberRpc:
-    """`send(name, is_answer, octets)` is how they travel; `act(what, arguments)` answers (values, now or later) or raises ValueError or
-    OSError."""
+    """Sends messages with `send(name, is_response, data)` and handles requests with `act(method, arguments)`.
+
+    `act` returns values or a coroutine, or raises ValueError or OSError.
+    """
 
     def __init__(
         self, name: str, send: Callable[[str, bool, bytes], None], act: Callable[[str, tuple[str, ...]], tuple[str, ...] | Acting]
@@ -75,15 +77,15 @@ class MemberRpc:
         self._number = 0
         self._waiting: dict[int, PendingRequest] = {}
         self._heard: dict[tuple[str, int, int], bytes] = {}
-        """Asker, number and stamp → the answer, empty while there is none yet."""
-        self._acting: set[asyncio.Task[None]] = set()
+        """(caller, number, timestamp) -> encoded response, which is empty while in progress."""
+        self._tasks: set[asyncio.Task[None]] = set()
         self.refused = 0
-        """Questions and answers that were malformed, too old, or of nobody."""
+        """Requests and responses that were malformed, too old or unexpected."""
 
     async def ask(
         self, names: Iterable[str], stamp: int, what: str, arguments: tuple[str, ...], wait_s: float, enough: int = 0
     ) -> dict[str, RpcResponse]:
-        """Who has answered within the time. enough: so many answers will do; 0 waits for all."""
+        """Return the responses received within `wait_s`. Return early after `enough` of them, or after all if it is 0."""
         names = tuple(names)
         if not names:
             return {}
@@ -93,14 +95,14 @@ class MemberRpc:
         number = self._number
         waiting = self._waiting[number] = PendingRequest(names, enough or len(names), asyncio.get_running_loop().create_future())
         data = _encode(RpcRequest(number, self._name, stamp, what, arguments))
-        again_s = AGAIN_S
+        retry_s = AGAIN_S
         try:
             async with asyncio.timeout(wait_s):
                 while not waiting.done.done():
                     for name in sorted(waiting.left):
                         self._send(name, False, data)
-                    await asyncio.wait((waiting.done,), timeout=again_s)
-                    again_s *= 2.0
+                    await asyncio.wait((waiting.done,), timeout=retry_s)
+                    retry_s *= 2.0
         except TimeoutError:
             pass
         finally:
@@ -109,66 +111,66 @@ class MemberRpc:
 
     def on_ask(self, data: bytes, wall_ms: int) -> None:
         try:
-            ask = _ask.decode(data)
+            request = _ask.decode(data)
         except UNREADABLE:
             self.refused += 1
             return
-        if abs(physical_ms(ask.stamp) - wall_ms) > AGE_MAX_MS:
+        if abs(physical_ms(request.stamp) - wall_ms) > AGE_MAX_MS:
             self.refused += 1
             return
-        key = (ask.asker, ask.number, ask.stamp)
-        before = self._heard.get(key)
-        if before is not None:
-            if before:
-                self._send(ask.asker, True, before)
+        key = (request.asker, request.number, request.stamp)
+        cached = self._heard.get(key)
+        if cached is not None:
+            if cached:
+                self._send(request.asker, True, cached)
             return
         self._heard[key] = b""
         if len(self._heard) > HEARD_MAX:
             del self._heard[next(iter(self._heard))]
         try:
-            values = self._act(ask.what, ask.arguments)
+            values = self._act(request.what, request.arguments)
         except (ValueError, OSError) as error:
-            self._answer(ask, (), str(error))
+            self._answer(request, (), str(error))
             return
         if isinstance(values, tuple):
-            self._answer(ask, values)
-        elif len(self._acting) < ACTING_MAX:
-            task = asyncio.ensure_future(self._act_on(ask, values))
-            self._acting.add(task)
-            task.add_done_callback(self._acting.discard)
+            self._answer(request, values)
+        elif len(self._tasks) < ACTING_MAX:
+            task = asyncio.ensure_future(self._run_handler(request, values))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
         else:
             values.close()
-            self._answer(ask, (), f"{ACTING_MAX} requests are already being processed")
+            self._answer(request, (), f"{ACTING_MAX} requests are already being processed")
 
-    async def _act_on(self, ask: RpcRequest, acting: Acting) -> None:
+    async def _run_handler(self, request: RpcRequest, handler: Acting) -> None:
         try:
-            self._answer(ask, await acting)
+            self._answer(request, await handler)
         except (ValueError, OSError, RuntimeError, LookupError) as error:
-            self._answer(ask, (), str(error) or type(error).__name__)
+            self._answer(request, (), str(error) or type(error).__name__)
 
-    def _answer(self, ask: RpcRequest, values: tuple[str, ...], error: str = "") -> None:
-        data = _encode(RpcResponse(ask.number, self._name, error[:512], values[:NAMED_MAX]))
-        key = (ask.asker, ask.number, ask.stamp)
+    def _answer(self, request: RpcRequest, values: tuple[str, ...], error: str = "") -> None:
+        data = _encode(RpcResponse(request.number, self._name, error[:512], values[:NAMED_MAX]))
+        key = (request.asker, request.number, request.stamp)
         if key in self._heard:
             self._heard[key] = data
-        self._send(ask.asker, True, data)
+        self._send(request.asker, True, data)
 
     def stop(self) -> None:
-        """What is being worked on is given up."""
-        for task in self._acting:
+        """Cancel the requests being handled."""
+        for task in self._tasks:
             task.cancel()
 
     def on_answer(self, data: bytes) -> None:
         try:
-            answer = _answer.decode(data)
+            response = _answer.decode(data)
         except UNREADABLE:
             self.refused += 1
             return
-        waiting = self._waiting.get(answer.number)
-        if waiting is None or answer.sender not in waiting.left:
+        waiting = self._waiting.get(response.number)
+        if waiting is None or response.sender not in waiting.left:
             self.refused += 1
             return
-        waiting.left.discard(answer.sender)
-        waiting.answers[answer.sender] = answer
+        waiting.left.discard(response.sender)
+        waiting.answers[response.sender] = response
         if len(waiting.answers) >= waiting.enough and not waiting.done.done():
             waiting.done.set_result(None)

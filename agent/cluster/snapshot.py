@@ -13,7 +13,7 @@ BREAKERS = ("closed", "open", "half-open")
 
 
 class Row(Struct, frozen=True):
-    """A member. rtt_ms: smoothed, 0 where it has not been measured; since_s: in this state for so long, as this agent saw it."""
+    """A member. `rtt_ms` is smoothed, or 0 if unmeasured. `since_s` is how long this agent has seen it in this state."""
 
     name: str
     address: str
@@ -53,7 +53,7 @@ def row(node: NodeState, since_s: float, rtt_s: float) -> Row:
 
 
 def row_shown(row: Row) -> dict[str, Any]:
-    """A gateway's."""
+    """Convert a gateway's row to JSON."""
     return {
         "name": row.name,
         "address": row.address,

@@ -7,7 +7,7 @@ from agent.runtime.discovery.sources import AddressFile, DnsHost, StaticSeeds
 
 
 def sources(config: ClusterConfig, name: str, own: Place) -> list[Source]:
-    """own: the place that we announce where announcing is part of it."""
+    """Build the sources. `own` is the address to announce over mDNS."""
     discovery = config.discovery
     found: list[Source] = []
     if config.seeds:

@@ -63,7 +63,7 @@ class ClusterState:
         self.gateway: RegionGateway | None = None
 
     def facts_of(self, name: str) -> dict[str, Fact]:
-        """What a member, or this one, says of itself, by key; nothing where it is not there."""
+        """Return the facts of this agent or a live peer by key. The result is empty for any other member."""
         state = self.gossiper.core.nodes.by_name.get(name)
         if state is None or (name != self.name and name not in self.peers.live):
             return {}
@@ -71,13 +71,13 @@ class ClusterState:
         return {key: fact for key, fact in facts.items() if fact is not None}
 
     def fact_of(self, name: str, key: str) -> Fact | None:
-        """One of these; None where it is not there."""
+        """Like `facts_of` for one key, or None."""
         state = self.gossiper.core.nodes.by_name.get(name)
         value = state.value(key) if state is not None and (name == self.name or name in self.peers.live) else None
         return readable(key, value) if value is not None else None
 
     def note_keys(self, why: str) -> None:
-        """The ring has changed."""
+        """Log and publish a key ring change."""
         names = ", ".join(str(each["fingerprint"]) for each in self.keys.fingerprints())
         self.log.info("cluster_keys", why=why, keys=names)
         self.events.tell("key", self.name, f"{why}: {names}")

@@ -5,32 +5,32 @@ from agent.core.swim.messages import ALIVE, DEAD, LEFT, STATE_NAMES, SUSPECT
 
 
 class ClusterStats:
-    """Reads them where they are kept."""
+    """Reads counters from the components that own them."""
 
     def __init__(self, cluster: ClusterState) -> None:
         self._cluster = cluster
         self.marked_stale = 0
-        """Times that what is older than some moment had to be validated, for invalidations that were lost."""
+        """Times that the cache was marked stale because invalidations were lost."""
         self.refused = 0
-        """What could not be said: facts of our own beyond a bound."""
+        """Local facts rejected for exceeding a limit."""
         self.bad_frames = 0
         self.faults = 0
-        """Faults of our own, outside the cores."""
+        """Unexpected exceptions outside the protocol cores."""
 
     def states(self) -> dict[str, int]:
-        """Members by state, ourselves among them."""
+        """Count members by state, including this one."""
         found = {STATE_NAMES[state]: 0 for state in (ALIVE, SUSPECT, DEAD, LEFT)}
         for node in self._cluster.swim.members():
             found[STATE_NAMES[node.state]] += 1
         return found
 
     def round_trips(self) -> list[float]:
-        """Smoothed round trips to members that are there, seconds, sorted."""
+        """Return the sorted, smoothed round-trip times to live members, in seconds."""
         swim = self._cluster.swim
         return sorted(rtt for node in swim.members() if node.state < DEAD and (rtt := swim.rtt_s(node.name)) > 0.0)
 
     def dropped(self) -> dict[str, int]:
-        """Packets and streams that were not taken, by reason."""
+        """Count dropped packets and streams by reason."""
         cluster = self._cluster
         return {
             **cluster.driver.links.dropped,
@@ -75,7 +75,7 @@ class ClusterStats:
         }
 
     def invalidations(self) -> dict[str, float]:
-        """Ours and others'."""
+        """Return counters for local and remote invalidations."""
         core = self._cluster.gossiper.core.invalidations
         return {
             "issued": core.own.highest,

@@ -12,9 +12,9 @@ NAME_BYTES_MAX: Final = 64
 """The label is in every packet."""
 KEYS_MAX: Final = 8
 REGION_BYTES_MAX: Final = 64
-"""Of a gateway: the region is in names, metadata and keys."""
+"""Applies to gateways, whose region appears in names, metadata and gossip keys."""
 TAGS_BYTES_MAX: Final = 256
-"""Of memberlist's 512 octets of metadata; the rest is the agent's own."""
+"""The user tags' share of memberlist's 512 bytes of metadata. The agent uses the rest."""
 RESERVED_TAGS: Final = ("role", "region", "zone", "admin", "version", "pilotfish")
 
 WILDCARDS: Final = ("0.0.0.0", "[::]")
@@ -22,7 +22,7 @@ WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 @contextmanager
 def blamed(setting: str) -> Iterator[None]:
-    """What cannot be done in here is said to be that setting's."""
+    """Re-raise OSError and ValueError as an OSError prefixed with the setting's name."""
     try:
         yield
     except (OSError, ValueError) as error:
@@ -30,48 +30,48 @@ def blamed(setting: str) -> Iterator[None]:
 
 
 def problems(config: ClusterConfig, member: str) -> list[tuple[str, str]]:
-    """(path in the section, what was found and expected). `member`: the agent's id."""
-    found = _keys(config)
+    """Return (path within the section, message) pairs. `member` is the agent's ID."""
+    errors = _keys(config)
     if len(config.name.encode()) > NAME_BYTES_MAX or not config.name.isprintable():
-        found.append(("name", f"found {config.name[:80]!r}, expected at most {NAME_BYTES_MAX} printable bytes"))
+        errors.append(("name", f"found {config.name[:80]!r}, expected at most {NAME_BYTES_MAX} printable bytes"))
     if len(member.encode()) > 128:
-        found.append(("", f"needs agent.id to be at most 128 bytes, found {len(member.encode())}"))
-    found.extend(_seeds("", config.seeds, config.bind))
-    found.extend(_advertised("", config.advertise))
+        errors.append(("", f"needs agent.id to be at most 128 bytes, found {len(member.encode())}"))
+    errors.extend(_seeds("", config.seeds, config.bind))
+    errors.extend(_advertised("", config.advertise))
     for index, name in enumerate(config.discovery.dns):
         if name.count(":") == 1 or "/" in name:
-            found.append((f"discovery.dns[{index}]", f"found {name!r}, expected a name alone; discovery.port is the port"))
+            errors.append((f"discovery.dns[{index}]", f"found {name!r}, expected a name alone; discovery.port is the port"))
     if config.wan is not None:
-        found.extend(_seeds("wan.", config.wan.seeds, config.wan.bind))
-        found.extend(_advertised("wan.", config.wan.advertise))
+        errors.extend(_seeds("wan.", config.wan.seeds, config.wan.bind))
+        errors.extend(_advertised("wan.", config.wan.advertise))
         if config.wan.bind == config.bind and not config.bind.endswith(":0"):
-            found.append(("wan.bind", f"found {config.wan.bind}, which is cluster.bind's"))
+            errors.append(("wan.bind", f"found {config.wan.bind}, which is cluster.bind's"))
     if config.peers is not None:
-        found.extend(_advertised("peers.", config.peers.advertise))
+        errors.extend(_advertised("peers.", config.peers.advertise))
         if config.peers.bind == config.bind and not config.bind.endswith(":0"):
-            found.append(("peers.bind", f"found {config.peers.bind}, which is cluster.bind's"))
+            errors.append(("peers.bind", f"found {config.peers.bind}, which is cluster.bind's"))
     for tag in config.tags:
         if tag in RESERVED_TAGS:
-            found.append((f"tags.{tag}", f"is reserved; the reserved tags are {', '.join(RESERVED_TAGS)}"))
+            errors.append((f"tags.{tag}", f"is reserved; the reserved tags are {', '.join(RESERVED_TAGS)}"))
     size = sum(len(key.encode()) + len(value.encode()) + 6 for key, value in config.tags.items())
     if size > TAGS_BYTES_MAX:
-        found.append(("tags", f"found {size} bytes, expected at most {TAGS_BYTES_MAX}: tags are sent in every message about this member"))
-    return found
+        errors.append(("tags", f"found {size} bytes, expected at most {TAGS_BYTES_MAX}: tags are sent in every message about this member"))
+    return errors
 
 
 def _seeds(path: str, seeds: tuple[str, ...], bind: str) -> list[tuple[str, str]]:
-    found = []
+    errors = []
     for index, seed in enumerate(seeds):
-        if not _is_place(seed):
-            found.append((f"{path}seeds[{index}]", f"found {seed!r}, expected host, host:port, [v6] or [v6]:port"))
+        if not _is_address(seed):
+            errors.append((f"{path}seeds[{index}]", f"found {seed!r}, expected host, host:port, [v6] or [v6]:port"))
         elif _version(seed) + _version(bind) == 4 + 6:
             text = f"found {seed!r}, which is IPv{_version(seed)}; {path}bind is {bind}, which supports only IPv{_version(bind)}"
-            found.append((f"{path}seeds[{index}]", text))
-    return found
+            errors.append((f"{path}seeds[{index}]", text))
+    return errors
 
 
 def _version(place: str) -> int:
-    """Of the Internet protocol; 0 for a name."""
+    """Return an address's IP version, or 0 for a hostname."""
     host = place if place.count(":") > 1 and "]" not in place else place.partition("]")[0][1:] if "]" in place else place.partition(":")[0]
     try:
         return ip_address(host).version
@@ -80,7 +80,7 @@ def _version(place: str) -> int:
 
 
 def _advertised(path: str, place: str) -> list[tuple[str, str]]:
-    if place and not _is_place(place):
+    if place and not _is_address(place):
         return [(f"{path}advertise", f"found {place!r}, expected host, host:port, [v6] or [v6]:port")]
     if place.startswith(WILDCARDS):
         return [(f"{path}advertise", f"found {place!r}, expected an address that other members can reach; omit it to detect one")]
@@ -88,25 +88,25 @@ def _advertised(path: str, place: str) -> list[tuple[str, str]]:
 
 
 def _keys(config: ClusterConfig) -> list[tuple[str, str]]:
-    ways = [name for name in ("keys", "keyring_file", "plaintext") if getattr(config, name)]
-    if not ways:
+    options = [name for name in ("keys", "keyring_file", "plaintext") if getattr(config, name)]
+    if not options:
         return [("", "expected keys or keyring_file, or plaintext: true to disable encryption and authentication")]
-    if len(ways) > 1:
-        return [(ways[1], f"is set together with {ways[0]}, expected only one of them")]
-    found = []
+    if len(options) > 1:
+        return [(options[1], f"is set together with {options[0]}, expected only one of them")]
+    errors = []
     for index, text in enumerate(config.keys):
         try:
             key_octets(text)
         except ValueError as error:
-            found.append((f"keys[{index}]", str(error)))
+            errors.append((f"keys[{index}]", str(error)))
     if len(config.keys) > KEYS_MAX:
-        found.append(("keys", f"found {len(config.keys)}, expected at most {KEYS_MAX}"))
+        errors.append(("keys", f"found {len(config.keys)}, expected at most {KEYS_MAX}"))
     if len(set(config.keys)) < len(config.keys):
-        found.append(("keys", "found one of them twice"))
-    return found
+        errors.append(("keys", "found one of them twice"))
+    return errors
 
 
-def _is_place(text: str) -> bool:
+def _is_address(text: str) -> bool:
     host, colon, port = text.rpartition(":")
     if not colon or (":" in host and not host.startswith("[")) or text.endswith("]"):
         host, port = text, "1"

@@ -19,34 +19,34 @@ from agent.core.gossip.interfaces import PurgeResult, RegionResult
 from agent.core.gossip.messages import Stream
 
 ACROSS: Final = "across"
-"""The question to a gateway of one's own region; its arguments are a question to all others."""
+"""The RPC that asks a local gateway to forward a request to all other regions."""
 PURGE, KEYS, WAN_MEMBERS = "far-purge", "far-keys", "wan-members"
 GREET_S: Final = 1.0
-"""A gateway is one that answers a ping so soon; two are tried at once."""
+"""How quickly a gateway must answer a ping to be chosen. Candidates are pinged concurrently."""
 SHARE_ACROSS: Final = 0.9
 SHARE_THERE: Final = 0.8
-"""Of the time that the caller waits: those who are asked must answer before it is over."""
+"""Fractions of the caller's timeout given to later hops, so that they respond before it expires."""
 NAMED_MAX: Final = 100
 UNREACHABLE: Final = float("inf")
 MEMBERS_WAIT_S: Final = 2.0
 
 
 class FarPurge(Struct, frozen=True):
-    """Who has all of `context`, which names streams as other regions call them? wait_s: until this has passed, or all have."""
+    """Asks a region to wait up to `wait_s` for all members to apply `context`, whose origins are region-qualified."""
 
     context: Annotated[tuple[Stream, ...], Meta(max_length=32)]
     wait_s: Annotated[float, Meta(gt=0.0, le=60.0)]
 
 
 class FarKeys(Struct, frozen=True):
-    """Do this with your region's key rings."""
+    """Asks a region to run a key ring operation."""
 
     operation: Annotated[str, Meta(max_length=16)]
     key: Annotated[str, Meta(max_length=128)] = ""
 
 
 class RegionPurged(Struct, frozen=True):
-    """How far a purge came in one region."""
+    """One region's acknowledgements of a purge."""
 
     region: str
     acked: int
@@ -55,7 +55,7 @@ class RegionPurged(Struct, frozen=True):
 
 
 class RegionKeys(Struct, frozen=True):
-    """How far an order to the key rings came in one region. Fingerprint → how many members have it, and how many seal with it."""
+    """One region's result of a key operation. `holders` and `sealing` count, by fingerprint, who has each key and who encrypts with it."""
 
     region: str
     acknowledged: int
@@ -78,29 +78,29 @@ def heard(text: str, kind: type[T]) -> T:
 
 
 class WanRpc:
-    """What an agent knows of other regions: what the gateways of its own tell it."""
+    """Reaches other regions through this region's gateways."""
 
     def __init__(self, cluster: ClusterState) -> None:
         self._cluster = cluster
         self._known: dict[str, float] = {}
         self.own = ""
-        """What this region is called by others; empty while no gateway has said so."""
+        """This region's name as other regions know it. Empty until a gateway reports it."""
 
     def look(self) -> None:
-        """Each second: take what the gateways say now."""
-        said_by = self.said()
-        for fact in said_by.values():
+        """Refresh from the gateways' reports. Call it once a second."""
+        reports = self.said()
+        for fact in reports.values():
             self.own = fact.own
         nearest: dict[str, float] = {}
-        for fact in said_by.values():
+        for fact in reports.values():
             for name, seconds in fact.seconds.items():
                 before = nearest.get(name, 0.0)
                 nearest[name] = min(seconds, before) if seconds and before else seconds or before
-        # Names are kept without a gateway too: it is told of them that they cannot be reached.
+        # Keep regions that lost their gateways, so that they are reported as unreachable.
         self._known = {**dict.fromkeys(self._known, UNREACHABLE), **nearest}
 
     def said(self) -> dict[str, RemoteRegions]:
-        """Gateway of this region → what it says of others."""
+        """Return each local gateway's report on other regions."""
         cluster = self._cluster
         found = cluster.peers.far_regions()
         if cluster.gateway is not None and cluster.gateway.far is not None:
@@ -109,48 +109,48 @@ class WanRpc:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """All that there have been, reachable or not."""
+        """All regions seen so far, reachable or not."""
         return tuple(sorted(self._known))
 
     def round_trips(self) -> dict[str, float]:
-        """To the regions that can be reached, seconds between gateways; 0 where that was not measured yet."""
+        """Return the gateway round-trip time to each reachable region, in seconds, or 0 if unmeasured."""
         return {name: seconds for name, seconds in self._known.items() if seconds != UNREACHABLE}
 
     async def ask(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
-        """Region → what one of its gateways answers; those that are missing do not answer."""
+        """Send a request to all other regions. Return the responses by region, omitting those that did not respond."""
         cluster = self._cluster
         if cluster.gateway is not None:
             return await cluster.gateway.across(what, argument, wait_s)
         facts = self.said()
-        most = max((len(fact.seconds) for fact in facts.values()), default=0)
-        gateway = await greeted(cluster, (name for name, fact in facts.items() if len(fact.seconds) == most), wait_s)
+        max_regions = max((len(fact.seconds) for fact in facts.values()), default=0)
+        gateway = await greeted(cluster, (name for name, fact in facts.items() if len(fact.seconds) == max_regions), wait_s)
         if not gateway:
             return {}
-        answers = await cluster.rpc.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
-        found = answers.get(gateway)
+        responses = await cluster.rpc.ask((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
+        found = responses.get(gateway)
         return dict(zip(found.values[::2], found.values[1::2], strict=False)) if found is not None else {}
 
     async def purged(self, context: tuple[Stream, ...], wait_s: float) -> list[RegionPurged]:
-        """How far what a context names came elsewhere."""
-        answers = await self.ask(PURGE, said(FarPurge(context, wait_s * SHARE_THERE)), wait_s)
-        return [heard(text, RegionPurged) for text in answers.values() if text]
+        """Return the other regions' acknowledgements of a context."""
+        responses = await self.ask(PURGE, said(FarPurge(context, wait_s * SHARE_THERE)), wait_s)
+        return [heard(text, RegionPurged) for text in responses.values() if text]
 
     async def keys(self, operation: str, key: str, wait_s: float) -> list[RegionKeys]:
-        """The same order in all other regions."""
-        answers = await self.ask(KEYS, said(FarKeys(operation, key)), wait_s)
-        return [heard(text, RegionKeys) for text in answers.values() if text]
+        """Run a key operation in all other regions."""
+        responses = await self.ask(KEYS, said(FarKeys(operation, key)), wait_s)
+        return [heard(text, RegionKeys) for text in responses.values() if text]
 
     async def members(self, wait_s: float) -> list[dict[str, Any]] | None:
-        """The gateways of all regions, as one of this region sees them. None: no gateway answers."""
+        """Return all regions' gateways as a local gateway sees them, or None if none responds."""
         cluster = self._cluster
         if cluster.gateway is not None:
             return cluster.gateway.members()
         gateway = await greeted(cluster, self.said(), wait_s)
-        answers = await cluster.rpc.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
-        return msgspec.json.decode(answers[gateway].values[0]) if gateway in answers and answers[gateway].values else None
+        responses = await cluster.rpc.ask((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
+        return msgspec.json.decode(responses[gateway].values[0]) if gateway in responses and responses[gateway].values else None
 
     async def shown(self) -> dict[str, Any]:
-        """For the admin API."""
+        """Return the WAN status for the admin API."""
         reached = self.round_trips()
         return {
             "region": self._cluster.region,
@@ -161,13 +161,13 @@ class WanRpc:
 
 
 async def greeted(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
-    """The first of some members that answers; empty where none does."""
-    answers = await cluster.rpc.ask(names, cluster.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
-    return next(iter(answers), "")
+    """Ping the members and return the first to respond, or an empty string."""
+    responses = await cluster.rpc.ask(names, cluster.stamps.now(), "echo", (), min(GREET_S, wait_s / 2), enough=1)
+    return next(iter(responses), "")
 
 
 async def not_known(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
-    """The answer of who is no gateway. Raises ValueError."""
+    """The RPC handler of an agent that is not a gateway. Always raises ValueError."""
     raise ValueError(f"{what!r} is not known here")
 
 
@@ -175,31 +175,31 @@ async def waited(
     cluster: ClusterState, regions: WanRpc, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: tuple[Stream, ...]
 ) -> PurgeResult:
     """Issue an invalidation and wait for the members of all regions."""
-    asking: list[asyncio.Task[list[RegionPurged]]] = []
+    tasks: list[asyncio.Task[list[RegionPurged]]] = []
 
     def on_number(sequence: int) -> None:
         if regions.names and wait_s > 0.0:
             own = Stream(cluster.name, cluster.gossiper.core.invalidations.own.generation, sequence)
-            asking.append(asyncio.ensure_future(regions.purged(renamed((own, *after), regions.own, out=True), wait_s)))
+            tasks.append(asyncio.ensure_future(regions.purged(renamed((own, *after), regions.own, out=True), wait_s)))
 
-    here = await cluster.purges.issue_and_wait(kind, host, value, soft, wait_s, after, on_number)
-    if not asking:
-        return here
-    there = {each.region: each for each in await asking[0]}
-    missing = (*here.missing, *(far_name(each.region, name) for each in there.values() for name in each.missing))
+    local = await cluster.purges.issue_and_wait(kind, host, value, soft, wait_s, after, on_number)
+    if not tasks:
+        return local
+    remote = {result.region: result for result in await tasks[0]}
+    missing = (*local.missing, *(far_name(result.region, name) for result in remote.values() for name in result.missing))
     return replace(
-        here,
-        acked=here.acked + sum(each.acked for each in there.values()),
-        of=here.of + sum(each.of for each in there.values()),
+        local,
+        acked=local.acked + sum(result.acked for result in remote.values()),
+        of=local.of + sum(result.of for result in remote.values()),
         missing=missing[:NAMED_MAX],
         regions={
-            regions.own: RegionResult(here.acked, here.of),
-            **{name: RegionResult(each.acked, each.of) for name, each in sorted(there.items())},
+            regions.own: RegionResult(local.acked, local.of),
+            **{name: RegionResult(result.acked, result.of) for name, result in sorted(remote.items())},
         },
-        unreachable=tuple(name for name in regions.names if name not in there),
+        unreachable=tuple(name for name in regions.names if name not in remote),
     )
 
 
 def far_name(region: str, name: str) -> str:
-    """A member of another region, for people."""
+    """Format a remote member's name for display."""
     return f"{region}/{inside(name, region)}"

@@ -9,8 +9,11 @@ from agent.state.service import Service
 
 
 class StateApi(StateContext):
-    """One agent's. `service`: the group; see `service.py`. `scope`: whose state it is, as clients say it: `local`, the own group's,
-    which is meant where they say nothing; or `global`, that of all regions, registered after it."""
+    """The state API for the group `service` (see `service.py`).
+
+    `scope` is the name that clients use: `local`, the default, for the agent's own group, or `global` for the cross-region state. Register
+    `local` first.
+    """
 
     def __init__(self, service: Service, server: ApiServer, agent_id: str = "", scope: str = "local") -> None:
         register(server.router, self, scope)
@@ -28,7 +31,7 @@ class StateApi(StateContext):
             self.waits.on_applied(machine)
 
     def stop(self) -> None:
-        """No more requests come; the server calls this."""
+        """Called by the server once it accepts no more requests."""
         if self._applied in self.service.watchers:
             self.service.watchers.remove(self._applied)
         self.writes.stop()

@@ -28,7 +28,7 @@ _BARRIER: Final = msgspec.json.Decoder(BarrierBody)
 
 
 class Entry:
-    """One that enters, from its command until the barrier opens."""
+    """A request to enter a barrier, pending until the barrier opens."""
 
     def __init__(self, api: StateContext, call: Call, body: BarrierBody, wait_s: float) -> None:
         self.api = api
@@ -45,21 +45,21 @@ class Entry:
         if generation:
             self._entered(generation)
         elif call.connection.gone:
-            self._say_leave(_unheard)
+            self._submit_leave(_ignore_outcome)
         elif self.wait_s <= 0.0 or self.api.waits.full:
-            self._late()
+            self._on_timeout()
         else:
             if self.wait is None:
-                call.on_gone = self._gone
-                self.wait = Wait((BARRIERS, call.plan.name), self._look, self._late)
+                call.on_gone = self._on_disconnect
+                self.wait = Wait((BARRIERS, call.plan.name), self._check, self._on_timeout)
                 self.api.waits.add(self.wait, self.api.service.machine, self.wait_s)
             if self.api.service.client_only:
-                self.api.loop.call_later(POLL_S, self._ask_again)
+                self.api.loop.call_later(POLL_S, self._poll)
 
-    def _ask_again(self) -> None:
-        """Without a state to look at, the same wish said again tells how it stands."""
+    def _poll(self) -> None:
+        """Without a local replica, poll by resubmitting the idempotent command."""
 
-        def heard(reason: str, outcome: Outcome | None) -> None:
+        def callback(reason: str, outcome: Outcome | None) -> None:
             wait = self.wait
             if wait is None or wait.over:
                 return
@@ -67,7 +67,7 @@ class Entry:
                 self.api.waits.drop(wait)
                 self.call.fail(of_outcome(outcome))
             elif outcome is None:
-                self.api.loop.call_later(POLL_S, self._ask_again)
+                self.api.loop.call_later(POLL_S, self._poll)
             else:
                 if value_of(outcome)[1]:
                     self.api.waits.drop(wait)
@@ -76,14 +76,14 @@ class Entry:
         if self.wait is not None and not self.wait.over:
             try:
                 command = c.BarrierEnter(self.call.plan.name, self.lease, self.parties, self.owner)
-                self.api.writes.say(encode_command(command), heard, RELEASE_S)
+                self.api.writes.say(encode_command(command), callback, RELEASE_S)
             except ApiError:
-                self.api.loop.call_later(POLL_S, self._ask_again)
+                self.api.loop.call_later(POLL_S, self._poll)
 
     def _entered(self, generation: int) -> None:
         self.call.answer({"entered": True, "generation": generation, "lease": self.lease})
 
-    def _look(self, machine: Machine) -> bool:
+    def _check(self, machine: Machine) -> bool:
         barrier = machine.barriers.table.get(self.call.plan.name)
         if barrier is not None and (self.lease, self.owner) in barrier.inside:
             self._seen = True
@@ -95,9 +95,9 @@ class Entry:
             self.call.fail(ApiError(404, "lease_not_found", "the lease ended, or the barrier was left elsewhere", "no"))
         return self._seen
 
-    def _late(self) -> None:
+    def _on_timeout(self) -> None:
         self.call.on_gone = None
-        self._say_leave(self._left)
+        self._submit_leave(self._left)
 
     def _left(self, reason: str, outcome: Outcome | None) -> None:
         if self.call.answered:
@@ -109,19 +109,19 @@ class Entry:
                 ApiError(409, "waiting", "not all parties arrived in time; this party was removed from the barrier", "no", lease=self.lease)
             )
 
-    def _gone(self) -> None:
+    def _on_disconnect(self) -> None:
         if self.wait is not None:
             self.api.waits.drop(self.wait)
-        self._say_leave(_unheard)
+        self._submit_leave(_ignore_outcome)
 
-    def _say_leave(self, heard: Heard) -> None:
+    def _submit_leave(self, callback: Heard) -> None:
         try:
-            self.api.writes.say(encode_command(c.BarrierLeave(self.call.plan.name, self.lease, self.owner)), heard, RELEASE_S)
+            self.api.writes.say(encode_command(c.BarrierLeave(self.call.plan.name, self.lease, self.owner)), callback, RELEASE_S)
         except ApiError:
-            heard("busy", None)
+            callback("busy", None)
 
 
-def _unheard(reason: str, outcome: Outcome | None) -> None:
+def _ignore_outcome(reason: str, outcome: Outcome | None) -> None:
     pass
 
 
@@ -149,21 +149,21 @@ def leave(api: StateContext, call: Call) -> None:
             answer_outcome(call, {"left": True}, outcome)
             return
 
-        def look(machine: Machine) -> bool:
+        def check(machine: Machine) -> bool:
             barrier = machine.barriers.table.get(name)
-            # The own machine may not yet have seen this one leave; then it is still inside.
+            # The local replica may not have applied this leave yet, in which case the party is still inside.
             if barrier is not None and barrier.generation == generation:
                 return False
             call.answer({"left": True})
             return True
 
-        def late() -> None:
+        def on_timeout() -> None:
             call.fail(ApiError(409, "waiting", "this party has left; others are still inside", "no"))
 
         if wait_s <= 0.0 or api.waits.full or api.service.client_only:
-            late()
+            on_timeout()
             return
-        wait = Wait((BARRIERS, name), look, late)
+        wait = Wait((BARRIERS, name), check, on_timeout)
         call.on_gone = lambda: api.waits.drop(wait)
         api.waits.add(wait, api.service.machine, wait_s)
 
@@ -171,10 +171,10 @@ def leave(api: StateContext, call: Call) -> None:
 
 
 def one(api: StateContext, call: Call) -> None:
-    api.reads.add(call, _one)
+    api.reads.add(call, _describe)
 
 
-def _one(machine: Machine, call: Call) -> None:
+def _describe(machine: Machine, call: Call) -> None:
     name = call.plan.name
     barrier = machine.barriers.table.get(name)
     document: dict[str, Any] = {**octets_json("name", name), "parties": 0, "inside": [], "state": "none", "generation": 0}

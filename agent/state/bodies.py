@@ -16,7 +16,7 @@ class LeaseBody(Body):
 
 
 class HoldBody(Body):
-    """Of locks and elections."""
+    """The request body for locks and elections."""
 
     lease: int = 0
     ttl: Duration = None

@@ -28,7 +28,7 @@ _REASONS: Final[dict[str, tuple[int, str, str]]] = {
 
 
 def of_reason(reason: str, command: bool) -> ApiError:
-    """Why the group gave no outcome or no leave to read."""
+    """Convert a consensus failure reason for a command or read to an API error."""
     if reason in ("timeout", "unknown"):
         if command and reason == "timeout":
             return ApiError(504, "timeout", "the command was not accepted in time: is there a leader? (GET /v1/status)", NO)
@@ -64,20 +64,20 @@ _OUTCOMES: Final[dict[str, tuple[int, str]]] = {
 
 
 def of_outcome(outcome: Outcome) -> ApiError:
-    """What a command's outcome says that is no success."""
+    """Convert a failed outcome to an API error."""
     code = outcome.error
     status, detail = _OUTCOMES.get(code, (500, f"unexpected outcome {code}"))
     value = outcome.value
     if not detail:
         detail = value if isinstance(value, str) else code
-    more: dict[str, Any] = {}
+    extra: dict[str, Any] = {}
     if code == "compare_failed":
-        more["current"] = item_json(value) if isinstance(value, (tuple, list)) else None
+        extra["current"] = item_json(value) if isinstance(value, (tuple, list)) else None
     elif code in ("locked", "not_owner") and isinstance(value, (tuple, list)) and len(value) == 4:
-        more["holder"] = {"lease": value[0], "owner": value[1], "token": value[2], **octets_json("value", value[3])}
+        extra["holder"] = {"lease": value[0], "owner": value[1], "token": value[2], **octets_json("value", value[3])}
     elif code == "conflict" and isinstance(value, (tuple, list)):
-        more["parties"], more["inside"] = value
+        extra["parties"], extra["inside"] = value
     elif code == "invalid":
         code = "bad_request"
     applied = UNKNOWN if code in ("session_not_found", "request_too_old") else NO
-    return ApiError(status, code, detail, applied, revision=outcome.revision, **more)
+    return ApiError(status, code, detail, applied, revision=outcome.revision, **extra)

@@ -9,7 +9,7 @@ from agent.state.context import StateContext
 
 
 def status(api: StateContext, call: Call) -> None:
-    """What this agent knows; asks nobody."""
+    """Return this agent's local status without querying the group."""
     machine = api.service.machine
     document = dict(api.service.status())
     document["agent"] = api.agent_id
@@ -19,7 +19,7 @@ def status(api: StateContext, call: Call) -> None:
 
 
 def register(router: Router, api: StateContext, scope: str) -> None:
-    """Have the server's router send these to the API, for this scope."""
+    """Register the state routes for one scope."""
     add = partial(_add, router, api, scope)
     add("GET", "kv", ALL, kv.page)
     add("DELETE", "kv", ALL, kv.delete_range)
@@ -56,5 +56,5 @@ def register(router: Router, api: StateContext, scope: str) -> None:
     add("GET", "status", ALL, status)
 
 
-def _add(router: Router, api: StateContext, scope: str, method: str, resource: str, shape: str, handler: Handler, **how: bool) -> None:
-    router.add(method, resource, shape, handler, api, scope=scope, **how)
+def _add(router: Router, api: StateContext, scope: str, method: str, resource: str, shape: str, handler: Handler, **options: bool) -> None:
+    router.add(method, resource, shape, handler, api, scope=scope, **options)

@@ -48,7 +48,7 @@ def put(api: StateContext, call: Call) -> None:
 
 
 def _put_done(call: Call, outcome: Outcome) -> None:
-    # By the fast path it is answered before its place in the log, and so its revision and version, are known: both are 0.
+    # The fast path responds before the log position is known, so revision and version are both 0.
     version = outcome.value if outcome.value is not None else 0
     fields = b'ETag: "%d"\r\n' % outcome.revision if outcome.revision else b""
     answer_outcome(call, {"revision": outcome.revision, "version": version}, outcome, fields=fields)
@@ -83,7 +83,7 @@ def cas(api: StateContext, call: Call) -> None:
 
 
 def ttl_of(value: Any) -> int:
-    """A time to live in ms. Raises ApiError (400), for none as well: commands have 0 for "without an end"."""
+    """Parse a TTL to ms. Raises ApiError (400), also for zero, which commands would read as no expiry."""
     ttl_ms = round(duration("ttl", value, TTL_S_MAX) * 1000)
     if not ttl_ms:
         raise bad("ttl", value, "a duration above 0; omit ttl for no expiry")
@@ -91,15 +91,17 @@ def ttl_of(value: Any) -> int:
 
 
 def counted(name: str, number: int) -> int:
-    """A number that cannot be below 0. Raises ApiError (400)."""
+    """Validate a non-negative integer. Raises ApiError (400)."""
     if not 0 <= number <= 9_007_199_254_740_991:
         raise bad(name, number, "a whole number, 0 or more")
     return number
 
 
 def _checks(plan: Plan) -> tuple[c.Check, ...]:
-    """The conditions of a write, from If-Match, If-None-Match and the parameters. One that is not known may be a condition or a time to
-    live that is misspelt: without it the write would do harm."""
+    """Parse a write's conditions from If-Match, If-None-Match and the query.
+
+    Unknown parameters are rejected, since ignoring a misspelt condition or TTL would be harmful.
+    """
     if not plan.parameters.keys() <= WRITE_PARAMETERS:
         unknown = ", ".join(sorted(plan.parameters.keys() - WRITE_PARAMETERS))
         raise bad("parameters", unknown, "if_revision, if_version, if_value, if_absent, ttl, lease, timeout or scope")
@@ -109,13 +111,13 @@ def _checks(plan: Plan) -> tuple[c.Check, ...]:
         if match == b"*":
             checks.append(c.Check(c.VERSION, c.UNEQUAL))
         else:
-            checks.append(c.Check(c.MOD_REVISION, number=_tag("If-Match", match)))
+            checks.append(c.Check(c.MOD_REVISION, number=_parse_etag("If-Match", match)))
     absent = plan.sender.head.get(b"if-none-match")
     if absent is not None:
         if absent == b"*":
             checks.append(c.Check(c.VERSION))
         else:
-            checks.append(c.Check(c.MOD_REVISION, c.UNEQUAL, _tag("If-None-Match", absent)))
+            checks.append(c.Check(c.MOD_REVISION, c.UNEQUAL, _parse_etag("If-None-Match", absent)))
     parameters = plan.parameters
     if "if_revision" in parameters:
         checks.append(c.Check(c.MOD_REVISION, number=plan.number("if_revision", 0)))
@@ -128,7 +130,7 @@ def _checks(plan: Plan) -> tuple[c.Check, ...]:
     return tuple(checks)
 
 
-def _tag(name: str, value: bytes) -> int:
+def _parse_etag(name: str, value: bytes) -> int:
     if len(value) < 3 or value[:1] != b'"' or value[-1:] != b'"':
         raise bad(name, value.decode("latin-1"), 'one entity tag such as "17", or *')
     return whole(name, value[1:-1])
@@ -138,7 +140,7 @@ def _tag(name: str, value: bytes) -> int:
 
 
 def bounds(plan: Plan) -> tuple[bytes, bytes]:
-    """From where to before where a range is; no end: empty."""
+    """Return the range [start, end). An empty end is unbounded."""
     parameters = plan.parameters
     prefix = parameters.get("prefix")
     if prefix is not None:
@@ -149,15 +151,15 @@ def bounds(plan: Plan) -> tuple[bytes, bytes]:
 
 
 def page(api: ReadContext, call: Call) -> None:
-    """`api`: see `value.get`."""
+    """Validate the parameters and queue a range read."""
     bounds(call.plan)
     call.plan.number("limit", LIMIT, LIMIT_MAX)
-    _after(call.plan)
-    api.reads.add(call, _paged)
+    _cursor(call.plan)
+    api.reads.add(call, _send_page)
 
 
-def _after(plan: Plan) -> bytes:
-    """The key after which a page begins, as the page before said it."""
+def _cursor(plan: Plan) -> bytes:
+    """Decode the cursor from the previous page."""
     text = plan.text("after")
     key = from_base64(text)
     if key is None or (text and not key):
@@ -165,7 +167,7 @@ def _after(plan: Plan) -> bytes:
     return key
 
 
-def _paged(machine: Machine, call: Call) -> None:
+def _send_page(machine: Machine, call: Call) -> None:
     plan = call.plan
     spans = visible_spans(*bounds(plan))
     kv = machine.kv
@@ -173,12 +175,12 @@ def _paged(machine: Machine, call: Call) -> None:
     if plan.flag("count"):
         call.answer({"count": sum(kv.order.count(*span) for span in spans), "revision": revision}, revision)
         return
-    after = _after(plan)
+    after = _cursor(plan)
     limit = max(plan.number("limit", LIMIT, LIMIT_MAX), 1)
     found: list[tuple[bytes, Record]] = []
     for start, end in spans:
-        room = PAGE_BYTES - sum(len(key) + len(record.value) for key, record in found)
-        part, more = kv.page(max(start, after + b"\0") if after else start, end, limit - len(found), room)
+        budget = PAGE_BYTES - sum(len(key) + len(record.value) for key, record in found)
+        part, more = kv.page(max(start, after + b"\0") if after else start, end, limit - len(found), budget)
         found += part
         if more:
             break

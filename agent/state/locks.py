@@ -29,14 +29,14 @@ WAIT_S_MAX: Final = 3_600.0
 WAITERS_TOLD_MAX: Final = 100
 RELEASE_S: Final = 5.0
 POLL_S: Final = 0.3
-"""How often an agent that has no copy of the state asks how a wait stands."""
+"""Polling interval for waits on an agent without a replica."""
 KEEPS: Final = 3
-"""Within a lease's time to live, while its holder waits."""
+"""Keep-alives per lease TTL while the request waits."""
 _HOLD: Final = msgspec.json.Decoder(HoldBody)
 
 
 def lease_of(call: Call, body: HoldBody | BarrierBody) -> tuple[int, int]:
-    """By which lease something is held, or the time to live of one that is to be made: (lease, ttl in ms). Raises ApiError (400)."""
+    """Return (existing lease, 0), or (0, TTL in ms) for a new lease. Raises ApiError (400)."""
     lease = counted("lease", body.lease)
     if lease and body.ttl is not None:
         raise bad("lease", "ttl as well", "either lease or ttl")
@@ -49,7 +49,7 @@ def lease_of(call: Call, body: HoldBody | BarrierBody) -> tuple[int, int]:
 
 
 class LockRequest:
-    """One wish to hold a seat, from the command until the client has its answer."""
+    """A lock or campaign request, from submission until the response."""
 
     def __init__(self, api: StateContext, call: Call, kind: str, body: HoldBody, wait_s: float) -> None:
         self.api = api
@@ -61,10 +61,10 @@ class LockRequest:
         self.value = octets("value", body.value, body.value_base64, b"")
         self.wait: Wait | None = None
         self._ttl_s = 0.0
-        """Of a lease that is made for this wish: nobody else knows it while it waits, so it is kept here."""
+        """TTL of a lease created for this request. The client does not know its ID while waiting, so the agent renews it."""
         self._seen = False
 
-    def _seats(self, machine: Machine) -> LockTable:
+    def _lock_table(self, machine: Machine) -> LockTable:
         return machine.locks if self.kind == LOCKS else machine.elections
 
     def on_outcome(self, call: Call, outcome: Outcome) -> None:
@@ -73,23 +73,23 @@ class LockRequest:
         if position == 0:
             self._held(token, self.value, outcome)
         elif call.connection.gone:
-            self._give_up()
+            self._cancel()
         elif self.wait_s <= 0.0:
-            # Only candidates stay without waiting.
-            lock = self._known_seat()
+            # Only election candidates stay queued without waiting.
+            lock = self._local_lock()
             document = {"queued": True, "position": position, "lease": lease, "leader": holder_json(lock)}
             answer_outcome(call, document, outcome, 202)
         elif self.api.waits.full:
-            self._give_up()
+            self._cancel()
             raise ApiError(429, "busy", "too many requests are waiting on this agent", "no")
         else:
             if self.wait is None:
-                call.on_gone = self._gone
-                self.wait = Wait((self.kind, call.plan.name), self._look, self._late)
+                call.on_gone = self._on_disconnect
+                self.wait = Wait((self.kind, call.plan.name), self._check, self._on_timeout)
                 self.api.waits.add(self.wait, self.api.service.machine, self.wait_s)
-                self._keep_later()
+                self._schedule_keepalive()
             if self.api.service.client_only:
-                self._ask_again()
+                self._poll()
 
     def _command(self, lease: int, ttl_ms: int) -> Struct:
         name, owner = self.call.plan.name, self.body.owner
@@ -104,23 +104,23 @@ class LockRequest:
             self.call.on_gone = still_wanted
         self.api.writes.submit(self.call, self._command(lease, ttl_ms), self.on_outcome)
 
-    def _keep_later(self) -> None:
+    def _schedule_keepalive(self) -> None:
         if self._ttl_s:
             self.api.loop.call_later(self._ttl_s / KEEPS, self._keep)
 
     def _keep(self) -> None:
         if self.wait is not None and not self.wait.over:
-            self._say_keep(lambda reason, outcome: None)
-            self._keep_later()
+            self._submit_keepalive(lambda reason, outcome: None)
+            self._schedule_keepalive()
 
-    def _say_keep(self, heard: Heard) -> None:
+    def _submit_keepalive(self, callback: Heard) -> None:
         try:
-            self.api.writes.say(encode_command(c.LeaseKeep(self.lease)), heard, RELEASE_S)
+            self.api.writes.say(encode_command(c.LeaseKeep(self.lease)), callback, RELEASE_S)
         except ApiError:
-            heard("busy", None)
+            callback("busy", None)
 
-    def _came(self, token: int, value: bytes, outcome: Outcome | None) -> None:
-        """What was waited for is held. The lease lasts from now on for as long as was asked for."""
+    def _on_acquired(self, token: int, value: bytes, outcome: Outcome | None) -> None:
+        """Respond after a successful wait, first renewing a newly created lease so that it has its full TTL."""
 
         def kept(reason: str, kept: Outcome | None) -> None:
             if self.call.answered:
@@ -131,18 +131,18 @@ class LockRequest:
                 self._held(token, value, outcome)
 
         if self._ttl_s:
-            self._say_keep(kept)
+            self._submit_keepalive(kept)
         else:
             self._held(token, value, outcome)
 
-    def _ask_again(self) -> None:
-        """Without a state to look at, the same wish said again tells how it stands."""
+    def _poll(self) -> None:
+        """Without a local replica, poll by resubmitting the idempotent command."""
 
-        def heard(reason: str, outcome: Outcome | None) -> None:
+        def callback(reason: str, outcome: Outcome | None) -> None:
             if self.wait is None or self.wait.over:
                 return
             if reason or outcome is None:
-                self._ask_again()
+                self._poll()
             elif outcome.error:
                 self.api.waits.drop(self.wait)
                 self.call.fail(of_outcome(outcome))
@@ -150,22 +150,22 @@ class LockRequest:
                 _, token, position = value_of(outcome)
                 if position == 0:
                     self.api.waits.drop(self.wait)
-                    self._came(token, self.value, outcome)
+                    self._on_acquired(token, self.value, outcome)
                 else:
                     self.on_outcome(self.call, outcome)
 
-        def say() -> None:
+        def resubmit() -> None:
             if self.wait is not None and not self.wait.over:
                 try:
-                    self.api.writes.say(encode_command(self._command(self.lease, 0)), heard, RELEASE_S)
+                    self.api.writes.say(encode_command(self._command(self.lease, 0)), callback, RELEASE_S)
                 except ApiError:
-                    self._ask_again()
+                    self._poll()
 
-        self.api.loop.call_later(POLL_S, say)
+        self.api.loop.call_later(POLL_S, resubmit)
 
-    def _known_seat(self) -> LockState | None:
+    def _local_lock(self) -> LockState | None:
         machine = self.api.service.machine
-        return self._seats(machine).table.get(self.call.plan.name) if machine is not None else None
+        return self._lock_table(machine).table.get(self.call.plan.name) if machine is not None else None
 
     def _held(self, token: int, value: bytes, outcome: Outcome | None) -> None:
         document = {
@@ -180,23 +180,23 @@ class LockRequest:
         else:
             self.call.answer(document)
 
-    def _look(self, machine: Machine) -> bool:
-        lock = self._seats(machine).table.get(self.call.plan.name)
-        who = (self.lease, self.body.owner)
-        if lock is not None and lock.holder == who:
-            self._came(lock.token, lock.value, None)
+    def _check(self, machine: Machine) -> bool:
+        lock = self._lock_table(machine).table.get(self.call.plan.name)
+        claimant = (self.lease, self.body.owner)
+        if lock is not None and lock.holder == claimant:
+            self._on_acquired(lock.token, lock.value, None)
             return True
-        if lock is not None and who in lock.waiting:
+        if lock is not None and claimant in lock.waiting:
             self._seen = True
             return False
         if self._seen:
             self.call.fail(ApiError(404, "lease_not_found", "the lease ended, or another request cancelled the wait", "no"))
         return self._seen
 
-    def _late(self) -> None:
-        """The wait is over: out of the queue, and only then is the client told."""
+    def _on_timeout(self) -> None:
+        """On timeout, leave the queue before responding."""
         self.call.on_gone = None
-        self._say_release(self._released)
+        self._submit_release(self._released)
 
     def _released(self, reason: str, outcome: Outcome | None) -> None:
         if self.call.answered:
@@ -205,11 +205,11 @@ class LockRequest:
             self.call.fail(of_reason(reason, True))
             return
         if self.api.service.client_only:
-            self.api.questions.say(f"GET /v1/{self.kind}/{{name}}", self.call.plan.name, {}, RELEASE_S, self._asked)
+            self.api.questions.say(f"GET /v1/{self.kind}/{{name}}", self.call.plan.name, {}, RELEASE_S, self._on_holder_read)
         else:
-            self._refuse(holder_json(self._known_seat()))
+            self._refuse(holder_json(self._local_lock()))
 
-    def _asked(self, reason: str, told: ReadResponse | None) -> None:
+    def _on_holder_read(self, reason: str, told: ReadResponse | None) -> None:
         found = json.loads(told.body) if told is not None and told.status == 200 else {}
         self._refuse(found.get("holder" if self.kind == LOCKS else "leader"))
 
@@ -217,23 +217,23 @@ class LockRequest:
         if not self.call.answered:
             self.call.fail(ApiError(409, "locked", "timed out waiting for the current holder", "no", holder=holder))
 
-    def _gone(self) -> None:
+    def _on_disconnect(self) -> None:
         if self.wait is not None:
             self.api.waits.drop(self.wait)
-        self._give_up()
+        self._cancel()
 
-    def _give_up(self) -> None:
-        self._say_release(lambda reason, outcome: None)
+    def _cancel(self) -> None:
+        self._submit_release(lambda reason, outcome: None)
 
-    def _say_release(self, heard: Heard) -> None:
+    def _submit_release(self, callback: Heard) -> None:
         name = self.call.plan.name
         command: Struct = c.LockRelease(name, self.lease, self.body.owner)
         if self.kind == ELECTIONS:
             command = c.Resign(name, self.lease, self.body.owner)
         try:
-            self.api.writes.say(encode_command(command), heard, RELEASE_S)
+            self.api.writes.say(encode_command(command), callback, RELEASE_S)
         except ApiError:
-            heard("busy", None)
+            callback("busy", None)
 
 
 def acquire(api: StateContext, call: Call) -> None:
@@ -251,11 +251,11 @@ def campaign(api: StateContext, call: Call) -> None:
 
 
 def still_wanted() -> None:
-    """The outcome is wanted even when the client is gone: then the wait is given up."""
+    """A no-op `on_gone` callback. It keeps the outcome coming after a disconnect, so that the wait can be cancelled."""
 
 
-def _who(call: Call) -> HoldBody:
-    """Who holds, from the body or the parameters."""
+def _holder_body(call: Call) -> HoldBody:
+    """Identify the holder from the body or the query."""
     plan = call.plan
     if call.body or not plan.parameters:
         return call.read_body(_HOLD)
@@ -263,19 +263,19 @@ def _who(call: Call) -> HoldBody:
 
 
 def release(api: StateContext, call: Call) -> None:
-    body = _who(call)
+    body = _holder_body(call)
     lease = counted("lease", body.lease) or (0 if body.token else call.plan.sender.session)
     if not lease and not body.token:
         raise bad("lease", "nothing", "lease, or token, or a Pilotfish-Session")
-    api.writes.submit(call, c.LockRelease(call.plan.name, lease, body.owner, counted("token", body.token)), _let_go)
+    api.writes.submit(call, c.LockRelease(call.plan.name, lease, body.owner, counted("token", body.token)), _respond_released)
 
 
-def _let_go(call: Call, outcome: Outcome) -> None:
+def _respond_released(call: Call, outcome: Outcome) -> None:
     answer_outcome(call, {"released": True, "held": outcome.value}, outcome)
 
 
 def resign(api: StateContext, call: Call) -> None:
-    body = _who(call)
+    body = _holder_body(call)
     lease, _ = lease_of(call, body)
     api.writes.submit(call, c.Resign(call.plan.name, lease, body.owner), _resigned)
 

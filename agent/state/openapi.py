@@ -44,8 +44,8 @@ _HOLD: Final = {"lease_": COUNT, "ttl_": DURATION, "owner_": TEXT, "wait_": DURA
 
 
 def _renamed(schema: Schema, **names: str) -> Schema:
-    """The schema with some of its properties called otherwise: by words that Python has taken."""
-    properties = {names.get(name, name): one for name, one in schema["properties"].items()}
+    """Rename schema properties whose JSON names are Python keywords."""
+    properties = {names.get(name, name): definition for name, definition in schema["properties"].items()}
     return {**schema, "properties": properties, "required": [names.get(name, name) for name in schema["required"]]}
 
 
@@ -149,17 +149,17 @@ def _write(
     path: str = "",
     status: int = 200,
 ) -> dict[str, Any]:
-    made = operation(
+    spec = operation(
         summary,
         {status: schema, **_errors(404, *statuses, 422, 507)},
         {**(query or {}), **_TIMEOUT},
         path={"name": path} if path else None,
     )
     if body:
-        made["requestBody"] = {"required": False, "content": {"application/json": {"schema": ref(body)}}}
-    for name, told in _COMMAND_FIELDS.items():
-        made.setdefault("parameters", []).append({"name": name, "in": "header", "description": told, "schema": TEXT})
-    return made
+        spec["requestBody"] = {"required": False, "content": {"application/json": {"schema": ref(body)}}}
+    for name, description in _COMMAND_FIELDS.items():
+        spec.setdefault("parameters", []).append({"name": name, "in": "header", "description": description, "schema": TEXT})
+    return spec
 
 
 _COMMAND_FIELDS: Final = {
@@ -172,7 +172,7 @@ _COMMAND_FIELDS: Final = {
 
 
 def _put_value() -> dict[str, Any]:
-    made = _write(
+    spec = _write(
         "Store the request body as the key's value",
         "Put",
         404,
@@ -180,22 +180,22 @@ def _put_value() -> dict[str, Any]:
         query={"ttl": "a duration after which the key expires", "lease": "the key is deleted when this lease ends", **_CONDITIONS},
         path="the key, percent-encoded; slashes need no encoding",
     )
-    made["requestBody"] = {"required": False, "content": {OCTETS: {"schema": TEXT}}}
+    spec["requestBody"] = {"required": False, "content": {OCTETS: {"schema": TEXT}}}
     for name in ("If-Match", "If-None-Match"):
-        made["parameters"].append({"name": name, "in": "header", "description": "an entity tag, or *", "schema": TEXT})
-    return made
+        spec["parameters"].append({"name": name, "in": "header", "description": "an entity tag, or *", "schema": TEXT})
+    return spec
 
 
 def _get_value() -> dict[str, Any]:
-    made = _read("Get a key's raw value, or JSON if the client accepts it", "Item", 404, path="the key")
-    made["responses"]["200"]["content"][OCTETS] = {"schema": TEXT}
-    return made
+    spec = _read("Get a key's raw value, or JSON if the client accepts it", "Item", 404, path="the key")
+    spec["responses"]["200"]["content"][OCTETS] = {"schema": TEXT}
+    return spec
 
 
 def _stream(summary: str, query: dict[str, str], path: str = "") -> dict[str, Any]:
-    made = _read(summary, "text/event-stream", 404, query=query, path=path)
-    made["responses"]["101"] = {"description": "a WebSocket, if the client requested an upgrade"}
-    return made
+    spec = _read(summary, "text/event-stream", 404, query=query, path=path)
+    spec["responses"]["101"] = {"description": "a WebSocket, if the client requested an upgrade"}
+    return spec
 
 
 _LOCK: Final = "the lock's name, percent-encoded"
@@ -209,7 +209,7 @@ _PAGE: Final = {
     "keys_only": "without values",
     "count": "return only the count",
 }
-_WHO: Final = {"lease": "the holder's lease", "owner": "the holder's owner string", "token": "the holder's token"}
+_HOLDER_QUERY: Final = {"lease": "the holder's lease", "owner": "the holder's owner string", "token": "the holder's token"}
 
 PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/v1/kv": {
@@ -252,14 +252,14 @@ PATHS: Final[dict[str, dict[str, dict[str, Any]]]] = {
     "/v1/locks/{name}": {
         "get": _read("Get a lock's holder and waiters", "Lock", path=_LOCK),
         "post": _write("Acquire a lock, optionally waiting for it", "Held", 404, 409, body="Hold", path=_LOCK),
-        "delete": _write("Release a lock, or cancel a wait", "Released", 404, 409, query=_WHO, body="Release", path=_LOCK),
+        "delete": _write("Release a lock, or cancel a wait", "Released", 404, 409, query=_HOLDER_QUERY, body="Release", path=_LOCK),
     },
     "/v1/elections/{name}": {
         "get": _read("Who leads", "Election", path=_ELECTION),
         "post": _write("Campaign for leadership", "Held", 404, 409, body="Hold", path=_ELECTION),
         "put": _write("Update the leader's value", "Held", 404, 409, body="Hold", path=_ELECTION),
         "delete": _write(
-            "Resign leadership, or withdraw from the election", "Resigned", 404, 409, query=_WHO, body="Release", path=_ELECTION
+            "Resign leadership, or withdraw from the election", "Resigned", 404, 409, query=_HOLDER_QUERY, body="Release", path=_ELECTION
         ),
     },
     "/v1/elections/{name}/observe": {"get": _stream("Observe the leader and its changes as server-sent events", {}, _ELECTION)},

@@ -7,12 +7,12 @@ from agent.runtime.api.call import Call
 
 
 def value_of(outcome: Outcome) -> Any:
-    """What a command that succeeded answers with; its shape is by the command (`core/machine/commands.py`)."""
+    """Return an outcome's value, whose shape depends on the command (`core/machine/commands.py`)."""
     return outcome.value
 
 
 def answer_outcome(call: Call, document: Any, outcome: Outcome, status: int = 200, fields: bytes = b"") -> None:
-    """Answer with JSON, and with what the outcome says of itself."""
+    """Send a JSON response with the outcome's revision and replay headers."""
     if outcome.replayed:
         fields += b"Pilotfish-Replayed: true\r\n"
     call.answer(document, outcome.revision, status, fields)

@@ -13,46 +13,46 @@ from agent.state.remote_reads import ReadResponse, RemoteReads
 from agent.state.service import Service
 
 Answer = Callable[[Machine, Call], None]
-"""Answers the call from the state machine; may raise ApiError."""
+"""Responds to the call from the state machine. May raise ApiError."""
 STALE: Final = "stale"
 
 
-def _tell(call: Call, told: ReadResponse) -> None:
+def _relay_response(call: Call, told: ReadResponse) -> None:
     call.reply(told.status, told.kind, told.body, told.fields)
 
 
 class Reads:
-    def __init__(self, service: Service, questions: RemoteReads) -> None:
+    def __init__(self, service: Service, remote: RemoteReads) -> None:
         self._service = service
-        self._questions = questions
+        self._remote = remote
         self._loop = asyncio.get_running_loop()
-        self._gathered: dict[tuple[str, float], list[tuple[Call, Answer]]] = {}
+        self._batches: dict[tuple[str, float], list[tuple[Call, Answer]]] = {}
         self.asked = 0
-        """Reads."""
+        """Reads requested."""
         self.rounds = 0
-        """Times that the group was asked for them."""
+        """Read rounds sent to the group."""
 
     def add(self, call: Call, answer: Answer) -> None:
-        """Answer the call once the state machine is as fresh as it wants."""
+        """Call `answer` once the state machine is as fresh as the request demands."""
         self.asked += 1
         plan = call.plan
-        gathered = self._gathered.get(plan.freshness)
+        gathered = self._batches.get(plan.freshness)
         if gathered is not None:
             gathered.append((call, answer))
             return
         if self._service.client_only:
-            self._questions.ask(call, _tell)
+            self._remote.ask(call, _relay_response)
             return
         if plan.consistency == STALE:
             self.rounds += 1
             self._service.read(STALE, partial(self._ready, [(call, answer)]), plan.timeout_s, plan.max_staleness_s)
             return
-        if not self._gathered:
+        if not self._batches:
             self._loop.call_soon(self._flush)
-        self._gathered[plan.freshness] = [(call, answer)]
+        self._batches[plan.freshness] = [(call, answer)]
 
     def _flush(self) -> None:
-        gathered, self._gathered = self._gathered, {}
+        gathered, self._batches = self._batches, {}
         for (consistency, timeout_s), batch in gathered.items():
             self.rounds += 1
             kind: Any = consistency

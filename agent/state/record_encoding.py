@@ -7,14 +7,14 @@ from agent.runtime.api.json_bytes import octets_json
 
 
 def record_json(key: bytes, record: Record, values: bool = True) -> dict[str, Any]:
-    made: dict[str, Any] = octets_json("key", key)
+    document: dict[str, Any] = octets_json("key", key)
     if values:
-        made.update(octets_json("value", record.value))
-    made["create_revision"] = record.create
-    made["mod_revision"] = record.mod
-    made["version"] = record.version
-    made["lease"] = record.lease
-    return made
+        document.update(octets_json("value", record.value))
+    document["create_revision"] = record.create
+    document["mod_revision"] = record.mod
+    document["version"] = record.version
+    document["lease"] = record.lease
+    return document
 
 
 def item_json(item: Any) -> dict[str, Any]:

@@ -33,7 +33,7 @@ ASKED: Final = frozenset(
         "GET /v1/barriers/{name}",
     )
 )
-"""Operations that look at the state and do nothing else."""
+"""The read-only operations that may be forwarded."""
 
 
 class ReadRequest(Struct, frozen=True, array_like=True):
@@ -52,12 +52,12 @@ class ReadResponse(Struct, frozen=True, array_like=True):
 
 Heard = Callable[[str, ReadResponse | None], None]
 _encoder: Final = msgspec.msgpack.Encoder()
-_questions: Final = msgspec.msgpack.Decoder(ReadRequest)
-_told: Final = msgspec.msgpack.Decoder(ReadResponse)
+_request_decoder: Final = msgspec.msgpack.Decoder(ReadRequest)
+_response_decoder: Final = msgspec.msgpack.Decoder(ReadResponse)
 
 
-class _Now:
-    """Reads that are answered at once: whoever asks has seen to it that the state is fresh."""
+class _ImmediateReads:
+    """Runs reads immediately. The caller has already ensured that the state is fresh."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -67,70 +67,70 @@ class _Now:
 
 
 class RemoteReads:
-    """Both sides. `answer` is what the group calls with another agent's question."""
+    """The client and server sides of remote reads. The group calls `answer` with another agent's request."""
 
     def __init__(self, service: Service, router: "Router") -> None:
         self._service = service
         self._routes = {route.label: route for methods in router.routes.values() for route in methods.values() if route.label in ASKED}
         self._routes[LEASE_INFO.label] = LEASE_INFO
 
-    def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, heard: Heard) -> None:
-        """Ask; `heard` is called once, later, with why there is no answer or with it."""
+    def say(self, operation: str, name: bytes, parameters: dict[str, bytes], timeout_s: float, callback: Heard) -> None:
+        """Send a read. `callback` is called once, asynchronously, with a failure reason or the response."""
 
-        def told(reason: str, data: bytes) -> None:
+        def on_response(reason: str, data: bytes) -> None:
             try:
-                found = _told.decode(data) if not reason else None
+                found = _response_decoder.decode(data) if not reason else None
             except (msgspec.MsgspecError, ValueError):
                 reason, found = "timeout", None
-            heard(reason, found)
+            callback(reason, found)
 
-        self._service.ask(_encoder.encode(ReadRequest(operation, name, parameters, True)), False, told, timeout_s)
+        self._service.ask(_encoder.encode(ReadRequest(operation, name, parameters, True)), False, on_response, timeout_s)
 
-    def ask(self, call: Call, heard: Callable[[Call, ReadResponse], None]) -> None:
-        """Ask for the answer to this call."""
+    def ask(self, call: Call, callback: Callable[[Call, ReadResponse], None]) -> None:
+        """Forward a client's read."""
         plan = call.plan
         if plan.route.label not in ASKED:
             raise ApiError(503, "not_ready", "this agent has no copy of the state: ask one that has (`consensus.role` voter or learner)")
-        question = _encoder.encode(ReadRequest(plan.route.label, plan.name, plan.parameters, plan.sender.json))
+        request = _encoder.encode(ReadRequest(plan.route.label, plan.name, plan.parameters, plan.sender.json))
 
-        def told(reason: str, data: bytes) -> None:
+        def on_response(reason: str, data: bytes) -> None:
             if call.answered:
                 return
             try:
                 if reason:
                     raise of_reason(reason, False)
-                heard(call, _told.decode(data))
+                callback(call, _response_decoder.decode(data))
             except ApiError as error:
                 call.fail(error)
             except (msgspec.MsgspecError, ValueError):
                 call.fail(of_reason("timeout", False))
 
-        self._service.ask(question, plan.consistency == "lease", told, plan.timeout_s)
+        self._service.ask(request, plan.consistency == "lease", on_response, plan.timeout_s)
 
     def answer(self, data: bytes) -> bytes:
-        """The answer to another agent's question, from the state as it is now. Raises ValueError where it is no question."""
+        """Serve another agent's read from the current state. Raises ValueError if it is malformed."""
         machine = self._service.machine
         try:
-            question = _questions.decode(data)
+            request = _request_decoder.decode(data)
         except msgspec.MsgspecError as found:
             raise ValueError(str(found)) from None
-        route = self._routes.get(question.operation)
+        route = self._routes.get(request.operation)
         if route is None or route.handler is None or machine is None:
-            raise ValueError(f"{question.operation} is not supported as a remote read")
+            raise ValueError(f"{request.operation} is not supported as a remote read")
         head = RequestHead(1, [], 0, b"GET", b"/")
         sender = Sender(head)
-        sender.json = question.json
-        parameters = {name: value for name, value in question.parameters.items() if name not in _OWN}
-        call = BufferedCall(Plan(sender, "GET", route, question.name, parameters, 1.0))
-        api = SimpleNamespace(reads=_Now(machine))
+        sender.json = request.json
+        parameters = {name: value for name, value in request.parameters.items() if name not in _HANDLED_PARAMETERS}
+        call = BufferedCall(Plan(sender, "GET", route, request.name, parameters, 1.0))
+        api = SimpleNamespace(reads=_ImmediateReads(machine))
         try:
             route.handler(api, call)
         except ApiError as error:
             call.fail(error)
         if not call.answered:
-            raise ValueError(f"{question.operation} has no answer")
+            raise ValueError(f"{request.operation} has no answer")
         return _encoder.encode(ReadResponse(call.status, call.kind, call.said, call.fields))
 
 
-_OWN: Final = frozenset(("consistency", "max_staleness", "timeout", "wait"))
-"""Parameters that the agent that was asked has dealt with."""
+_HANDLED_PARAMETERS: Final = frozenset(("consistency", "max_staleness", "timeout", "wait"))
+"""Parameters that the forwarding agent has already handled."""

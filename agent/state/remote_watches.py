@@ -17,26 +17,30 @@ RANGE: Final = ("key", "prefix", "start", "end", "values")
 
 
 class Feed:
-    """Asks until it is stopped. `heard`: with events, as JSON has them, and the revision up to which they go; `gone`: with the document
-    that says `compacted`, and then it has stopped. after -1: from now on; `began` is told where that is. `ready`: whether more can be
-    told now; nothing is asked meanwhile."""
+    """Polls for events after revision `after` (-1 for now) until stopped.
+
+    - `began`: receives the current revision at the start.
+    - `heard`: receives JSON events and the revision they reach.
+    - `gone`: receives the `compacted` error, after which the feed has stopped.
+    - `ready`: polling pauses while it returns False.
+    """
 
     def __init__(
         self,
         api: StateContext,
         call: Call,
         after: int,
-        began: Callable[[int], None],
-        heard: Callable[[list[Any], int], None],
-        gone: Callable[[dict[str, Any]], None],
+        on_start: Callable[[int], None],
+        on_events: Callable[[list[Any], int], None],
+        on_compacted: Callable[[dict[str, Any]], None],
         ready: Callable[[], bool] = lambda: True,
     ) -> None:
         self._api = api
         self._range = {name: value for name, value in call.plan.parameters.items() if name in RANGE}
         self._after = after
-        self._began: Callable[[int], None] | None = began
-        self._heard = heard
-        self._gone = gone
+        self._on_start: Callable[[int], None] | None = on_start
+        self._heard = on_events
+        self._on_compacted = on_compacted
         self._ready = ready
         self._limit = EVENTS_MAX
         self._stopped = False
@@ -50,82 +54,82 @@ class Feed:
 
     def _ask(self) -> None:
         self._timer = None
-        if self._began is not None:
-            # Where now is: any answer to a linearizable read tells.
-            self._api.questions.say("GET /v1/kv", b"", {"count": b"true", "prefix": b"\0"}, ASK_S, self._on_now)
+        if self._on_start is not None:
+            # Any linearizable read returns the current revision.
+            self._api.questions.say("GET /v1/kv", b"", {"count": b"true", "prefix": b"\0"}, ASK_S, self._on_revision)
             return
         if not self._ready():
-            self._again(POLL_S)
+            self._schedule_poll(POLL_S)
             return
         parameters = {**self._range, "after": b"%d" % self._after, "limit": b"%d" % self._limit}
         self._api.questions.say("GET /v1/events", b"", parameters, ASK_S, self._on_events)
 
-    def _again(self, seconds: float) -> None:
+    def _schedule_poll(self, seconds: float) -> None:
         if not self._stopped:
             self._timer = self._api.loop.call_later(seconds, self._ask)
 
-    def _on_now(self, reason: str, told: ReadResponse | None) -> None:
+    def _on_revision(self, reason: str, response: ReadResponse | None) -> None:
         if self._stopped:
             return
-        if told is not None and told.status == 200 and self._began is not None:
-            revision = json.loads(told.body)["revision"]
-            began, self._began = self._began, None
+        if response is not None and response.status == 200 and self._on_start is not None:
+            revision = json.loads(response.body)["revision"]
+            on_start, self._on_start = self._on_start, None
             if self._after < 0:
                 self._after = revision
-            began(revision)
-            self._again(0.0)
+            on_start(revision)
+            self._schedule_poll(0.0)
         else:
-            self._again(POLL_S)
+            self._schedule_poll(POLL_S)
 
-    def _on_events(self, reason: str, told: ReadResponse | None) -> None:
+    def _on_events(self, reason: str, response: ReadResponse | None) -> None:
         if self._stopped:
             return
         if reason == "too_large" and self._limit > 1:
             self._limit = 1
-            self._again(0.0)
+            self._schedule_poll(0.0)
             return
         self._limit = EVENTS_MAX
-        if told is None or told.status not in (200, 410) or told.kind != JSON:
-            self._again(POLL_S)
+        if response is None or response.status not in (200, 410) or response.kind != JSON:
+            self._schedule_poll(POLL_S)
             return
-        document = json.loads(told.body)
-        if told.status == 410:
+        document = json.loads(response.body)
+        if response.status == 410:
             self.stop()
-            self._gone(document)
+            self._on_compacted(document)
             return
         events = document["events"]
         self._after = document["revision"]
         if events:
             self._heard(events, self._after)
-        self._again(0.0 if events or document["more"] else POLL_S)
+        self._schedule_poll(0.0 if events or document["more"] else POLL_S)
 
 
 def stream(api: StateContext, call: Call, after: int) -> None:
-    """A watch as server-sent events."""
+    """Serve a watch as server-sent events."""
     feeds: list[Feed] = []
 
     def begin(stream: EventStream) -> None:
-        def began(revision: int) -> None:
+        def on_start(revision: int) -> None:
             stream.say("open", {"revision": revision})
             if is_of_another(call.plan, after, revision):
-                gone({"oldest": revision, "revision": revision})
+                on_compacted({"oldest": revision, "revision": revision})
 
-        def heard(events: list[Any], revision: int) -> None:
+        def on_events(events: list[Any], revision: int) -> None:
             parts = []
-            for at, event in enumerate(events):
-                if at + 1 == len(events) or events[at + 1]["revision"] != event["revision"]:
+            for position, event in enumerate(events):
+                if position + 1 == len(events) or events[position + 1]["revision"] != event["revision"]:
                     parts.append(b"id: %d\n" % event["revision"])
                 kind = event.pop("type")
                 parts.append(b"event: %b\ndata: %b\n\n" % (kind.encode("ascii"), to_json(event)))
             api.stats.events += len(events)
             stream.write(b"".join(parts))
 
-        def gone(document: dict[str, Any]) -> None:
+        def on_compacted(document: dict[str, Any]) -> None:
             api.stats.compacted += 1
             stream.say("compacted", {"oldest": document["oldest"], "revision": document["revision"]})
             stream.finish()
 
-        feeds.append(Feed(api, call, after, began, heard, gone, lambda: stream.ready))
+        feeds.append(Feed(api, call, after, on_start, on_events, on_compacted, lambda: stream.ready))
 
     def end() -> None:
         for feed in feeds:
@@ -135,7 +139,7 @@ def stream(api: StateContext, call: Call, after: int) -> None:
 
 
 def hold(api: StateContext, call: Call, after: int, wait_s: float) -> None:
-    """A question for events that is answered when there are some, or when the wait is over."""
+    """Serve a long poll, which returns on the first events or on timeout."""
 
     def end(document: dict[str, Any], status: int = 200) -> None:
         feed.stop()

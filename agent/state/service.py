@@ -11,11 +11,12 @@ from agent.runtime.api.call import Call
 Consistency = Literal["linearizable", "lease", "stale"]
 
 Done = Callable[[str, Outcome | None], None]
-"""Called once: "" and the outcome; or why there is none and None: a word of `core.replica.io.REFUSALS` or `timeout`, and then it had no
-effect and never will; or `unknown`."""
+"""Called once, with ("", outcome) or (reason, None). After `timeout` or one of `core.replica.io.REFUSALS`, the command never takes effect.
+After `unknown`, it may.
+"""
 
 Ready = Callable[[str, int], None]
-"""Called once: "" and the index that the state machine has reached; or why not (`REFUSALS`, `timeout`, `stale`) and 0."""
+"""Called once, with ("", applied index) or (reason, 0). The reason is one of `REFUSALS`, `timeout` or `stale`."""
 
 
 class Service(Protocol):
@@ -23,35 +24,38 @@ class Service(Protocol):
 
     @property
     def machine(self) -> Machine | None:
-        """The own state machine, to be read only; None where there is none (now)."""
+        """The local state machine, if any. Callers must not modify it."""
 
     @property
     def watchers(self) -> list[Callable[[int], None]]:
-        """Called with the index whenever entries have been applied, and after a snapshot took the state's place."""
+        """Called with the index after entries are applied or a snapshot is installed."""
 
     def submit(
         self, command: bytes, done: Done, timeout_s: float, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
     ) -> None:
-        """Have the command committed and applied. `done` is never called within this call, and always by about the time given.
+        """Commit and apply a command. `done` is called by about the timeout, and never synchronously.
 
-        safe: it may be said again where it is not known what became of it; what has a session always may."""
+        `safe` allows a retry after an unknown outcome, which a session implies.
+        """
 
     def read(self, consistency: Consistency, ready: Ready, timeout_s: float, max_staleness_s: float = inf) -> None:
-        """Wait until the state machine may be read. `stale`: ready may be called within this call."""
+        """Call `ready` when the state machine may be read. A `stale` read may complete synchronously."""
 
     @property
     def client_only(self) -> bool:
-        """This agent never has a state machine of its own, and asks others."""
+        """Whether this agent never has a replica and uses remote reads."""
 
     def ask(self, question: bytes, lease: bool, answer: Callable[[str, bytes], None], timeout_s: float) -> None:
-        """Have an agent that has the state answer, once its copy is fresh; by the `answer_with` of its own. "" and the answer, or why not.
-        `answer` is never called within this call."""
+        """Run a query through a remote replica's `answer_with` handler, once its copy is fresh.
+
+        `answer` receives a failure reason (empty on success) and the response, never synchronously.
+        """
 
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
-        """Answer other agents' questions so; it raises ValueError for what is none."""
+        """Set the handler for other agents' queries. It must raise ValueError for a malformed query."""
 
     def status(self) -> dict[str, Any]:
-        """member, group, role, term, leader, leader_name, commit, applied, ready, reason."""
+        """Return at least member, group, role, term, leader, leader_name, commit, applied, ready and reason."""
 
 
 class ReadScheduler(Protocol):

@@ -16,12 +16,12 @@ BEAT: Final = b": still here\n\n"
 
 
 def is_of_another(plan: Plan, after: int, revision: int) -> bool:
-    """Whether a reader comes back from a revision that a store which began anew does not have yet: what comes next would not be told."""
+    """Whether a client resumes from a revision that a recreated store has not reached, and so would miss its next events."""
     return after > revision and plan.consistency != "stale" and bool(plan.sender.head.get(b"last-event-id"))
 
 
 class EventStream:
-    """A connection that carries events from here on. `on_begin` is called when its turn has come, `on_end` when it is over."""
+    """A connection switched to server-sent events. It calls `on_begin` once it may write and `on_end` when it ends."""
 
     def __init__(self, api: StateContext, on_begin: Callable[["EventStream"], None], on_end: Callable[[], None]) -> None:
         self.alarm = Alarm(self.on_deadline)
@@ -33,7 +33,7 @@ class EventStream:
         self._stalled = False
         self.watch: Watch | None = None
         self.on_ready: Callable[[], None] | None = None
-        """Called when the reader takes again what is written, where there is no watch."""
+        """For streams without a watch, called when the connection becomes writable again."""
         api.stats.watches += 1
 
     @property
@@ -49,11 +49,11 @@ class EventStream:
             b"HTTP/1.1 200 OK\r\nDate: %b\r\nContent-Type: text/event-stream\r\nCache-Control: no-store\r\n"
             b"Connection: close\r\n\r\nretry: %d\n\n" % (date(), RETRY_MS)
         )
-        self._next_beat()
+        self._schedule_heartbeat()
         self._on_begin(self)
 
     def on_data(self, data: bytes) -> None:
-        """A reader has nothing to say."""
+        """Ignore data from the client."""
 
     def on_writable(self, writable: bool) -> None:
         self._stalled = not writable
@@ -62,7 +62,7 @@ class EventStream:
         if not writable:
             self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.watch_stall)
             return
-        self._next_beat()
+        self._schedule_heartbeat()
         if self.watch is not None:
             self.api.hub.resume(self.watch)
         elif self.on_ready is not None:
@@ -86,12 +86,12 @@ class EventStream:
         else:
             self.write(BEAT)
 
-    # -- what it says
+    # -- output
 
     def write(self, data: bytes) -> None:
         if not self.over:
             self.transport.write(data)
-            self._next_beat()
+            self._schedule_heartbeat()
 
     def say(self, event: str, document: Any) -> None:
         self.write(b"event: %b\ndata: %b\n\n" % (event.encode("ascii"), to_json(document)))
@@ -99,9 +99,9 @@ class EventStream:
     def tell(self, watch: Watch, events: list[Event]) -> None:
         parts: list[bytes] = []
         last = len(events) - 1
-        for at, event in enumerate(events):
-            if at == last or events[at + 1].revision != event.revision:
-                # Only when all of a revision have been told may a reader go on after it.
+        for position, event in enumerate(events):
+            if position == last or events[position + 1].revision != event.revision:
+                # Only a revision's last event gets an ID, so that a resuming client skips none.
                 parts.append(b"id: %d\n" % event.revision)
             parts.append(event_text(event, watch.values))
         self.write(b"".join(parts))
@@ -111,17 +111,17 @@ class EventStream:
         self.finish()
 
     def end(self) -> None:
-        """The agent stops."""
+        """Close the stream on agent shutdown."""
         self.say("closed", {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"})
         self.finish()
 
     def finish(self) -> None:
-        """What has been written still leaves, if the reader takes it."""
+        """Close the stream, flushing buffered data if the client reads it in time."""
         if not self.over:
             self._end()
             self.transport.close()
             self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.watch_stall)
 
-    def _next_beat(self) -> None:
+    def _schedule_heartbeat(self) -> None:
         if not self._stalled:
             self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.heartbeat)

@@ -6,12 +6,12 @@ class StateStats:
         self.watches = 0
         """Watches and observers that are open."""
         self.events = 0
-        """Events told to watches."""
+        """Events sent to watches."""
         self.compacted = 0
-        """Watches that were told that what they missed is gone."""
+        """Watches ended because their events were compacted."""
         self.slow = 0
-        """Watches that were cut off because their reader took nothing."""
+        """Watches disconnected because the client stopped reading."""
         self.replayed = 0
-        """Commands that were answered from the table of outcomes."""
+        """Duplicate commands answered with a stored outcome."""
         self.own_sessions = 0
         """Sessions that the agent opened for commands without one."""

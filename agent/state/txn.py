@@ -23,16 +23,16 @@ _TXN: Final = msgspec.json.Decoder(TxnBody)
 
 def txn(api: StateContext, call: Call) -> None:
     body = call.read_body(_TXN)
-    compares = tuple(_compare(f"if[{at}]", one) for at, one in enumerate(body.compares))
-    then = tuple(_operation(f"then[{at}]", one) for at, one in enumerate(body.then))
-    otherwise = tuple(_operation(f"else[{at}]", one) for at, one in enumerate(body.otherwise))
+    compares = tuple(_compare(f"if[{index}]", item) for index, item in enumerate(body.compares))
+    then = tuple(_operation(f"then[{index}]", item) for index, item in enumerate(body.then))
+    otherwise = tuple(_operation(f"else[{index}]", item) for index, item in enumerate(body.otherwise))
 
     def done(call: Call, outcome: Outcome) -> None:
         succeeded, results = value_of(outcome)
         operations = then if succeeded else otherwise
         remaining = iter(results)
-        told = [_result(operation, _next_result(operation, remaining)) for operation in operations]
-        answer_outcome(call, {"succeeded": succeeded, "revision": outcome.revision, "results": told}, outcome)
+        documents = [_result(operation, _next_result(operation, remaining)) for operation in operations]
+        answer_outcome(call, {"succeeded": succeeded, "revision": outcome.revision, "results": documents}, outcome)
 
     api.writes.submit(call, c.Txn(compares, _split_ranges(then), _split_ranges(otherwise)), done)
 
@@ -92,7 +92,7 @@ def _operation(where: str, body: OpBody) -> c.Op:
 
 
 def range_of(where: str, body: RangeOp) -> tuple[bytes, bytes]:
-    """From where to before where."""
+    """Return the range [start, end)."""
     if body.prefix is not None or body.prefix_base64 is not None:
         prefix = octets(f"{where}.prefix", body.prefix, body.prefix_base64)
         return prefix, end_of_prefix(prefix)

@@ -10,20 +10,20 @@ from agent.state.record_encoding import record_json
 from agent.state.service import ReadContext
 
 MEMO_BYTES_MAX: Final = 1_024
-"""An answer of so many octets is kept with its request's head: the next is the same until something is written, or the second is over."""
+"""Responses up to this size are cached with the parsed request, until the next write or the Date header changes."""
 
 
 def get(api: ReadContext, call: Call) -> None:
-    api.reads.add(call, _got)
+    api.reads.add(call, _respond)
 
 
-def _got(machine: Machine, call: Call) -> None:
+def _respond(machine: Machine, call: Call) -> None:
     plan = call.plan
     record = machine.kv.records.get(plan.name)
     revision = machine.revision
-    said = plan.memo
-    if said is not None and said[0] is record and said[1] == revision and said[2] is wire.date():
-        call.write(said[3])
+    cached = plan.memo
+    if cached is not None and cached[0] is record and cached[1] == revision and cached[2] is wire.date():
+        call.write(cached[3])
         return
     if record is None:
         raise ApiError(404, "not_found", "there is no such key", revision=revision)

@@ -13,7 +13,7 @@ Topic = tuple[str, bytes]
 
 
 class Wait:
-    """look: the state may have changed; True when the wait is over. late: it has lasted long enough."""
+    """A blocked request. `look` runs when the state may have changed and returns True once done. `late` runs on timeout."""
 
     __slots__ = ("late", "look", "over", "timer", "topic")
 
@@ -41,18 +41,18 @@ class Waits:
         return self._count >= WAITS_MAX
 
     def add(self, wait: Wait, machine: Machine | None, seconds: float) -> None:
-        """Wait so long at most; 0: for as long as it is not dropped. Looks at once."""
-        self._see(machine)
+        """Check the wait now, then keep it for at most `seconds`, or until dropped if that is 0."""
+        self._track_machine(machine)
         if machine is not None and wait.look(machine):
             wait.over = True
             return
         self._waits.setdefault(wait.topic, {})[wait] = None
         self._count += 1
         if seconds > 0.0:
-            wait.timer = self._loop.call_later(seconds, self._late, wait)
+            wait.timer = self._loop.call_later(seconds, self._on_timeout, wait)
 
     def drop(self, wait: Wait) -> None:
-        """No longer wait."""
+        """Cancel a wait."""
         wait.over = True
         waiting = self._waits.get(wait.topic)
         if waiting is None or wait not in waiting:
@@ -71,7 +71,7 @@ class Waits:
         if not self._waits:
             return
         if machine is not self._machine or machine.life != self._life:
-            self._see(machine)
+            self._track_machine(machine)
             topics = list(self._waits)
         else:
             touched = machine.take_touched()
@@ -83,12 +83,12 @@ class Waits:
                 if wait.look(machine):
                     self.drop(wait)
 
-    def _see(self, machine: Machine | None) -> None:
+    def _track_machine(self, machine: Machine | None) -> None:
         if machine is not None and (machine is not self._machine or machine.life != self._life):
             machine.watch(True)
             self._machine = machine
             self._life = machine.life
 
-    def _late(self, wait: Wait) -> None:
+    def _on_timeout(self, wait: Wait) -> None:
         self.drop(wait)
         wait.late()

@@ -17,23 +17,23 @@ from agent.state.service import Service
 from agent.state.stats import StateStats
 
 BATCH_MAX: Final = 1_024
-"""Events looked at in one go, so that a watch that catches up holds nobody else up for long."""
+"""Events per step, so that a watch catching up does not block the event loop."""
 
 
 class Sink(Protocol):
-    """Where a watch tells its events."""
+    """Receives a watch's events."""
 
     @property
     def ready(self) -> bool:
-        """Whether more can be written now; when that becomes so again, the sink calls `WatchHub.resume`."""
+        """Whether more can be written. When this becomes true again, the sink calls `WatchHub.resume`."""
 
     def tell(self, watch: "Watch", events: list[Event]) -> None: ...
     def compacted(self, watch: "Watch", oldest: int, revision: int) -> None:
-        """The watch has ended."""
+        """Report that the watch ended because its events were compacted."""
 
 
 class Watch:
-    """Keys from `start` to before `end` (empty: no end), events beyond `cursor`. id: its sink's."""
+    """Watches keys in [start, end) after revision `cursor`. An empty `end` is unbounded. The sink assigns `id`."""
 
     __slots__ = ("cursor", "end", "id", "live", "sink", "start", "values")
 
@@ -57,11 +57,11 @@ class Watch:
 
 
 def page(events: list[Event], limit: int, bytes_max: int, values: bool) -> int:
-    """How many to tell at once: up to about `limit`, or so many octets, and whole revisions."""
+    """Return how many events to send: up to about `limit` or `bytes_max`, without splitting a revision."""
     size = 0
-    for at, event in enumerate(events):
-        if at and event.revision != events[at - 1].revision and (at >= limit or size >= bytes_max):
-            return at
+    for position, event in enumerate(events):
+        if position and event.revision != events[position - 1].revision and (position >= limit or size >= bytes_max):
+            return position
         size += len(event.record.value) if values and event.record is not None else 0
     return len(events)
 
@@ -79,9 +79,9 @@ class WatchHub:
         self._ranges: dict[Watch, None] = {}
         """Live watches of ranges."""
         self._behind: dict[Watch, None] = {}
-        """Those that could be live once the others have heard of everything."""
+        """Caught-up watches that become live once `_position` reaches the current revision."""
         self._position = 0
-        """Live watches have heard of everything up to this revision."""
+        """Live watches have received all events up to this revision."""
         self._life = -1
 
     @property
@@ -94,17 +94,17 @@ class WatchHub:
         return machine.revision if machine is not None else self._position
 
     def add(self, watch: Watch) -> None:
-        """Begin to tell it, now."""
+        """Register a watch and start delivering its events."""
         self._watches[watch] = None
         self.resume(watch)
 
     def drop(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
         self._behind.pop(watch, None)
-        self._calm(watch)
+        self._suspend(watch)
 
     def resume(self, watch: Watch) -> None:
-        """Let it catch up, and be live from then on."""
+        """Catch a watch up from the history, then make it live."""
         machine = self._service.machine
         if watch.live or watch not in self._watches or machine is None:
             return
@@ -116,44 +116,44 @@ class WatchHub:
         while watch.sink.ready and watch in self._watches:
             try:
                 events = machine.kv.events_after(watch.cursor, BATCH_MAX)
-            except Compacted as gone:
-                self._compacted(watch, gone.oldest, machine.revision)
+            except Compacted as error:
+                self._compacted(watch, error.oldest, machine.revision)
                 return
             if not events:
                 break
-            mine = [event for event in events if watch.covers(event.key)]
-            told = mine[: page(mine, BATCH_MAX, self.config.watch_buffer, watch.values)]
-            rest = len(told) < len(mine)
-            watch.cursor = told[-1].revision if rest else events[-1].revision
-            if told:
-                self.stats.events += len(told)
-                watch.sink.tell(watch, told)
-            if rest or len(events) >= BATCH_MAX:
+            matching = [event for event in events if watch.covers(event.key)]
+            batch = matching[: page(matching, BATCH_MAX, self.config.watch_buffer, watch.values)]
+            truncated = len(batch) < len(matching)
+            watch.cursor = batch[-1].revision if truncated else events[-1].revision
+            if batch:
+                self.stats.events += len(batch)
+                watch.sink.tell(watch, batch)
+            if truncated or len(events) >= BATCH_MAX:
                 self.loop.call_soon(self.resume, watch)
                 return
         if watch in self._watches and watch.sink.ready:
             if machine.revision == self._position:
-                self._enliven(watch)
+                self._make_live(watch)
             else:
                 self._behind[watch] = None
 
-    def _enliven(self, watch: Watch) -> None:
+    def _make_live(self, watch: Watch) -> None:
         watch.live = True
         if watch.one_key:
             self._keys.setdefault(watch.start, {})[watch] = None
         else:
             self._ranges[watch] = None
 
-    def _calm(self, watch: Watch) -> None:
+    def _suspend(self, watch: Watch) -> None:
         if not watch.live:
             return
         watch.live = False
         watch.cursor = max(watch.cursor, self._position)
         if watch.one_key:
-            same = self._keys.get(watch.start)
-            if same is not None:
-                same.pop(watch, None)
-                if not same:
+            key_watches = self._keys.get(watch.start)
+            if key_watches is not None:
+                key_watches.pop(watch, None)
+                if not key_watches:
                     del self._keys[watch.start]
         else:
             self._ranges.pop(watch, None)
@@ -163,15 +163,15 @@ class WatchHub:
         self.stats.compacted += 1
         watch.sink.compacted(watch, oldest, revision)
 
-    def _all_behind(self, machine: Machine) -> None:
-        """Nobody is live any more; from here on they can be again."""
+    def _suspend_all(self, machine: Machine) -> None:
+        """Suspend all live watches and reset the position to the current revision."""
         for watch in [watch for watch in self._watches if watch.live]:
-            self._calm(watch)
+            self._suspend(watch)
         self._life = machine.life
         self._position = machine.revision
 
     def on_applied(self, machine: Machine) -> None:
-        """Entries have been applied, or a snapshot has taken the state's place."""
+        """Deliver new events after entries are applied or a snapshot is installed."""
         if not self._watches or (machine.revision == self._position and machine.life == self._life):
             return
         if machine.life == self._life and (self._keys or self._ranges):
@@ -180,37 +180,37 @@ class WatchHub:
             except Compacted:
                 events = []
             if events and events[-1].revision == machine.revision:
-                self._tell_live(events)
+                self._deliver_live(events)
                 self._position = machine.revision
                 behind, self._behind = self._behind, {}
                 for watch in behind:
                     self.resume(watch)
                 return
-        # So much at once, or another state: everybody catches up for itself.
-        self._all_behind(machine)
+        # After a large batch or a snapshot, each watch catches up separately.
+        self._suspend_all(machine)
         for watch in list(self._watches):
             self.resume(watch)
 
-    def _tell_live(self, events: list[Event]) -> None:
-        heard: dict[Watch, list[Event]] = {}
+    def _deliver_live(self, events: list[Event]) -> None:
+        by_watch: dict[Watch, list[Event]] = {}
         for event in events:
             key = event.key
-            one = self._keys.get(key)
-            for watch in one or ():
-                heard.setdefault(watch, []).append(event)
+            key_watches = self._keys.get(key)
+            for watch in key_watches or ():
+                by_watch.setdefault(watch, []).append(event)
             for watch in self._ranges:
                 if watch.covers(key):
-                    heard.setdefault(watch, []).append(event)
-        for watch, mine in heard.items():
+                    by_watch.setdefault(watch, []).append(event)
+        for watch, matching in by_watch.items():
             if not watch.live:
                 continue
             if not watch.sink.ready:
-                self._calm(watch)  # before the position moves: it has not heard of these
+                self._suspend(watch)  # before `_position` advances, since it has not received these
                 continue
-            if mine[0].revision <= watch.cursor:
-                mine = [event for event in mine if event.revision > watch.cursor]
-                if not mine:
+            if matching[0].revision <= watch.cursor:
+                matching = [event for event in matching if event.revision > watch.cursor]
+                if not matching:
                     continue
-            self.stats.events += len(mine)
+            self.stats.events += len(matching)
             watch.cursor = max(watch.cursor, events[-1].revision)
-            watch.sink.tell(watch, mine)
+            watch.sink.tell(watch, matching)

@@ -24,12 +24,12 @@ from agent.state.websocket import WatchSocket
 EVENTS: Final = 100
 EVENTS_MAX: Final = 1_000
 SCAN_MAX: Final = 8_192
-"""Events that one question looks at; the answer says where to go on."""
+"""Events scanned per request. The response says where to continue."""
 WAIT_S_MAX: Final = 60.0
 
 
 def watched(plan: Plan) -> tuple[bytes, bytes]:
-    """From which key to before which. Raises ApiError (400)."""
+    """Return the watched range [start, end). Raises ApiError (400)."""
     parameters = plan.parameters
     given = [name for name in ("key", "prefix", "start") if name in parameters]
     if len(given) > 1:
@@ -42,7 +42,7 @@ def watched(plan: Plan) -> tuple[bytes, bytes]:
 
 
 def _after(plan: Plan) -> int:
-    """After which revision; -1: from now on."""
+    """Return the revision to resume after, or -1 to start now."""
     seen = plan.sender.head.get(b"last-event-id")
     if seen:
         return whole("Last-Event-ID", seen)
@@ -68,7 +68,7 @@ def watch(api: StateContext, call: Call) -> None:
     if api.service.client_only:
         remote_watches.stream(api, call, after)
         return
-    api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(_NOWHERE, 0, start, end, after, values)))
+    api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(_NO_SINK, 0, start, end, after, values)))
 
 
 def _stream(api: StateContext, machine: Machine, call: Call, watch: Watch) -> None:
@@ -89,11 +89,11 @@ def _stream(api: StateContext, machine: Machine, call: Call, watch: Watch) -> No
     call.become(stream)
 
 
-# -- a question that is held
+# -- long polling
 
 
 class Poll:
-    """Answers one call with the first events that come. A sink that is always ready, and taken out when it has told."""
+    """A sink that is always ready, responds to one call with the first events and then removes its watch."""
 
     ready = True
 
@@ -105,12 +105,12 @@ class Poll:
     def tell(self, watch: Watch, events: list[Event]) -> None:
         self.stop(watch)
         if not self.call.answered:
-            _tell(self.call, events, watch.values)
+            _send_events(self.call, events, watch.values)
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         self.stop(watch)
         if not self.call.answered:
-            self.call.fail(_gone(oldest, revision))
+            self.call.fail(_compacted_error(oldest, revision))
 
     def late(self, watch: Watch, revision: int) -> None:
         self.stop(watch)
@@ -125,7 +125,7 @@ class Poll:
         self.api.hub.drop(watch)
 
 
-_NOWHERE: Final[Any] = None
+_NO_SINK: Final[Any] = None
 
 
 def events(api: StateContext, call: Call) -> None:
@@ -147,13 +147,13 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
     start, end = watched(plan)
     after = plan.number("after", 0)
     limit = max(plan.number("limit", EVENTS, EVENTS_MAX), 1)
-    watch = Watch(_NOWHERE, 0, start, end, after, plan.flag("values", True))
-    mine: list[Event] = []
+    watch = Watch(_NO_SINK, 0, start, end, after, plan.flag("values", True))
+    matching: list[Event] = []
     cursor = after
     scanned = 0
     more = False
     try:
-        while len(mine) < limit:
+        while len(matching) < limit:
             found = machine.kv.events_after(cursor, EVENTS_MAX)
             if not found:
                 break
@@ -162,14 +162,14 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
                 break
             scanned += len(found)
             cursor = found[-1].revision
-            mine.extend(event for event in found if watch.covers(event.key))
-    except Compacted as gone:
-        raise _gone(gone.oldest, machine.revision) from None
+            matching.extend(event for event in found if watch.covers(event.key))
+    except Compacted as error:
+        raise _compacted_error(error.oldest, machine.revision) from None
     wait_s = plan.seconds("wait", 0.0, WAIT_S_MAX)
-    if mine or more or wait_s <= 0.0:
-        told = mine[: page(mine, limit, PAGE_BYTES, watch.values)]
-        rest = len(told) < len(mine)
-        _tell(call, told, watch.values, told[-1].revision if rest else max(cursor, after), more or rest)
+    if matching or more or wait_s <= 0.0:
+        batch = matching[: page(matching, limit, PAGE_BYTES, watch.values)]
+        truncated = len(batch) < len(matching)
+        _send_events(call, batch, watch.values, batch[-1].revision if truncated else max(cursor, after), more or truncated)
         return
     check_room(api)
     poll = Poll(api, call)
@@ -181,18 +181,18 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
     api.hub.add(watch)
 
 
-def _tell(call: Call, events: list[Event], values: bool, revision: int = -1, more: bool = False) -> None:
-    """revision: after which to ask next; more: at once."""
+def _send_events(call: Call, events: list[Event], values: bool, revision: int = -1, more: bool = False) -> None:
+    """Send a page of events. `revision` is the next cursor, and `more` tells the client to poll again immediately."""
     revision = revision if revision >= 0 else events[-1].revision
     call.answer({"events": [event_json(event, values, True) for event in events], "revision": revision, "more": more}, revision)
 
 
-def _gone(oldest: int, revision: int) -> ApiError:
+def _compacted_error(oldest: int, revision: int) -> ApiError:
     text = "events after that revision are no longer kept: read the range again, then resume after the returned revision"
     return ApiError(410, "compacted", text, oldest=oldest, revision=revision)
 
 
-# -- who leads
+# -- election observers
 
 
 def observe(api: StateContext, call: Call) -> None:
@@ -205,17 +205,17 @@ def observe(api: StateContext, call: Call) -> None:
 def _observe(api: StateContext, call: Call) -> None:
     name = call.plan.name
     waits = api.waits
-    told: list[dict[str, Any] | None] = [None]
+    last_sent: list[dict[str, Any] | None] = [None]
     streams: list[EventStream] = []
 
-    def look(machine: Machine) -> bool:
-        now = election_json(machine, name)
-        if now != told[0] and streams[0].ready:
-            told[0] = now
-            streams[0].say("leader", now)
+    def send_if_changed(machine: Machine) -> bool:
+        current = election_json(machine, name)
+        if current != last_sent[0] and streams[0].ready:
+            last_sent[0] = current
+            streams[0].say("leader", current)
         return False
 
-    wait = Wait((ELECTIONS, name), look, lambda: None)
+    wait = Wait((ELECTIONS, name), send_if_changed, lambda: None)
 
     def begin(stream: EventStream) -> None:
         streams.append(stream)
@@ -224,7 +224,7 @@ def _observe(api: StateContext, call: Call) -> None:
     def writable() -> None:
         machine = api.service.machine
         if machine is not None:
-            look(machine)
+            send_if_changed(machine)
 
     stream = EventStream(api, begin, lambda: waits.drop(wait))
     stream.on_ready = writable

@@ -24,14 +24,14 @@ MESSAGE_BYTES_MAX: Final = 65_536
 _MESSAGES: Final = msgspec.json.Decoder(SocketBody)
 
 Query = tuple[bytes, bytes, int, bool]
-"""From which key, to before which, after which revision (-1: from now on), with values."""
+"""(start key, exclusive end key, revision to resume after or -1 for now, whether to include values)."""
 
 
 class WatchSocket(WebSocket):
-    """first: the watch that the request itself asked for (id 0)."""
+    """`first` is the watch given in the upgrade request, which gets ID 0."""
 
     def __init__(self, api: StateContext, call: Call, first: Query | None) -> None:
-        """Raises ApiError where the request is no good handshake."""
+        """Raises ApiError for an invalid handshake."""
         super().__init__(call, MESSAGE_BYTES_MAX)
         self.alarm = Alarm(self.on_deadline)
         self.api = api
@@ -49,7 +49,7 @@ class WatchSocket(WebSocket):
     def begin(self, transport: Any) -> None:
         transport.set_write_buffer_limits(high=self.api.config.watch_buffer)
         super().begin(transport)
-        self._next_beat()
+        self._schedule_heartbeat()
         if self._first is not None:
             self._open(0, self._first)
 
@@ -60,13 +60,13 @@ class WatchSocket(WebSocket):
         try:
             body = _MESSAGES.decode(text)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            self._say({"closed": {"error": "bad_request", "detail": f"message: {error}"}})
+            self._send_json({"closed": {"error": "bad_request", "detail": f"message: {error}"}})
             return
         if body.cancel is not None:
             watch = self.watches.pop(body.cancel.id, None)
             if watch is not None:
                 self._drop(watch)
-            self._say({"id": body.cancel.id, "closed": {"error": "cancelled", "detail": "cancelled by the client"}})
+            self._send_json({"id": body.cancel.id, "closed": {"error": "cancelled", "detail": "cancelled by the client"}})
         if body.watch is not None:
             try:
                 query = self._query(body.watch)
@@ -85,16 +85,16 @@ class WatchSocket(WebSocket):
         return start, end, after, body.values
 
     def _refuse(self, id: int, error: ApiError) -> None:
-        self._say({"id": id, "closed": {"error": error.code, "detail": error.detail}})
+        self._send_json({"id": id, "closed": {"error": error.code, "detail": error.detail}})
 
     # -- watches
 
     def _open(self, id: int, query: Query) -> None:
-        most = self.api.config.watches_per_connection_max
+        limit = self.api.config.watches_per_connection_max
         if id in self.watches:
             raise bad("id", id, "one that is not in use")
-        if len(self.watches) >= most or self.api.hub.full:
-            self._refuse(id, ApiError(503, "busy", f"there are {len(self.watches)} watches on this connection; at most {most}"))
+        if len(self.watches) >= limit or self.api.hub.full:
+            self._refuse(id, ApiError(503, "busy", f"there are {len(self.watches)} watches on this connection; at most {limit}"))
             return
         start, end, after, values = query
         watch = Watch(self, id, start, end, after, values)
@@ -112,7 +112,7 @@ class WatchSocket(WebSocket):
                 return
             if watch.cursor < 0:
                 watch.cursor = machine.revision
-            self._say({"id": id, "open": {"revision": machine.revision}})
+            self._send_json({"id": id, "open": {"revision": machine.revision}})
             self.api.hub.add(watch)
 
         plan = self.call.plan
@@ -123,15 +123,15 @@ class WatchSocket(WebSocket):
         self.api.stats.watches -= 1
 
     def tell(self, watch: Watch, events: list[Event]) -> None:
-        told = [event_json(event, watch.values, True) for event in events]
-        self._say({"id": watch.id, "events": told, "revision": events[-1].revision})
+        documents = [event_json(event, watch.values, True) for event in events]
+        self._send_json({"id": watch.id, "events": documents, "revision": events[-1].revision})
 
     def compacted(self, watch: Watch, oldest: int, revision: int) -> None:
         if self.watches.pop(watch.id, None) is not None:
             self.api.stats.watches -= 1
-        self._say({"id": watch.id, "compacted": {"oldest": oldest, "revision": revision}})
+        self._send_json({"id": watch.id, "compacted": {"oldest": oldest, "revision": revision}})
 
-    # -- Stream, further
+    # -- flow control and shutdown
 
     def on_writable(self, writable: bool) -> None:
         self._stalled = not writable
@@ -140,7 +140,7 @@ class WatchSocket(WebSocket):
         if not writable:
             self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.watch_stall)
             return
-        self._next_beat()
+        self._schedule_heartbeat()
         for watch in list(self.watches.values()):
             self.api.hub.resume(watch)
 
@@ -163,25 +163,27 @@ class WatchSocket(WebSocket):
             return
         revision = self.api.hub.position
         for id, watch in list(self.watches.items()):
-            if watch.live:  # else there may be events up to there that it has yet to tell
-                self._say({"id": id, "progress": {"revision": revision}})
-        self._next_beat()
+            if watch.live:  # a lagging watch may still have earlier events to send
+                self._send_json({"id": id, "progress": {"revision": revision}})
+        self._schedule_heartbeat()
 
     def end(self) -> None:
-        """The agent stops."""
+        """Close the socket on agent shutdown."""
         for id in list(self.watches):
-            self._say({"id": id, "closed": {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"}})
+            self._send_json(
+                {"id": id, "closed": {"error": "stopped", "detail": "the agent is shutting down; resume on another agent, or later"}}
+            )
         self.close(1001, "the agent is shutting down")
 
-    def _say(self, document: Any) -> None:
+    def _send_json(self, document: Any) -> None:
         if not self.over:
             self.send_text(to_json(document).decode("utf-8"))
-            self._next_beat()
+            self._schedule_heartbeat()
 
     def on_closing(self) -> None:
         self._end()
         self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.watch_stall)
 
-    def _next_beat(self) -> None:
+    def _schedule_heartbeat(self) -> None:
         if not self._stalled:
             self.api.wheel.arm(self.alarm, self.api.loop.time() + self.api.config.heartbeat)

@@ -21,13 +21,13 @@ from agent.state.service import Service
 from agent.state.stats import StateStats
 
 TTL_S: Final = 600.0
-"""An agent that is not heard of for so long loses its session; far more than any request lasts."""
+"""TTL of the agent's session, far longer than any request."""
 WINDOW: Final = 2_048
 PARKED_MAX: Final = 8_192
 OPEN_S: Final = 5.0
 
 Answer = Callable[[Call, Outcome], None]
-"""Answers the call from its command's outcome, which is no error; may raise ApiError."""
+"""Responds to the call from a successful outcome. May raise ApiError."""
 Heard = Callable[[str, Outcome | None], None]
 
 
@@ -50,7 +50,7 @@ class Write:
 
 
 class Caller:
-    """Answers a call from what became of its command."""
+    """Converts a command's result to the call's response."""
 
     __slots__ = ("answer", "call", "stats")
 
@@ -83,33 +83,33 @@ class Writes:
         self._session = 0
         self._opening = False
         self._last = 0
-        """The latest number given."""
-        self._low = 0
+        """The last request number issued."""
+        self._acked = 0
         """Every request up to this one has its outcome."""
         self._done: set[int] = set()
         self._parked: deque[Write] = deque()
         self._used_at = 0.0
-        self._keeping: asyncio.TimerHandle | None = None
+        self._keepalive_timer: asyncio.TimerHandle | None = None
         self._closed = False
 
     def submit(self, call: Call, command: Struct, answer: Answer) -> None:
-        """Answer the call when the command has its outcome. Raises ApiError."""
+        """Submit a command and respond to the call with its outcome. Raises ApiError."""
         plan = call.plan
         sender = plan.sender
         data = encode_command(command)
         if sender.idempotency:
             data = encode_command(Idempotent(sender.idempotency, sender.idempotency_ttl_ms, Raw(data)))
-        heard = Caller(call, answer, self._stats).heard
+        callback = Caller(call, answer, self._stats).heard
         if sender.session:
-            self._service.submit(data, heard, plan.timeout_s, sender.session, sender.request, sender.acked)
+            self._service.submit(data, callback, plan.timeout_s, sender.session, sender.request, sender.acked)
         else:
-            self.say(data, heard, plan.timeout_s)
+            self.say(data, callback, plan.timeout_s)
 
-    def say(self, data: bytes, heard: Heard, timeout_s: float) -> None:
-        """A command under the agent's own session. `heard` is called later, once. Raises ApiError where too many wait."""
+    def say(self, data: bytes, callback: Heard, timeout_s: float) -> None:
+        """Submit a command under the agent's session. `callback` is called once, later. Raises ApiError if the queue is full."""
         now = self._loop.time()
-        write = Write(self, data, heard, now + timeout_s)
-        if self._session and self._last - self._low < WINDOW and not self._parked:
+        write = Write(self, data, callback, now + timeout_s)
+        if self._session and self._last - self._acked < WINDOW and not self._parked:
             self._send(write, now)
             return
         if len(self._parked) >= PARKED_MAX or self._closed:
@@ -122,20 +122,20 @@ class Writes:
         self._used_at = now
         write.request = self._last
         write.session = self._session
-        self._service.submit(write.data, write.done, write.deadline - now, self._session, self._last, self._low)
+        self._service.submit(write.data, write.done, write.deadline - now, self._session, self._last, self._acked)
 
     def on_done(self, write: Write, reason: str, outcome: Outcome | None) -> None:
         if write.session == self._session:
             request = write.request
-            if request == self._low + 1:
-                self._low = request
-                while self._done and self._low + 1 in self._done:
-                    self._low += 1
-                    self._done.discard(self._low)
+            if request == self._acked + 1:
+                self._acked = request
+                while self._done and self._acked + 1 in self._done:
+                    self._acked += 1
+                    self._done.discard(self._acked)
             else:
                 self._done.add(request)
         if outcome is not None and outcome.error == "session_not_found" and not write.tried:
-            # The own session is gone, long unused; so this command, new as it is, was not executed under it.
+            # The session expired after a long idle period, so this recent command cannot have run under it.
             if write.session == self._session:
                 self._session = 0
             write.tried = True
@@ -149,7 +149,7 @@ class Writes:
 
     def _unpark(self) -> None:
         now = self._loop.time()
-        while self._parked and self._last - self._low < WINDOW and self._session:
+        while self._parked and self._last - self._acked < WINDOW and self._session:
             write = self._parked.popleft()
             if write.deadline <= now:
                 write.heard("not_leader", None)
@@ -170,35 +170,35 @@ class Writes:
         if outcome is None or outcome.error or not isinstance(outcome.value, int):
             parked, self._parked = self._parked, deque()
             for write in parked:
-                # Nothing of these was ever said to anybody.
+                # These commands were never submitted, so they had no effect.
                 write.heard("not_leader" if reason in ("timeout", "unknown") else reason, outcome)
             return
         self._stats.own_sessions += 1
         self._session = outcome.value
-        self._last = self._low = 0
+        self._last = self._acked = 0
         self._done.clear()
         self._unpark()
-        if self._keeping is None:
-            self._keeping = self._loop.call_later(TTL_S / 5, self._keep)
+        if self._keepalive_timer is None:
+            self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep)
 
     def _keep(self) -> None:
-        """A session that is not used is kept alive, and told what has been heard."""
-        self._keeping = self._loop.call_later(TTL_S / 5, self._keep)
+        """Keep an idle session alive and acknowledge its outcomes."""
+        self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep)
         if self._session and self._loop.time() - self._used_at >= TTL_S / 5:
             session = self._session
-            data = encode_command(SessionKeep(session, self._low))
+            data = encode_command(SessionKeep(session, self._acked))
 
-            def kept(reason: str, outcome: Outcome | None) -> None:
+            def on_result(reason: str, outcome: Outcome | None) -> None:
                 if outcome is not None and outcome.error and self._session == session:
                     self._session = 0
 
-            self._service.submit(data, kept, OPEN_S, safe=True)
+            self._service.submit(data, on_result, OPEN_S, safe=True)
 
     def stop(self) -> None:
-        """Give the session up, as far as that still works."""
+        """End the session on a best-effort basis and fail queued commands."""
         self._closed = True
-        if self._keeping is not None:
-            self._keeping.cancel()
+        if self._keepalive_timer is not None:
+            self._keepalive_timer.cancel()
         if self._session:
             self._service.submit(encode_command(SessionEnd(self._session)), _ignore, 1.0, safe=True)
             self._session = 0

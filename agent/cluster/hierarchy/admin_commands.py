@@ -16,109 +16,113 @@ from agent.core.replica.log import Members, Peer
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 10.0
-"""For so long a leading region is waited for,"""
+"""How long to wait for a leading region."""
 AGAIN_S: Final = 0.25
-"""and looked for so often."""
+"""Retry interval while waiting for one."""
 RELAYS_MAX: Final = 256
 NO_LEADER: Final = "no region leads the global group, or it cannot be reached: see `pilotfish consensus regions`"
 CHANGED: Final = "the leading region has just changed; try again"
 
 Answer = Callable[[str], None]
-"""Hears "" or what is wrong."""
+"""Receives an error message, which is empty on success."""
 
 
 class RegionCommands:
-    """Of one agent."""
-
     Error = RegionCommandError
 
-    def __init__(self, shared: GlobalState, words: GlobalMessenger) -> None:
-        self._words = words
+    def __init__(self, shared: GlobalState, messenger: GlobalMessenger) -> None:
+        self._messenger = messenger
         self._shared = shared
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, Answer] = {}
         self._last = 0
 
-    async def give(self, what: str, region: str) -> None:
-        """Have it done: `add`, `remove` or `transfer` by who leads; `recover` or `join` by this region. Raises OrderError,
-        TimeoutError."""
-        if what in ALONE:
+    async def give(self, action: str, region: str) -> None:
+        """Run `add`, `remove` or `transfer` on the global leader, or `recover` or `join` in this region.
+
+        Raises RegionCommandError or TimeoutError.
+        """
+        if action in ALONE:
             async with asyncio.timeout(WAIT_S):
-                await regroup(self._shared, what)
+                await regroup(self._shared, action)
             return
         end_at = self._loop.time() + LEADER_S
-        problem = await self._give(what, region)
+        problem = await self._attempt(action, region)
         while problem in (NO_LEADER, CHANGED) and self._loop.time() < end_at:
             await asyncio.sleep(AGAIN_S)
-            problem = await self._give(what, region)
+            problem = await self._attempt(action, region)
         if problem:
             raise RegionCommandError(problem)
 
-    async def _give(self, what: str, region: str) -> str:
+    async def _attempt(self, action: str, region: str) -> str:
         future: asyncio.Future[str] = self._loop.create_future()
 
-        def told(problem: str) -> None:
+        def on_result(problem: str) -> None:
             if not future.done():
                 future.set_result(problem)
 
-        ticket = self._pass_on(AdminRequest(1, 0, what, region), told)
+        ticket = self._route(AdminRequest(1, 0, action, region), on_result)
         try:
             async with asyncio.timeout(WAIT_S):
                 return await future
         finally:
             self._waiting.pop(ticket, None)
 
-    def _pass_on(self, order: AdminRequest, answer: Answer) -> int:
-        """Obey, or hand it to the next on the way; the ticket of what is waited for."""
+    def _route(self, command: AdminRequest, reply: Answer) -> int:
+        """Execute the command or forward it to the next hop. Return the pending ticket, or 0."""
         replica = self._shared.replica
         if replica is not None and replica.leads:
-            self._obey(replica, order, answer)
+            self._execute(replica, command, reply)
             return 0
-        to = self._words.leader_name()
+        to = self._messenger.leader_name()
         if len(self._waiting) >= RELAYS_MAX:
             del self._waiting[next(iter(self._waiting))]
         self._last += 1
-        self._waiting[self._last] = answer
-        if order.hops > HOPS_MAX or not to or not self._words.send(to, AdminRequest(order.hops, self._last, order.what, order.region)):
+        self._waiting[self._last] = reply
+        if (
+            command.hops > HOPS_MAX
+            or not to
+            or not self._messenger.send(to, AdminRequest(command.hops, self._last, command.what, command.region))
+        ):
             del self._waiting[self._last]
-            answer(NO_LEADER)
+            reply(NO_LEADER)
         return self._last
 
     def take(self, source: str, message: AdminRequest | AdminResponse) -> None:
-        """Another agent hands one on, or tells what came of it."""
+        """Handle a forwarded command or its result."""
         if isinstance(message, AdminResponse):
-            answer = self._waiting.pop(message.ticket, None)
-            if answer is not None:
-                answer(message.problem)
+            reply = self._waiting.pop(message.ticket, None)
+            if reply is not None:
+                reply(message.problem)
             return
         ticket = message.ticket
-        told: Answer = lambda problem: self._tell(source, ticket, problem)  # noqa: E731
+        on_result: Answer = lambda problem: self._send_reply(source, ticket, problem)  # noqa: E731
         if message.hops >= HOPS_MAX:
             replica = self._shared.replica
             if replica is None or not replica.leads:
-                told(CHANGED)
+                on_result(CHANGED)
                 return
-        self._pass_on(AdminRequest(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), told)
+        self._route(AdminRequest(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), on_result)
 
-    def _tell(self, source: str, ticket: int, problem: str) -> None:
-        self._words.send(source, AdminResponse(ticket, problem[:512]))
+    def _send_reply(self, source: str, ticket: int, problem: str) -> None:
+        self._messenger.send(source, AdminResponse(ticket, problem[:512]))
 
-    def _obey(self, replica: "RegionReplica", order: AdminRequest, answer: Answer) -> None:
+    def _execute(self, replica: "RegionReplica", command: AdminRequest, reply: Answer) -> None:
         members = replica.members
         try:
-            if order.what == "transfer":
-                replica.transfer(_id(members, order.region) if order.region else 0, lambda reason: answer(_refused(reason)))
+            if command.what == "transfer":
+                replica.transfer(_id(members, command.region) if command.region else 0, lambda reason: reply(_refusal_message(reason)))
                 return
-            if order.what == "add":
-                wanted = self._added(members, order.region)
-            elif order.what == "remove":
-                wanted = removed(members, order.region)
+            if command.what == "add":
+                wanted = self._added(members, command.region)
+            elif command.what == "remove":
+                wanted = removed(members, command.region)
             else:
-                raise RegionCommandError(f"unknown command {order.what!r}")
+                raise RegionCommandError(f"unknown command {command.what!r}")
         except RegionCommandError as error:
-            answer(str(error))
+            reply(str(error))
             return
-        replica.change(wanted, lambda reason: answer(_refused(reason)))
+        replica.change(wanted, lambda reason: reply(_refusal_message(reason)))
 
     def _added(self, members: Members, region: str) -> Members:
         shared = self._shared
@@ -136,11 +140,11 @@ class RegionCommands:
 
     def stop(self) -> None:
         waiting, self._waiting = self._waiting, {}
-        for answer in waiting.values():
-            answer("the agent is shutting down")
+        for reply in waiting.values():
+            reply("the agent is shutting down")
 
 
-def _refused(reason: str) -> str:
+def _refusal_message(reason: str) -> str:
     if reason == "pending_change":
         return "another region change is in progress; retry when `pilotfish consensus regions` shows it has finished"
     if reason in ("not_leader", "transferring"):
@@ -156,7 +160,7 @@ def _id(members: Members, region: str) -> int:
 
 
 def added(members: Members, region: str, member: int) -> Members:
-    """With the region; one of the same name that is another member (its group was lost) goes. Raises OrderError."""
+    """Add the region, replacing a member of the same name whose regional group was lost. Raises RegionCommandError."""
     if member in members.voters:
         raise RegionCommandError(f"{region!r} is a member already")
     peers = {peer.id: peer for peer in members.peers if peer.name != region}
@@ -172,16 +176,16 @@ def added(members: Members, region: str, member: int) -> Members:
 
 
 def removed(members: Members, region: str) -> Members:
-    """Without it. Raises OrderError."""
-    gone = _id(members, region)
-    voters = tuple(voter for voter in members.voters if voter != gone)
+    """Remove the region. Raises RegionCommandError."""
+    member = _id(members, region)
+    voters = tuple(voter for voter in members.voters if voter != member)
     if not voters:
         raise RegionCommandError(f"{region!r} is the only member; a group needs at least one")
     return replace(
         members,
         voters=voters,
-        learners=tuple(learner for learner in members.learners if learner != gone),
-        peers=tuple(peer for peer in members.peers if peer.id != gone),
+        learners=tuple(learner for learner in members.learners if learner != member),
+        peers=tuple(peer for peer in members.peers if peer.id != member),
         target=(),
         learners_next=(),
     )

@@ -22,26 +22,26 @@ _HASH: Final = b"pilotfish-global-founding:"
 
 
 def id_of(cluster: str, group: str, members: Members) -> int:
-    """The global group's, 1 to 2**53-1."""
+    """Hash the initial members to a global group ID from 1 to 2**53-1."""
     text = repr((cluster, group, tuple((peer.name, peer.id) for peer in members.peers))).encode()
     return int.from_bytes(hashlib.sha256(_HASH + text).digest()[:8], "big") % (2**53 - 1) + 1
 
 
 def member_of(endpoints: Mapping[str, RegionEndpoint]) -> int:
-    """Of the region with these doors; 0 where they do not agree (yet)."""
-    told = {endpoint.member for endpoint in endpoints.values() if endpoint.leads and endpoint.member} or {
+    """Return the member ID that a region's endpoints advertise, or 0 if they disagree."""
+    advertised = {endpoint.member for endpoint in endpoints.values() if endpoint.leads and endpoint.member} or {
         endpoint.member for endpoint in endpoints.values() if endpoint.member
     }
-    return told.pop() if len(told) == 1 else 0
+    return advertised.pop() if len(advertised) == 1 else 0
 
 
 def groups_of(regions: Regions) -> set[int]:
-    """The global groups that other regions are of."""
+    """Return the global groups that other regions belong to."""
     return {endpoint.group_id for endpoints in regions.values() for endpoint in endpoints.values() if endpoint.group_id}
 
 
 class GlobalBootstrap:
-    """One agent's part in it, while it leads its region. regions: that are to found it. home: the id of the region's own group."""
+    """Bootstrap state of a regional leader. `regions` are the initial members. In its methods, `home` is the regional group's ID."""
 
     def __init__(self, cluster: str, group: str, region: str, regions: tuple[str, ...], settle_s: float) -> None:
         self._cluster = cluster
@@ -52,29 +52,29 @@ class GlobalBootstrap:
         self._found_command: BootstrapGlobal | None = None
         self._since = 0.0
         self.why = "the region has no leader yet"
-        """For people: what it waits for."""
+        """What bootstrap is waiting for, shown to operators."""
 
     def id_of(self, members: Members) -> int:
-        """A global group's that these begin."""
+        """Return the ID of a global group with these initial members."""
         return id_of(self._cluster, self._group, members)
 
     def look(self, now: float, part: GlobalPart, home: int, regions: Regions) -> BootstrapGlobal | None:
-        """What the region's group is to decide now."""
+        """Return the command that the regional group should commit now, if any."""
         if part.me:
             if part.home == home:
                 self.why = ""
                 return None
-            # Its log was begun anew from what was left of the old one, and may lack what the member had promised.
+            # The regional log was recovered, and may have lost what the old member acknowledged.
             self.why = "the region's group was recovered and counts as a new member: add it (`pilotfish consensus regions add`)"
             return BootstrapGlobal(home, Members(), part.group, home, True)
-        found_command = self._wished(home, regions)
+        found_command = self._candidate_command(home, regions)
         if found_command is None or self._found_command is None or found_command != self._found_command:
             self._found_command, self._since = found_command, now
         if found_command is None or now - self._since < self._settle_s:
             return None
         return found_command
 
-    def _wished(self, home: int, regions: Regions) -> BootstrapGlobal | None:
+    def _candidate_command(self, home: int, regions: Regions) -> BootstrapGlobal | None:
         groups = groups_of(regions)
         members = self._members(home, regions)
         if members is not None:

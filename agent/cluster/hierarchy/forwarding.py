@@ -15,20 +15,20 @@ from agent.cluster.hierarchy.stats import GlobalStats
 
 RELAYS_MAX: Final = 10_000
 RELAY_S: Final = 65.0
-"""Whoever asked has given up by then."""
+"""Age at which relay state is dropped. The requester has timed out by then."""
 
 
 class GlobalRouting(Protocol):
-    """How agents are reached. An address is an agent of this region, `@` and an agent of another, or `>` and a region."""
+    """Routes messages to agents. An address is a local agent's name, `@` plus a remote agent, or `>` plus a region."""
 
     def host(self) -> Proposer | None:
-        """Who acts for the region here, if this agent does."""
+        """Return the region's replica if this agent runs it."""
 
     def leader_name(self) -> str:
-        """The next address on the way to who leads globally; empty where none is known."""
+        """Return the next hop toward the global leader, or an empty string."""
 
     def send(self, address: str, message: messages.Message) -> bool:
-        """Whether something leads there."""
+        """Send a message. Return False if there is no route."""
 
 
 class _Relay:
@@ -42,12 +42,12 @@ class _Relay:
 
 
 class _Bridge:
-    """The forwarder's words as the global group's."""
+    """Converts the forwarder's messages to those of the global group."""
 
-    def __init__(self, ways: GlobalRouting) -> None:
-        self.host = ways.host
-        self.leader_name = ways.leader_name
-        self._send = ways.send
+    def __init__(self, routing: GlobalRouting) -> None:
+        self.host = routing.host
+        self.leader_name = routing.leader_name
+        self._send = routing.send
 
     def say(self, name: str, message: object) -> bool:
         items = message.items  # type: ignore[attr-defined]
@@ -57,63 +57,63 @@ class _Bridge:
 
 
 class GlobalForwarder(Forwarder):
-    """One agent's."""
+    """A `Forwarder` that also relays other agents' commands."""
 
-    def __init__(self, ways: GlobalRouting, stats: GlobalStats) -> None:
-        super().__init__(_Bridge(ways))
-        self._to = ways
+    def __init__(self, routing: GlobalRouting, stats: GlobalStats) -> None:
+        super().__init__(_Bridge(routing))
+        self._global_routing = routing
         self._stats = stats
         self._relays: dict[int, _Relay] = {}
         self._swept_at = 0.0
 
     def take(self, source: str, hops: int, items: tuple[ForwardedCommand, ...]) -> None:
-        """An agent brings these."""
-        host = self._to.host()
+        """Submit or relay commands from another agent."""
+        host = self._global_routing.host()
         now = time.monotonic()
         if host is not None and host.takes:
             self.served += len(items)
             for item in items:
                 host.submit(RemoteJob(item, source, self._answer, now))
             return
-        to = self._to.leader_name()
+        to = self._global_routing.leader_name()
         reason = "not_leader" if not to or hops >= messages.HOPS_MAX else "busy" if len(self._relays) > RELAYS_MAX else ""
         if reason:
             for item in items:
                 self._answer(source, CommandResult(item.ticket, reason))
             return
-        passed = []
+        relayed = []
         for item in items:
             self._last_ticket += 1
             self._relays[self._last_ticket] = _Relay(source, item.ticket, to, now)
-            passed.append(ForwardedCommand(self._last_ticket, item.session, item.request, item.acked, item.command))
+            relayed.append(ForwardedCommand(self._last_ticket, item.session, item.request, item.acked, item.command))
         self._stats.relayed += len(items)
-        if not self._to.send(to, messages.Commands(hops + 1, tuple(passed))):
-            for ask in passed:
-                self._relayed(ask.ticket, "not_leader", b"")
+        if not self._global_routing.send(to, messages.Commands(hops + 1, tuple(relayed))):
+            for command in relayed:
+                self._finish_relay(command.ticket, "not_leader", b"")
 
     def take_outcomes(self, items: tuple[CommandResult, ...]) -> None:
-        for told in items:
-            if told.ticket in self._relays:
-                self._relayed(told.ticket, told.reason, told.outcome)
+        for result in items:
+            if result.ticket in self._relays:
+                self._finish_relay(result.ticket, result.reason, result.outcome)
             else:
-                super().take_outcomes((told,))
+                super().take_outcomes((result,))
 
-    def _relayed(self, ticket: int, reason: str, outcome: bytes) -> None:
+    def _finish_relay(self, ticket: int, reason: str, outcome: bytes) -> None:
         relay = self._relays.pop(ticket, None)
         if relay is not None:
             self._answer(relay.source, CommandResult(relay.ticket, reason, outcome))
 
     def lost(self, name: str) -> None:
         for ticket in [ticket for ticket, relay in self._relays.items() if relay.to == name]:
-            self._relayed(ticket, "unknown", b"")
+            self._finish_relay(ticket, "unknown", b"")
         super().lost(name)
 
     def leader_changed(self) -> None:
-        """What is on another way than the one that leads to who leads now: nobody knows what comes of it."""
+        """Report an unknown outcome for commands relayed toward a former leader."""
         now = time.monotonic()
-        to = self._to.leader_name()
+        to = self._global_routing.leader_name()
         for ticket in [ticket for ticket, relay in self._relays.items() if relay.to != to]:
-            self._relayed(ticket, "unknown", b"")
+            self._finish_relay(ticket, "unknown", b"")
         if now - self._swept_at > 1.0:
             self._swept_at = now
             self._relays = {ticket: relay for ticket, relay in self._relays.items() if now - relay.since < RELAY_S}

@@ -43,7 +43,7 @@ class GlobalState:
         self.founding = GlobalBootstrap(cluster, group, region, config.regions, consensus.config.timing.settle)
         self.replica: RegionReplica | None = None
         self.endpoints: EndpointsByRegion = {}
-        """Other regions', as far as they were ever told: what is cut off is to be found again."""
+        """Other regions' endpoints. They are kept after gossip drops them, so that a partitioned region can be reached again."""
 
     @property
     def client_only(self) -> bool:
@@ -51,11 +51,11 @@ class GlobalState:
 
     @property
     def part(self) -> GlobalPart | None:
-        """What this agent's replica of the region has of the global group."""
+        """The global part of the local state machine, if any."""
         machine = self.consensus.machine
         part = machine.parts.get("global") if machine is not None else None
         return part if isinstance(part, GlobalPart) else None
 
     def without_s(self) -> float:
-        """For how long no leading region has been known here; 0 while one is."""
+        """Return the seconds without a known global leader, or 0 if there is one."""
         return self.replica.without_s() if self.replica is not None else self.standing.without_s(time.monotonic())

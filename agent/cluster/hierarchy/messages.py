@@ -10,12 +10,12 @@ from msgspec import Meta, Struct
 from agent.cluster.consensus.messages import CommandResult, ForwardedCommand, Number, Query, Reason
 
 HOPS_MAX: Final = 4
-"""To the region's leader, to the leading region, there to its leader; and one for who has just changed."""
+"""Hops to the regional leader, the leading region and its leader, plus one for a recent leader change."""
 Region = Annotated[str, Meta(max_length=64)]
 
 
 class Commands(Struct, frozen=True, array_like=True, tag=1):
-    """`hops`: how many agents have handed them on, this saying included."""
+    """Forwarded commands. `hops` includes the current hop."""
 
     hops: Annotated[int, Meta(ge=1, le=HOPS_MAX)]
     items: tuple[ForwardedCommand, ...]
@@ -26,23 +26,25 @@ class Outcomes(Struct, frozen=True, array_like=True, tag=2):
 
 
 class RegionEnvelope(Struct, frozen=True, array_like=True, tag=3):
-    """A message of the protocol from the region `sender`, for whoever acts for ours."""
+    """A Raft message from the region `sender`, relayed to this region's representative."""
 
     sender: Number
     payload: bytes
 
 
 class StatusRequest(Struct, frozen=True, array_like=True, tag=4):
-    """How does the global group stand? Of the region's leader. wanted: reads here say how old the copy may be."""
+    """Asks the regional leader for the global status. `wanted` means that the sender is serving bounded-staleness reads."""
 
     ticket: Number
     wanted: bool = False
 
 
 class StatusResponse(Struct, frozen=True, array_like=True, tag=5):
-    """acting: this agent acts for the region; else nothing else is said. leader: the leading region's member id, 0 for none; leader_s: for
-    how long there has been none. fresh_s: all that was committed so many seconds before this was said stands at or before `index` in the
-    global log; negative: that is not known."""
+    """The global status. Its fields are set only if the sender represents the region (`acting`).
+
+    `leader` is the leading region's member ID or 0, and `without_s` the time without one. The global log up to `index` includes everything
+    committed `fresh_s` seconds before this response. A negative `fresh_s` means unknown.
+    """
 
     ticket: Number
     acting: bool
@@ -53,7 +55,7 @@ class StatusResponse(Struct, frozen=True, array_like=True, tag=5):
     index: Number = 0
     fresh_s: float = -1.0
     region: Region = ""
-    """The leading one's name."""
+    """The leading region's name."""
 
 
 class Queries(Struct, frozen=True, array_like=True, tag=6):
@@ -65,7 +67,7 @@ class QueryResults(Struct, frozen=True, array_like=True, tag=7):
 
 
 class AdminRequest(Struct, frozen=True, array_like=True, tag=8):
-    """An operator's wish. `what`: add, remove or transfer; `region`: which."""
+    """An admin command on `region`. `what` is add, remove or transfer."""
 
     hops: Annotated[int, Meta(ge=1, le=HOPS_MAX)]
     ticket: Number
@@ -74,7 +76,7 @@ class AdminRequest(Struct, frozen=True, array_like=True, tag=8):
 
 
 class AdminResponse(Struct, frozen=True, array_like=True, tag=9):
-    """Done, or why not."""
+    """The result of an admin command. `problem` is empty on success."""
 
     ticket: Number
     problem: Annotated[str, Meta(max_length=512)] = ""

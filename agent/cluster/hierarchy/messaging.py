@@ -17,19 +17,19 @@ from agent.core.raft.messages import Message as RaftMessage
 from agent.core.replica.io import Unreachable
 
 UNREACHABLE_S: Final = 0.25
-"""The core is told no more often than this that a region cannot be reached."""
+"""Minimum interval between `Unreachable` inputs for one region."""
 
 
 class GlobalMessenger:
-    """Of one agent. `forwarding.Ways`, and what `RemoteReader` needs."""
+    """Implements `forwarding.GlobalRouting` and the interface that `RemoteReader` needs."""
 
     def __init__(self, shared: GlobalState, read: Callable[[str, Callable[[str, int], None]], None]) -> None:
         self._read = read
         self._shared = shared
         self._region_transport = shared.region_transport
-        self._told: dict[int, float] = {}
+        self._unreachable_at: dict[int, float] = {}
 
-    # -- who is where
+    # -- routing
 
     def host(self) -> "RegionReplica | None":
         return self._shared.replica
@@ -43,7 +43,7 @@ class GlobalMessenger:
         return f">{region}" if region and self._region_transport.way_to(region) else ""
 
     def region_of(self, member: int) -> str:
-        """The region that is this member of the global group; empty where nobody has said so."""
+        """Return the region with this global member ID, or an empty string if unknown."""
         part = self._shared.part
         for peer in part.members.peers if part is not None else ():
             if peer.id == member:
@@ -55,7 +55,7 @@ class GlobalMessenger:
     # -- out
 
     def send(self, address: str, message: messages.Message) -> bool:
-        """Whether something leads there."""
+        """Send a message. Return False if there is no route."""
         payload = messages.encode(message)
         if address.startswith(">"):
             return self._region_transport.say(self._region_transport.way_to(address[1:]), payload)
@@ -64,7 +64,7 @@ class GlobalMessenger:
         return self._shared.consensus.say(address, GlobalEnvelope(payload))
 
     def across(self, member: int, message: object) -> None:
-        """A message of the protocol, for whoever acts for that region."""
+        """Send a Raft message to a region's representative."""
         replica = self._shared.replica
         if replica is None:
             return
@@ -72,12 +72,12 @@ class GlobalMessenger:
         if region and self._region_transport.send(region, replica.member, member, raft_wire.encode(cast(RaftMessage, message))):
             return
         now = time.monotonic()
-        if now - self._told.get(member, -inf) >= UNREACHABLE_S:
-            self._told[member] = now
+        if now - self._unreachable_at.get(member, -inf) >= UNREACHABLE_S:
+            self._unreachable_at[member] = now
             replica.feed(Unreachable(member))
 
     def say(self, name: str, message: Queries | QueryResults) -> bool:
-        """Reads of agents without a copy, which the region's leader answers."""
+        """Send a remote read or its response, between an agent without a replica and the regional leader."""
         if isinstance(message, Queries):
             return self.send(name, messages.Queries(message.items))
         return self.send(name, messages.QueryResults(message.items))

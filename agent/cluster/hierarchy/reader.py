@@ -21,26 +21,26 @@ from agent.core.machine.outcome import Outcome
 
 MARK: Final = encode_command(Mark())
 READS_MAX: Final = 20_000
-"""Reads that wait at once."""
+"""Limit on pending reads."""
 MARKS_MAX: Final = 4
-"""Marks under way at once; reads that come meanwhile share the next."""
+"""Marks in flight. Further reads share the next one."""
 LOOK_S: Final = 0.02
 WANTED_S: Final = 10.0
-"""For so long after the last read that says how old the copy may be it is kept fresh for the next."""
+"""How long frequent refreshes continue after the last bounded-staleness read."""
 
 
 class Group(Protocol):
-    """What a reader needs of the global group here."""
+    """The global group operations that the reader needs."""
 
     def applied(self) -> int:
-        """How far the copy here is; 0 where nothing is in it yet, or there is none."""
+        """Return the local copy's applied index, or 0 if it is empty or absent."""
 
     def submit(
         self, command: bytes, done: Callable[[str, Outcome | None], None], timeout_s: float = 0.0, *, safe: bool = False
     ) -> None: ...
 
 
-class _Wait:
+class _PendingRead:
     __slots__ = ("deadline", "index", "ready", "stale")
 
     def __init__(self, ready: Ready, deadline: float, stale: bool) -> None:
@@ -54,40 +54,40 @@ class GlobalReader:
     def __init__(self, group: Group) -> None:
         self._group = group
         self._loop = asyncio.get_running_loop()
-        self._next: list[_Wait] = []
-        """Those for whom no mark is under way yet."""
-        self._waits: set[_Wait] = set()
+        self._next: list[_PendingRead] = []
+        """Reads waiting for the next mark."""
+        self._waits: set[_PendingRead] = set()
         self._marking = 0
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._proofs: list[tuple[int, float]] = []
-        """Once the copy has come to the index, it has all that was committed at that time."""
+        """(index, time) pairs. Once the copy reaches the index, it has everything committed by that time."""
         self.fresh_at = -inf
         self.wanted_until = -inf
-        """Until then the copy is to be kept fresh for reads that say how old it may be."""
+        """Until when to refresh the copy for bounded-staleness reads."""
         self.marks = 0
         self.counts: dict[str, int] = {}
         self.failed: dict[str, int] = {}
 
     def read(self, consistency: str, ready: Ready, timeout_s: float, max_staleness_s: float = inf) -> None:
-        """Call `ready` when the copy may be looked at, or with why not. A stale one may be answered within this call, others never."""
+        """Call `ready` when the copy may be read, or with a failure reason. Only a stale read may complete synchronously."""
         self.counts[consistency] = self.counts.get(consistency, 0) + 1
         stale = consistency == "stale"
-        if stale and self._is_fresh(ready, max_staleness_s):
+        if stale and self._try_local_read(ready, max_staleness_s):
             return
         if len(self._waits) >= READS_MAX:
             self._fail("busy")
             self._loop.call_soon(ready, "busy", 0)
             return
-        wait = _Wait(ready, time.monotonic() + timeout_s, stale)
+        wait = _PendingRead(ready, time.monotonic() + timeout_s, stale)
         self._waits.add(wait)
         self._next.append(wait)
         self._mark_soon()
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(LOOK_S, self._expire)
 
-    def _is_fresh(self, ready: Ready, max_staleness_s: float) -> bool:
-        """Answer from the copy as it is, if that will do."""
+    def _try_local_read(self, ready: Ready, max_staleness_s: float) -> bool:
+        """Complete a stale read from the current copy if possible, and return whether it was completed."""
         if max_staleness_s < inf:
             self.wanted_until = time.monotonic() + WANTED_S
         applied = self._group.applied()
@@ -132,34 +132,34 @@ class GlobalReader:
 
         self.mark(marked, max(longest_s, 0.1))
 
-    def mark(self, heard: Ready, timeout_s: float) -> None:
-        """Have a mark decided: `heard("", its index)`, or why there is none."""
-        asked = time.monotonic()
+    def mark(self, callback: Ready, timeout_s: float) -> None:
+        """Commit a mark, then call `callback` with ("", index) or (reason, 0)."""
+        submitted_at = time.monotonic()
         self.marks += 1
 
         def done(reason: str, outcome: Outcome | None) -> None:
             if reason or outcome is None or outcome.error or not isinstance(outcome.value, int):
-                heard("timeout" if reason == "unknown" else reason or "timeout", 0)
+                callback("timeout" if reason == "unknown" else reason or "timeout", 0)
             else:
-                self.prove(outcome.value, asked)
-                heard("", outcome.value)
+                self.prove(outcome.value, submitted_at)
+                callback("", outcome.value)
 
         self._group.submit(MARK, done, timeout_s, safe=True)
 
     # -- freshness
 
     def prove(self, index: int, when: float) -> None:
-        """All that was committed at that time (of the monotonic clock) stands up to this index of the global log."""
+        """Record that the global log up to `index` includes everything committed by the monotonic time `when`."""
         if when > self.fresh_at:
             self._proofs.append((index, when))
             self.on_applied()
 
     def age_s(self) -> float:
-        """How old the copy may be; infinite where nobody knows."""
+        """Return an upper bound on the copy's staleness, or infinity if unknown."""
         return time.monotonic() - self.fresh_at
 
     def on_applied(self) -> None:
-        """The copy may have come further."""
+        """Update freshness and complete reads after the copy may have advanced."""
         applied = self._group.applied()
         if self._proofs:
             for index, when in self._proofs:
@@ -170,9 +170,9 @@ class GlobalReader:
             for wait in [wait for wait in self._waits if 0 <= wait.index <= applied]:
                 self._end(wait, "", applied)
 
-    # -- the end of reads
+    # -- completing reads
 
-    def _end(self, wait: _Wait, reason: str, index: int) -> None:
+    def _end(self, wait: _PendingRead, reason: str, index: int) -> None:
         self._waits.discard(wait)
         ready, wait.ready = wait.ready, None
         if ready is not None:
@@ -181,13 +181,13 @@ class GlobalReader:
                 self._fail(reason)
             ready(reason, index)
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         self._timer = None
         now = time.monotonic()
         for wait in [wait for wait in self._waits if wait.deadline <= now]:
             self._end(wait, "timeout", 0)
         if self._waits:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(LOOK_S, self._expire)
 
     def stop(self) -> None:
         if self._timer is not None:

@@ -22,10 +22,10 @@ ALONE: Final = ("recover", "join")
 
 
 class RegionCommandError(Exception):
-    """It cannot be done; the text says why, for people."""
+    """The command failed. The message is written for the operator."""
 
 
-class _Decided(Job):
+class _RegroupJob(Job):
     __slots__ = ("_future",)
 
     def __init__(self, command: bytes, future: "asyncio.Future[str]") -> None:
@@ -33,18 +33,18 @@ class _Decided(Job):
         self._future = future
 
     def finish(self, outcome: Outcome) -> None:
-        self._tell("the region has changed its global group meanwhile" if outcome.error else "")
+        self._resolve("the region has changed its global group meanwhile" if outcome.error else "")
 
     def fail(self, reason: str, leader: int) -> None:
-        self._tell(f"the region's group refused: {reason}; try again")
+        self._resolve(f"the region's group refused: {reason}; try again")
 
-    def _tell(self, problem: str) -> None:
+    def _resolve(self, problem: str) -> None:
         if not self._future.done():
             self._future.set_result(problem)
 
 
-async def regroup(shared: GlobalState, what: str) -> None:
-    """`recover`: begin anew with this region alone; `join`: be ready to be let in elsewhere. Raises OrderError."""
+async def regroup(shared: GlobalState, action: str) -> None:
+    """Recreate the global group with only this region (`recover`), or prepare to `join` another. Raises RegionCommandError."""
     host, part, consensus = shared.consensus.host(), shared.part, shared.consensus
     if host is None or part is None or not host.leads:
         raise RegionCommandError(f"run the command on the agent that leads this region: {consensus.leader_name() or 'no current leader'}")
@@ -54,7 +54,7 @@ async def regroup(shared: GlobalState, what: str) -> None:
         raise RegionCommandError("a region leads the global group, or did a moment ago: `add` and `remove` change its regions")
     me = draw_id()
     members, group = Members(), 0
-    if what == "recover":
+    if action == "recover":
         members = Members(voters=(me,), peers=(Peer(me, shared.region, "", shared.region),))
         group = shared.founding.id_of(members)
     else:
@@ -65,7 +65,7 @@ async def regroup(shared: GlobalState, what: str) -> None:
     change = Regroup(me, members, group, consensus.life.group_id)
     command = encode_command(Recover(change, floor_now()) if members.voters else change)
     future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-    host.submit(_Decided(command, future))
+    host.submit(_RegroupJob(command, future))
     problem = await future
     if problem:
         raise RegionCommandError(problem)

@@ -26,20 +26,19 @@ from agent.core.replica.io import Change, Changed, Input, Propose, Proposed, Ref
 from agent.core.replica.log import Members
 
 RETRY_S: Final = 0.02
-"""Until what the region's own group refused is offered again."""
+"""Delay before retrying a write that the regional group refused."""
 BUSY_S: Final = 0.25
-"""The same while its disks take nothing, or it has too much to do."""
+"""The same delay when the regional group is read-only or busy."""
 TIMER_SLACK_S: Final = 0.0005
 TICKETS_MAX: Final = 10_000
-"""Commands that wait at once; more are refused (`busy`)."""
+"""Pending commands. Further ones are refused (`busy`)."""
 COMMAND_BYTES_MAX: Final = 256 << 10
-"""What a global command brings must fit an entry of the region's log beside others: `KEEP_BYTES_MAX` and one batch more is below its bound
-of 1 MiB."""
+"""Global commands are batched into regional entries. `KEEP_BYTES_MAX` plus one more batch must stay below their 1 MiB limit."""
 BATCH_BYTES_MAX: Final = 256 << 10
 
 
 def global_config(timing: HierarchyTiming) -> RaftConfig:
-    """The global core's, from the file's."""
+    """Derive the global Raft configuration from the agent's settings."""
     return RaftConfig(
         heartbeat_s=timing.heartbeat,
         election_s=timing.election,
@@ -48,13 +47,13 @@ def global_config(timing: HierarchyTiming) -> RaftConfig:
         max_command_bytes=COMMAND_BYTES_MAX,
         max_inflight=64,
         margin_bytes=LOG_BYTES,
-        # What is written is decided by a group: slow is what lasts as long as an election.
+        # Each write is a regional commit, so it counts as slow only after an election timeout.
         disk_slow_s=timing.election,
     )
 
 
 class _PendingPersist(Job):
-    """What the core wants kept, on its way into the region's log."""
+    """A write by the global core, proposed to the regional log."""
 
     __slots__ = ("_replica",)
 
@@ -63,7 +62,7 @@ class _PendingPersist(Job):
         self._replica = replica
 
     def finish(self, outcome: Outcome) -> None:
-        """`progress` sees it in the state machine."""
+        """Only update the count. `progress` observes the write in the state machine."""
         self._replica.under_way -= 1
 
     def fail(self, reason: str, leader: int) -> None:
@@ -72,8 +71,10 @@ class _PendingPersist(Job):
 
 
 class RegionReplica:
-    """`send(region's member, message)` takes messages for other regions, `on_changed` hears of the global group's leader. `host`: of the
-    region's own group, which this agent leads; `part`: of its state machine."""
+    """Runs the global core on `part`, which belongs to the regional `host` that this agent leads.
+
+    `send(member, message)` reaches other regions, and `on_changed` reports global leader changes.
+    """
 
     def __init__(
         self,
@@ -94,13 +95,13 @@ class RegionReplica:
         self.acting = Representative(part, self.life, core)
         self.over = False
         self.under_way = 0
-        """What is to be kept and may yet come into the region's log, also when this is over."""
+        """Writes that may still reach the regional log, even after this replica has ended."""
         self.fast = False
-        """`Taker`: no global command takes a fast path."""
+        """Required by `Proposer`. Global commands never use the fast path."""
         self.role = "follower"
         self.term = 0
         self.without_since = now
-        """Since when no region is known to lead; infinite while one does."""
+        """When the global leader was lost, or infinity while there is one."""
         self._stats = stats
         self._send = send
         self._on_changed = on_changed
@@ -109,7 +110,7 @@ class RegionReplica:
         self._inputs: list[Input] = []
         self._proposals: list[tuple[int, bytes]] = []
         self._jobs: dict[int, Job] = {}
-        self._wishes: dict[int, Callable[[str], None]] = {}
+        self._admin_callbacks: dict[int, Callable[[str], None]] = {}
         self._ticket = 0
         self._scheduled = False
         self._wake_at = inf
@@ -117,42 +118,42 @@ class RegionReplica:
         self._lead_since = 0.0
         self._lead_ms = 0
 
-    # -- what is asked
+    # -- requests
 
     @property
     def leads(self) -> bool:
-        """Does this region lead the global group?"""
+        """Whether this region leads the global group."""
         return not self.over and self.acting.leads
 
     @property
     def takes(self) -> bool:
-        """Commands are given to who leads."""
+        """Only the leader accepts commands."""
         return self.leads
 
     @property
     def leader(self) -> int:
-        """The leading region's member id; 0 for nobody."""
+        """The leading region's member ID, or 0."""
         return self.acting.core.leader
 
     @property
     def members(self) -> Members:
-        """The regions, as the core's log has them."""
+        """The latest membership in the core's log."""
         return self.core.members
 
     def without_s(self) -> float:
-        """For how long no leading region has been known."""
+        """Return the seconds without a known global leader."""
         return max(time.monotonic() - self.without_since, 0.0)
 
     def machine_ms(self) -> int:
-        """Global machine time, as a leader says it."""
+        """Return the global machine time to stamp on a new command."""
         now = time.monotonic()
         if self._lead_ms + int((now - self._lead_since) * 1000.0) < self.part.machine.time_ms:
-            # What the last leader decided was applied after we began to lead: on from there.
+            # The previous leader's entries were applied after our election, so continue from their time.
             self._lead_since, self._lead_ms = now, self.part.machine.time_ms
         return self._lead_ms + int((now - self._lead_since) * 1000.0)
 
     def submit(self, job: Job) -> None:
-        """Propose a global command. It ends in the job's `finish` or `fail`, never within this call."""
+        """Propose a global command. The job's `finish` or `fail` is called later, never synchronously."""
         if len(self._jobs) >= TICKETS_MAX or self.over:
             self._loop.call_soon(job.fail, "not_leader" if self.over else "busy", 0)
             return
@@ -166,43 +167,43 @@ class RegionReplica:
         return False
 
     def renewed(self, session: int, asked: float, revision: int) -> None:
-        """Of no use here."""
+        """Unused, since there is no fast path."""
 
     def change(self, members: Members, answer: Callable[[str], None]) -> None:
-        """Change which regions belong to the group; `answer` hears "" or why not."""
+        """Change the member regions. `answer` receives a refusal reason, which is empty on success."""
         self._ticket += 1
-        self._wishes[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = answer
         self.feed(Change(self._ticket, members))
 
-    def transfer(self, to: int, answer: Callable[[str], None]) -> None:
-        """Let that region lead, or (0) whichever is best."""
+    def transfer(self, to: int, callback: Callable[[str], None]) -> None:
+        """Transfer leadership to region `to`, or to the best candidate if 0."""
         self._ticket += 1
-        self._wishes[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = callback
         self.feed(Transfer(self._ticket, to))
 
     def feed(self, event: Input) -> None:
-        """An input for the next turn."""
+        """Queue an input for the next event-loop iteration."""
         self._inputs.append(event)
         self._schedule()
 
-    # -- life
+    # -- lifecycle
 
     def start(self) -> None:
         self.feed(Wake())
 
     def end(self) -> None:
-        """The region is led by another, or in another term: what came of what is under way is not known here."""
+        """Stop after the regional leader or term changed. In-flight commands fail with an unknown outcome."""
         self.over = True
         if self._wake is not None:
             self._wake.cancel()
         jobs, self._jobs = self._jobs, {}
         for job in jobs.values():
             job.fail("unknown", 0)
-        wishes, self._wishes = self._wishes, {}
-        for answer in wishes.values():
-            answer("the region's leader has just changed; try again")
+        callbacks, self._admin_callbacks = self._admin_callbacks, {}
+        for callback in callbacks.values():
+            callback("the region's leader has just changed; try again")
 
-    # -- turns
+    # -- driving the core
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -222,19 +223,19 @@ class RegionReplica:
         now = time.monotonic()
         inputs, self._inputs = self._inputs, []
         for event in inputs:
-            self._carry_out(self.acting.step(now, event))
+            self._execute(self.acting.step(now, event))
         proposals, self._proposals = self._proposals, []
         for batch in batches(proposals):
-            self._carry_out(self.acting.step(now, Propose(batch)))
+            self._execute(self.acting.step(now, Propose(batch)))
         self._offer()
         self._set_timer()
 
     def progress(self) -> None:
-        """The region's state machine has applied more."""
+        """Handle newly applied regional entries."""
         self._guarded(self._progress)
 
     def _progress(self) -> None:
-        self._carry_out(self.acting.progress(time.monotonic()))
+        self._execute(self.acting.progress(time.monotonic()))
         self._offer()
         self._set_timer()
 
@@ -243,40 +244,40 @@ class RegionReplica:
         self.feed(Wake())
 
     def _set_timer(self) -> None:
-        at = self.acting.core.next_wake()
-        if self._wake is not None and at >= self._wake_at - TIMER_SLACK_S:
-            return  # the timer that is set comes first; it looks again
+        wake_at = self.acting.core.next_wake()
+        if self._wake is not None and wake_at >= self._wake_at - TIMER_SLACK_S:
+            return  # the existing timer fires first and will reschedule
         if self._wake is not None:
             self._wake.cancel()
             self._wake = None
-        if at < inf:
-            self._wake_at = at
-            self._wake = self._loop.call_later(max(at - time.monotonic(), 0.0) + TIMER_SLACK_S, self._on_wake)
+        if wake_at < inf:
+            self._wake_at = wake_at
+            self._wake = self._loop.call_later(max(wake_at - time.monotonic(), 0.0) + TIMER_SLACK_S, self._on_wake)
 
     def _offer(self) -> None:
-        wanted = self.acting.wanted()
-        if wanted is not None:
-            self._propose(wanted)
+        command = self.acting.wanted()
+        if command is not None:
+            self._propose(command)
 
-    def _propose(self, wanted: bytes) -> None:
+    def _propose(self, command: bytes) -> None:
         if not self.over:
             self._stats.kept += 1
             self.under_way += 1
-            self.host.submit(_PendingPersist(self, wanted, time.monotonic()))
+            self.host.submit(_PendingPersist(self, command, time.monotonic()))
 
     def refused(self, command: bytes, reason: str) -> None:
-        """What was to be kept is not, or nobody knows: while this agent leads on it is offered again, and counts once."""
+        """Retry a refused or uncertain write while this agent still leads. A duplicate has no effect."""
         if not self.over:
             self._stats.kept_again += 1
-            self._loop.call_later(BUSY_S if reason in ("read_only", "busy") else RETRY_S, self._again, command)
+            self._loop.call_later(BUSY_S if reason in ("read_only", "busy") else RETRY_S, self._retry, command)
 
-    def _again(self, command: bytes) -> None:
+    def _retry(self, command: bytes) -> None:
         if self.acting.offered is command:
             self._propose(command)
 
     # -- effects
 
-    def _carry_out(self, effects: tuple[ActingEffect, ...]) -> None:
+    def _execute(self, effects: tuple[ActingEffect, ...]) -> None:
         for effect in effects:
             if isinstance(effect, ToRegion):
                 self._send(effect.region, effect.message)
@@ -285,9 +286,9 @@ class RegionReplica:
             elif isinstance(effect, Refused):
                 self._on_refused(effect)
             elif isinstance(effect, Proposed):
-                answer = self._wishes.pop(effect.ticket, None)
-                if answer is not None:
-                    answer("")
+                callback = self._admin_callbacks.pop(effect.ticket, None)
+                if callback is not None:
+                    callback("")
             else:
                 self._on_changed_effect(effect)
 
@@ -307,9 +308,9 @@ class RegionReplica:
             self._stats.refuse(effect.reason)
             self._loop.call_soon(job.fail, effect.reason, effect.leader)
             return
-        answer = self._wishes.pop(effect.ticket, None)
-        if answer is not None:
-            answer(effect.reason)
+        callback = self._admin_callbacks.pop(effect.ticket, None)
+        if callback is not None:
+            callback(effect.reason)
 
     def _on_changed_effect(self, effect: Changed) -> None:
         now = time.monotonic()
@@ -326,7 +327,7 @@ class RegionReplica:
 
 
 def batches(proposals: list[tuple[int, bytes]]) -> list[tuple[tuple[int, bytes], ...]]:
-    """Of bounded size."""
+    """Split proposals into batches of bounded size."""
     batches: list[tuple[tuple[int, bytes], ...]] = []
     batch: list[tuple[int, bytes]] = []
     size = 0

@@ -6,7 +6,7 @@ from agent.cluster.hierarchy.group_state import GlobalState
 
 
 def state(shared: GlobalState) -> str:
-    """off, client (no copy here), founding (of no global group yet), joining (not let in yet), member, or removed."""
+    """Return off, client (no local copy), founding (no global group yet), joining (not added yet), member or removed."""
     part, replica = shared.part, shared.replica
     if shared.consensus.off:
         return "off"
@@ -21,7 +21,7 @@ def state(shared: GlobalState) -> str:
 
 
 def reason(shared: GlobalState, leader: int) -> str:
-    """What is waited for, or wrong."""
+    """Return why the global group is not ready, or an empty string."""
     if shared.consensus.off:
         return shared.consensus.off
     part = shared.part
@@ -35,7 +35,7 @@ def reason(shared: GlobalState, leader: int) -> str:
 
 
 def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
-    """Who belongs to the global group, and which other regions are seen."""
+    """List the member regions and the other visible regions."""
     part, replica = shared.part, shared.replica
     rows = []
     named = set()
@@ -46,10 +46,10 @@ def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
         own = part is not None and peer.id == part.me
         found = progress.get(peer.id)
         endpoints = shared.endpoints.get(peer.name, {})
-        there = [endpoint for endpoint in endpoints.values() if endpoint.member == peer.id]
+        matching = [endpoint for endpoint in endpoints.values() if endpoint.member == peer.id]
         match = (replica.core.commit if replica is not None else None) if own else found.match if found is not None else None
         role = "leader" if peer.id == leader else "voter" if members is not None and peer.id in members.voters else "learner"
-        rows.append(_row(peer.name, peer.id, role, own or bool(there), own or bool(shared.region_transport.way_to(peer.name)), match))
+        rows.append(_row(peer.name, peer.id, role, own or bool(matching), own or bool(shared.region_transport.way_to(peer.name)), match))
     for name, endpoints in sorted(shared.endpoints.items()):
         if name not in named:
             member = next((endpoint.member for endpoint in endpoints.values()), 0)
@@ -58,7 +58,7 @@ def regions(shared: GlobalState, leader: int) -> list[dict[str, Any]]:
 
 
 def _row(name: str, member: int, role: str, seen: bool, connected: bool, match: int | None) -> dict[str, Any]:
-    """connected: from this agent."""
+    """Build one region's row. `connected` refers to this agent's own connection."""
     return {"region": name, "member": member, "role": role, "seen": seen, "connected": connected, "match": match}
 
 

@@ -39,27 +39,28 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 0.25
 REGIONS_MAX: Final = 64
-"""Whose doors are remembered."""
+"""Regions whose endpoints are remembered."""
 WITHOUT_ELECTIONS: Final = 3.0
-"""Where no region has led for so many election timeouts, a command is refused at once (`not_leader`) instead of waiting: the region is
-cut off, or a majority of the regions is gone."""
+"""Election timeouts without a global leader after which commands fail immediately (`not_leader`). By then this region is partitioned or a
+majority of regions is down.
+"""
 SELDOM_S: Final = 2.0
-"""Agents without a copy and without commands under way ask no more often how the group stands."""
+"""Status polling interval for agents with no replica and no commands in flight."""
 IDLE_SYNCS: Final = 10.0
-"""So many times longer than `timing.sync` it is between marks while no reads say how old the copy may be."""
+"""Multiplies `timing.sync` while there are no bounded-staleness reads."""
 HAND_OVER_S: Final = 2.0
-"""How long an agent that stops waits until another region leads."""
+"""How long shutdown waits for a global leadership transfer."""
 
 
 class RegionDirectory(Protocol):
-    """Where doors are told and read: the cluster fabric (`agent.cluster.directory`)."""
+    """Publishes and reads region endpoints. Implemented by `agent.cluster.directory`."""
 
     def advertise_endpoint(self, group: str, endpoint: RegionEndpoint) -> None: ...
     def endpoints(self, group: str) -> "EndpointsByRegion": ...
 
 
-class _Founds(Job):
-    """What the region is to know of the global group, on its way into its log."""
+class _BootstrapJob(Job):
+    """Proposes the region's global membership to the regional log."""
 
     __slots__ = ("_owner",)
 
@@ -75,7 +76,10 @@ class _Founds(Job):
 
 
 class Hierarchy(GlobalState):
-    """One agent's part. group: the name of all regions' groups, without the region. `own_place(port)`: what other regions are told."""
+    """One agent's participation in the global group.
+
+    `group` is the group name without the region suffix. `own_place(port)` returns the address to advertise to other regions.
+    """
 
     def __init__(
         self,
@@ -100,10 +104,10 @@ class Hierarchy(GlobalState):
         self.orders = RegionCommands(self, self.words)
         self.asking = RemoteReader(self.words)
         self.founding_now = False
-        self._before: RegionReplica | None = None
-        """The last one, while what it wanted kept may still come: the next must know of it."""
+        self._previous_replica: RegionReplica | None = None
+        """The previous replica, while its writes may still commit. The next one must wait for them."""
         self.watchers: list[Callable[[int], None]] = []
-        """As `Consensus.watchers`, of the global state."""
+        """Like `Consensus.watchers`, for the global state."""
         self.place: Place = ("", 0)
         self._own_place = own_place
         self._loop = asyncio.get_running_loop()
@@ -111,7 +115,7 @@ class Hierarchy(GlobalState):
         self._marking = False
         self._marked_at = -inf
         self._wanted_until = -inf
-        """Other agents of the region have reads that say how old the copy may be."""
+        """Until when other agents in the region need refreshes for bounded-staleness reads."""
         self._applied = 0
         self._machine: Machine | None = None
         consensus.watchers.append(self._on_applied)
@@ -119,16 +123,16 @@ class Hierarchy(GlobalState):
         consensus.lost_watchers.append(self.forwarder.lost)
         consensus.on_carried = self._on_message
 
-    # -- what others need
+    # -- commands and reads
 
     @property
     def machine(self) -> Machine | None:
-        """The region's copy of the global state, here."""
+        """The local copy of the global state."""
         part = self.part
         machine = part.machine if part is not None else None
         if machine is not None and machine is not self._machine:
             if self._machine is not None:
-                machine.watch(self._machine.shared.watched)  # a snapshot of the region's took its place
+                machine.watch(self._machine.shared.watched)  # a regional snapshot replaced the machine
             self._machine = machine
         return machine
 
@@ -138,13 +142,13 @@ class Hierarchy(GlobalState):
 
     @property
     def leads(self) -> bool:
-        """Does this agent act for the region that leads?"""
+        """Whether this agent represents the leading region."""
         return self.replica is not None and self.replica.leads
 
     def submit(
         self, command: bytes, done: Done, timeout_s: float = 0.0, session: int = 0, request: int = 0, acked: int = 0, *, safe: bool = False
     ) -> None:
-        """As `Consensus.submit`, globally."""
+        """Like `Consensus.submit`, for a global command."""
         if self.consensus.off:
             self._loop.call_soon(done, "off", None)
         elif self.without_s() > WITHOUT_ELECTIONS * self.config.timing.election:
@@ -153,7 +157,7 @@ class Hierarchy(GlobalState):
             self.forwarder.submit(command, done, timeout_s or self.consensus.config.timing.request, session, request, acked, safe=safe)
 
     def read(self, consistency: str, ready: Callable[[str, int], None], timeout_s: float = 0.0, max_staleness_s: float = inf) -> None:
-        """As `Consensus.read`, of the region's copy of the global state."""
+        """Like `Consensus.read`, for the region's copy of the global state."""
         if self.consensus.off or self.client_only:
             self._loop.call_soon(ready, "off", 0)
             return
@@ -165,18 +169,18 @@ class Hierarchy(GlobalState):
     def answer_with(self, answer: Callable[[bytes], bytes]) -> None:
         self.asking.on_question = answer
 
-    # -- life
+    # -- lifecycle
 
     async def start(self, place: Place) -> None:
-        """Listen for other regions. Raises OSError where the place is taken."""
+        """Listen for other regions. Raises OSError if the address is in use."""
         await self.region_transport.transport.start(place)
         self.place = self._own_place(self.region_transport.transport.place[1])
-        self._look()
+        self._poll()
 
-    def _look(self) -> None:
-        """Four times a second."""
-        self._timer = self._loop.call_later(LOOK_S, self._look)
-        for work in (self._on_endpoints, self._see_seat, self._found, self._ask, self._mark, self.forwarder.leader_changed):
+    def _poll(self) -> None:
+        """Run the periodic tasks, four times a second."""
+        self._timer = self._loop.call_later(LOOK_S, self._poll)
+        for work in (self._on_endpoints, self._update_replica, self._bootstrap, self._ask, self._mark, self.forwarder.leader_changed):
             try:
                 work()
             except Exception:
@@ -184,11 +188,11 @@ class Hierarchy(GlobalState):
 
     def _on_endpoints(self) -> None:
         part = self.part
-        told = self.directory.endpoints(self.group)
-        for region, endpoints in told.items():
+        advertised = self.directory.endpoints(self.group)
+        for region, endpoints in advertised.items():
             self.endpoints[region] = endpoints
         if len(self.endpoints) > REGIONS_MAX:
-            self.endpoints = dict(list(told.items())[:REGIONS_MAX])
+            self.endpoints = dict(list(advertised.items())[:REGIONS_MAX])
         self.region_transport.wire_group = f"global/{part.group:x}" if part is not None and part.group else ""
         self.region_transport.look(self.endpoints, dial=self.replica is not None)
         home = self.consensus.life.group_id
@@ -196,19 +200,21 @@ class Hierarchy(GlobalState):
             endpoint = RegionEndpoint(part.me or home, part.group, self.place[0], self.place[1], self.consensus.leads)
             self.directory.advertise_endpoint(self.group, endpoint)
 
-    def _see_seat(self) -> None:
-        """Act for the region, once what earlier leaders were told is kept is here, for as long as this agent leads it in this term."""
+    def _update_replica(self) -> None:
+        """Start or stop the region's replica. It starts once earlier leaders' writes are applied, and lasts for this term."""
         host, part, replica = self.consensus.host(), self.part, self.replica
-        acts = host is not None and host.leads and part is not None and part.me != 0 and part.home == self.consensus.life.group_id
+        represents = host is not None and host.leads and part is not None and part.me != 0 and part.home == self.consensus.life.group_id
         if replica is not None and (
-            not acts or host is None or host.term != replica.life or part is not replica.part or part.me != replica.member
+            not represents or host is None or host.term != replica.life or part is not replica.part or part.me != replica.member
         ):
-            self._end_seat()
+            self._stop_replica()
             replica = None
-        if self._before is not None and (not self._before.under_way or host is None or host.term != self._before.life):
-            self._before = None
-        settled = host is not None and host.applier.term == host.term and self._before is None
-        if replica is None and acts and host is not None and part is not None and settled:
+        if self._previous_replica is not None and (
+            not self._previous_replica.under_way or host is None or host.term != self._previous_replica.life
+        ):
+            self._previous_replica = None
+        settled = host is not None and host.applier.term == host.term and self._previous_replica is None
+        if replica is None and represents and host is not None and part is not None and settled:
             self.replica = RegionReplica(
                 host, part, self.config.timing, self.stats, self.words.across, self._on_global_changed, self._on_broken
             )
@@ -217,23 +223,23 @@ class Hierarchy(GlobalState):
             self.replica.start()
             self.region_transport.look(self.endpoints, dial=True)
 
-    def _end_seat(self) -> None:
+    def _stop_replica(self) -> None:
         replica, self.replica = self.replica, None
         if replica is not None:
             replica.end()
-            self._before = replica
+            self._previous_replica = replica
             self._loop.call_soon(self.forwarder.leader_changed)
 
     def _on_broken(self, why: str) -> None:
-        """The core is in a state that is not understood: it ends with this leader's term."""
+        """Stop the failed global core and give up regional leadership."""
         self.log.error("global_stopped", text=why)
         self.consensus.tell("consensus", "the global replica has stopped here; another agent must lead the region")
-        self._end_seat()
+        self._stop_replica()
         host = self.consensus.host()
         if host is not None and host.leads:
             host.transfer(0, lambda reason, index: None)
 
-    def _found(self) -> None:
+    def _bootstrap(self) -> None:
         host, part = self.consensus.host(), self.part
         if host is None or part is None or not host.leads or host.applier.term != host.term or self.founding_now:
             return
@@ -241,17 +247,17 @@ class Hierarchy(GlobalState):
         if found_command is not None:
             self.founding_now = True
             self.log.info("global_founding", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers])
-            host.submit(_Founds(self, encode_command(found_command)))
+            host.submit(_BootstrapJob(self, encode_command(found_command)))
 
     def _ask(self) -> None:
-        """Who does not act asks the one that does; of agents without a copy there may be many."""
+        """Poll the representative for status. Agents without a replica poll less often, since there may be many."""
         now = time.monotonic()
         leader = self.consensus.leader_name() if self.replica is None else ""
         if leader and (not self.client_only or self.forwarder.under_way or now - self.standing.asked_at >= SELDOM_S):
             self.words.send(leader, self.standing.ask(now, self.reader.wanted_until > now))
 
     def _mark(self) -> None:
-        """An acting leader keeps the region's copy known to be fresh."""
+        """As representative, commit periodic marks to bound the regional copy's staleness."""
         now = time.monotonic()
         wanted = now < max(self._wanted_until, self.reader.wanted_until)
         pause_s = self.config.timing.sync * (1.0 if wanted else IDLE_SYNCS)
@@ -259,22 +265,22 @@ class Hierarchy(GlobalState):
             return
         self._marking, self._marked_at = True, now
 
-        def heard(reason: str, index: int) -> None:
+        def on_marked(reason: str, index: int) -> None:
             self._marking = False
 
-        self.reader.mark(heard, 2.0 * self.config.timing.election)
+        self.reader.mark(on_marked, 2.0 * self.config.timing.election)
 
-    # -- what the region's group tells
+    # -- regional group callbacks
 
     def _on_applied(self, index: int) -> None:
         if self.replica is not None and self.part is not None and self.part.me != self.replica.member:
-            self._see_seat()  # the region has left its global group: that core is over
+            self._update_replica()  # the region left its global group, so the core is obsolete
         if self.replica is not None:
             self.replica.progress()
         elif (part := self.part) is not None:
             part.fresh.clear()  # only the regional leader reads outcomes, and each one keeps its entry in memory
         if self.replica is None:
-            self._see_seat()
+            self._update_replica()
         applied = self.applied()
         if applied != self._applied:
             self._applied = applied
@@ -283,7 +289,7 @@ class Hierarchy(GlobalState):
                 watcher(applied)
 
     def _on_changed(self) -> None:
-        self._see_seat()
+        self._update_replica()
 
     # -- incoming messages
 
@@ -301,7 +307,7 @@ class Hierarchy(GlobalState):
         elif isinstance(message, messages.AdminRequest | messages.AdminResponse):
             self.orders.take(source, message)
         elif source.startswith("@"):
-            self.region_transport.strangers += 1  # the rest is said within a region
+            self.region_transport.strangers += 1  # the remaining types are valid only within a region
         elif isinstance(message, messages.RegionEnvelope):
             self._receive(message.sender, message.payload)
         elif isinstance(message, messages.StatusRequest):
@@ -345,20 +351,20 @@ class Hierarchy(GlobalState):
     # -- status
 
     def status(self) -> dict[str, Any]:
-        """All that `GET /consensus/regions` says. `leader_region` empty: no region leads, as far as is known here."""
+        """Return the body of `GET /consensus/regions`. `leader_region` is empty if no leader is known."""
         now = time.monotonic()
         part, replica, last = self.part, self.replica, self.standing.last
         leader = replica.leader if replica is not None else self.standing.leader(now)
-        heard = last if last is not None and self.standing.leader(now) else None
-        term = replica.term if replica is not None else heard.term if heard is not None else part.hard.term if part is not None else 0
+        cached = last if last is not None and self.standing.leader(now) else None
+        term = replica.term if replica is not None else cached.term if cached is not None else part.hard.term if part is not None else 0
         commit = (
-            replica.core.commit if replica is not None else heard.commit if heard is not None else part.applied if part is not None else 0
+            replica.core.commit if replica is not None else cached.commit if cached is not None else part.applied if part is not None else 0
         )
         applied = self.applied()
         age_s = self.reader.age_s()
         region = self.words.region_of(leader) if leader else ""
-        if not region and heard is not None:
-            region = heard.region  # who has no copy knows no members
+        if not region and cached is not None:
+            region = cached.region  # an agent without a replica has no member list
         rows = report.regions(self, leader)
         return {
             "group": self.group,
@@ -386,10 +392,10 @@ class Hierarchy(GlobalState):
             "peers": self.region_transport.transport.peers(),
         }
 
-    def looked(self, look: messages.StatusRequest) -> messages.StatusResponse:
-        """How it stands, for who asks."""
-        replica, ticket = self.replica, look.ticket
-        if look.wanted:
+    def looked(self, request: messages.StatusRequest) -> messages.StatusResponse:
+        """Respond to a status request."""
+        replica, ticket = self.replica, request.ticket
+        if request.wanted:
             self._wanted_until = time.monotonic() + WANTED_S
         if replica is None:
             return messages.StatusResponse(ticket, False)
@@ -402,10 +408,10 @@ class Hierarchy(GlobalState):
         )
 
     def hear(self, message: messages.StatusResponse) -> None:
-        """The region's leader says how it stands."""
-        asked = self.standing.hear(message, time.monotonic())
-        if asked is not None and message.acting and message.fresh_s >= 0.0 and self.part is not None:
-            self.reader.prove(message.index, asked - message.fresh_s)
+        """Handle the regional leader's status response."""
+        requested_at = self.standing.hear(message, time.monotonic())
+        if requested_at is not None and message.acting and message.fresh_s >= 0.0 and self.part is not None:
+            self.reader.prove(message.index, requested_at - message.fresh_s)
 
     def _on_global_changed(self, changed: Changed) -> None:
         name = self.words.region_of(changed.leader) if changed.leader else ""
@@ -413,11 +419,13 @@ class Hierarchy(GlobalState):
         self.consensus.tell("consensus", f"region {name} leads globally in term {changed.term}" if name else "no region leads globally")
         self._loop.call_soon(self.forwarder.leader_changed)
 
-    # -- the end
+    # -- shutdown
 
     async def hand_over(self) -> None:
-        """Let another region lead, if this agent acts for the one that does; within a bound. Its own region's next leader would begin as
-        one that had crashed, and the others wait for an election's time."""
+        """If this agent represents the leading region, transfer global leadership and wait at most `HAND_OVER_S`.
+
+        Otherwise its successor would start as after a crash, and the other regions would wait out an election timeout.
+        """
         replica = self.replica
         if replica is None or not replica.leads or len(replica.members.voters) < 2:
             return
@@ -429,7 +437,7 @@ class Hierarchy(GlobalState):
     async def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._end_seat()
+        self._stop_replica()
         self.forwarder.stop()
         self.reader.stop()
         self.asking.stop()

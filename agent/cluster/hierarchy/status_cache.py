@@ -6,7 +6,7 @@ from typing import Final
 from agent.cluster.hierarchy.messages import StatusRequest, StatusResponse
 
 OLD_S: Final = 3.0
-"""What was heard so long ago says nothing any more."""
+"""Age at which the cached status expires."""
 ASKED_MAX: Final = 16
 
 
@@ -15,32 +15,32 @@ class StatusCache:
         self.last: StatusResponse | None = None
         self.heard_at = 0.0
         self.asked_at = -inf
-        self._asked: dict[int, float] = {}
+        self._pending: dict[int, float] = {}
         self._ticket = 0
 
     def ask(self, now: float, wanted: bool) -> StatusRequest:
-        """The next question."""
+        """Create and track a status request."""
         self._ticket += 1
-        self._asked[self._ticket] = now
-        if len(self._asked) > ASKED_MAX:
-            del self._asked[next(iter(self._asked))]
+        self._pending[self._ticket] = now
+        if len(self._pending) > ASKED_MAX:
+            del self._pending[next(iter(self._pending))]
         self.asked_at = now
         return StatusRequest(self._ticket, wanted)
 
     def hear(self, message: StatusResponse, now: float) -> float | None:
-        """An answer: when it was asked for; None: never, or too long ago."""
-        asked = self._asked.pop(message.ticket, None)
-        if asked is not None and message.acting:
+        """Cache a response and return when it was requested, or None if the ticket is unknown or too old."""
+        requested_at = self._pending.pop(message.ticket, None)
+        if requested_at is not None and message.acting:
             self.last, self.heard_at = message, now
-        return asked
+        return requested_at
 
     def leader(self, now: float) -> int:
-        """The leading region's member id, as far as that is known now; 0 for nobody."""
+        """Return the leading region's member ID, or 0 if there is none or the status has expired."""
         last = self.last
         return last.leader if last is not None and now - self.heard_at < OLD_S else 0
 
     def without_s(self, now: float) -> float:
-        """For how long no region has led; 0 where that is not known."""
+        """Return the seconds without a global leader, or 0 if unknown."""
         last = self.last
         if last is None or last.leader or now - self.heard_at >= OLD_S:
             return 0.0

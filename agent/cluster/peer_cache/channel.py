@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 
 GROUP: Final = "cache"
 LINKS_MAX: Final = 64
-"""Peers that a connection is kept to, those that were asked last; in a fleet of no more, all of them at all times."""
+"""Connections kept, to the most recently used peers. With no more peers than this, all stay connected."""
 IN_FLIGHT_MAX: Final = 1_024
-"""Questions to one peer that have no answer yet."""
+"""In-flight requests per peer."""
 GIVEN_UP_MAX: Final = 4_096
 BREAKER: Final = Breaker(window=1.0, requests_min=4, error_rate=0.5, open_for=0.5, probes=1)
-"""Four questions that came to nothing within a second, and the peer is asked no more for half a second; then one tries."""
+"""Opens for half a second when half of at least four requests in a second fail, then allows one probe."""
 
 Reply = Callable[[PeerResponse], None]
 
 
 class PeerRequestError(Exception):
-    """There is no answer. `reason`: unreachable, timeout, open, busy, stopped."""
+    """A request got no response. `reason` is unreachable, timeout, open, busy or stopped."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -47,11 +47,11 @@ class _PendingRequest:
         self.peer = peer
         self.answer: asyncio.Future[PeerResponse] = loop.create_future()
         self.heard: asyncio.Future[None] = loop.create_future()
-        """The peer has the question, and says that it takes a while."""
+        """Resolved when the peer sends an interim `WAIT` response."""
 
 
 class Channel:
-    """`serve(peer, question, reply)` answers what others ask, at once or later; `gone(peer)`: nothing leads to that peer any more."""
+    """`serve(peer, request, reply)` handles incoming requests and may reply later. `gone(peer)` reports an unreachable peer."""
 
     def __init__(
         self,
@@ -72,30 +72,31 @@ class Channel:
         self.transport.on_connected = self._on_connected
         self._places: dict[str, Place] = {}
         self._used: OrderedDict[str, None] = OrderedDict()
-        """Peers to keep a connection to, the latest asked last."""
-        self._asked: dict[int, _PendingRequest] = {}
-        self._given_up: OrderedDict[int, PeerRequest] = OrderedDict()
-        """Wishes that nobody waits for any more: where leave to load comes all the same, it has to be given back, or all others would wait
-        for what nobody loads."""
+        """Peers to stay connected to, most recently used last."""
+        self._pending: dict[int, _PendingRequest] = {}
+        self._abandoned: OrderedDict[int, PeerRequest] = OrderedDict()
+        """Abandoned fill requests. A fill lease that arrives late must be released, or other agents would wait for a load that never
+        happens.
+        """
         self._in_flight: dict[str, int] = {}
         self._connecting: dict[str, asyncio.Future[None]] = {}
         self._down: set[str] = set()
-        """Peers to which no connection leads and the latest try to make one failed."""
+        """Disconnected peers whose last connection attempt failed."""
         self._breakers: dict[str, CircuitBreaker] = {}
         self._last = random.getrandbits(40)
         self.unreadable = 0
 
     async def start(self, place: Place) -> None:
-        """Raises OSError where the place is taken."""
+        """Listen. Raises OSError if the address is in use."""
         await self.transport.start(place)
 
     async def stop(self) -> None:
-        for number in list(self._asked):
+        for number in list(self._pending):
             self._fail(number, "stopped")
         await self.transport.stop()
 
     def know(self, places: Mapping[str, Place]) -> None:
-        """These peers are there, and hear questions at these places."""
+        """Set the current peers and their addresses."""
         self._places = dict(places)
         for name in [name for name in self._used if name not in places]:
             del self._used[name]
@@ -105,26 +106,28 @@ class Channel:
         if len(places) <= LINKS_MAX:
             for name in places:
                 self._used.setdefault(name)
-        self._want()
+        self._update_connections()
         self.transport.recheck()
 
-    def _want(self) -> None:
+    def _update_connections(self) -> None:
         self.transport.want({name: self._places[name] for name in self._used})
 
     def states(self) -> dict[str, int]:
-        """Peers whose breaker is not closed, and how it stands."""
+        """Return the state of each peer's breaker that is not closed."""
         return {name: breaker.state for name, breaker in self._breakers.items() if breaker.state}
 
     def may_ask(self, peer: str) -> bool:
-        """Whether a question to this peer has a chance."""
+        """Whether the peer is known and its breaker would allow a request."""
         breaker = self._breakers.get(peer)
         return peer in self._places and (breaker is None or breaker.could_allow(self._loop.time()))
 
-    # -- asking
+    # -- requests
 
-    async def ask(self, peer: str, question: PeerRequest, first_s: float, whole_s: float = 0.0) -> PeerResponse:
-        """The peer's answer. first_s: until it must have said something, if only that it takes a while; whole_s: until it must have said
-        all. Raises AskError."""
+    async def ask(self, peer: str, request: PeerRequest, first_s: float, whole_s: float = 0.0) -> PeerResponse:
+        """Send a request and return the response.
+
+        `first_s` is the timeout for any response, including `WAIT`, and `whole_s` for the final one. Raises PeerRequestError.
+        """
         now = self._loop.time()
         if peer not in self._places:
             raise PeerRequestError("unreachable")
@@ -137,84 +140,84 @@ class Channel:
             raise PeerRequestError("open")
         self._last += 1
         number = self._last
-        asked = self._asked[number] = _PendingRequest(peer, self._loop)
+        pending = self._pending[number] = _PendingRequest(peer, self._loop)
         self._in_flight[peer] = self._in_flight.get(peer, 0) + 1
-        taken = False
+        completed = False
         try:
-            answer = await self._ask(asked, replace(question, number=number), now + first_s, now + max(first_s, whole_s))
+            response = await self._ask(pending, replace(request, number=number), now + first_s, now + max(first_s, whole_s))
         except PeerRequestError as error:
             breaker.record(self._loop.time(), error.reason == "stopped", 0.0)
             raise
-        except BaseException:  # whoever asked has left
+        except BaseException:  # the caller was cancelled
             breaker.release()
             raise
         else:
-            taken = True
+            completed = True
             breaker.record(self._loop.time(), True, 0.0)
-            return answer
+            return response
         finally:
-            self._asked.pop(number, None)
-            if question.kind == FILL and not taken:
-                self._give_up(number, question, asked)
+            self._pending.pop(number, None)
+            if request.kind == FILL and not completed:
+                self._abandon(number, request, pending)
             self._in_flight[peer] -= 1
             if not self._in_flight[peer]:
                 del self._in_flight[peer]
 
-    def _give_up(self, number: int, question: PeerRequest, asked: _PendingRequest) -> None:
-        self._given_up[number] = question
-        if len(self._given_up) > GIVEN_UP_MAX:
-            self._given_up.popitem(last=False)
-        if asked.answer.done() and not asked.answer.cancelled() and asked.answer.exception() is None:
-            self._come_late(asked.peer, replace(asked.answer.result(), number=number))  # at the very moment in which the asker left
+    def _abandon(self, number: int, request: PeerRequest, pending: _PendingRequest) -> None:
+        self._abandoned[number] = request
+        if len(self._abandoned) > GIVEN_UP_MAX:
+            self._abandoned.popitem(last=False)
+        if pending.answer.done() and not pending.answer.cancelled() and pending.answer.exception() is None:
+            self._on_late_response(pending.peer, replace(pending.answer.result(), number=number))  # it arrived just as the caller left
 
-    def _come_late(self, peer: str, answer: PeerResponse) -> None:
-        """Nobody waits for this answer."""
-        if answer.outcome == WAIT:
-            return  # there will be another
-        question = self._given_up.pop(answer.number, None)
-        if question is not None and answer.outcome == LEASED:
-            release = PeerRequest(0, RELEASE, question.space, question.key, answer.token)
+    def _on_late_response(self, peer: str, response: PeerResponse) -> None:
+        """Handle the response to an abandoned request, releasing any lease it grants."""
+        if response.outcome == WAIT:
+            return  # the final response will follow
+        request = self._abandoned.pop(response.number, None)
+        if request is not None and response.outcome == LEASED:
+            release = PeerRequest(0, RELEASE, request.space, request.key, response.token)
             self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(release)))
 
-    async def _ask(self, asked: _PendingRequest, question: PeerRequest, first_at: float, whole_at: float) -> PeerResponse:
-        peer = asked.peer
+    async def _ask(self, pending: _PendingRequest, request: PeerRequest, first_at: float, final_at: float) -> PeerResponse:
+        peer = pending.peer
         try:
             async with asyncio.timeout_at(first_at):
-                await self._connected(peer, asked)
-                if not self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(question))):
+                await self._connected(peer, pending)
+                if not self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(request))):
                     raise PeerRequestError("unreachable")
-                await asyncio.wait((asked.answer, asked.heard), return_when=asyncio.FIRST_COMPLETED)
-            if not asked.answer.done():
-                async with asyncio.timeout_at(whole_at):
-                    await asyncio.shield(asked.answer)
-            return asked.answer.result()
+                await asyncio.wait((pending.answer, pending.heard), return_when=asyncio.FIRST_COMPLETED)
+            if not pending.answer.done():
+                async with asyncio.timeout_at(final_at):
+                    await asyncio.shield(pending.answer)
+            return pending.answer.result()
         except TimeoutError:
             raise PeerRequestError("timeout") from None
 
-    async def _connected(self, peer: str, asked: _PendingRequest) -> None:
+    async def _connected(self, peer: str, pending: _PendingRequest) -> None:
         self._used[peer] = None
         self._used.move_to_end(peer)
         if self.transport.connected(peer):
             return
         if peer in self._down:
-            raise PeerRequestError("unreachable")  # the transport goes on trying
+            raise PeerRequestError("unreachable")  # the transport keeps reconnecting
         if len(self._used) > LINKS_MAX:
             self._used.popitem(last=False)
-        self._want()
+        self._update_connections()
         waiting = self._connecting.get(peer)
         if waiting is None:
             waiting = self._connecting[peer] = self._loop.create_future()
-        await asyncio.wait((waiting, asked.answer), return_when=asyncio.FIRST_COMPLETED)
-        if asked.answer.done():
+        await asyncio.wait((waiting, pending.answer), return_when=asyncio.FIRST_COMPLETED)
+        if pending.answer.done():
             raise PeerRequestError("unreachable")
 
     def _fail(self, number: int, reason: str) -> None:
-        asked = self._asked.get(number)
-        if asked is not None and not asked.answer.done():
-            asked.answer.set_exception(PeerRequestError(reason))
-            asked.answer.exception()  # whoever waits sees it; nobody need
+        pending = self._pending.get(number)
+        if pending is not None and not pending.answer.done():
+            pending.answer.set_exception(PeerRequestError(reason))
+            pending.answer.exception()  # mark it retrieved, since there may be no waiter
 
-    # -- what the transport tells
+    # -- transport callbacks
 
     def _on_connected(self, peer: str) -> None:
         self._down.discard(peer)
@@ -225,7 +228,7 @@ class Channel:
     def _on_unreachable(self, peer: str) -> None:
         if not self.transport.connected(peer):
             self._down.add(peer)
-        for number in [number for number, asked in self._asked.items() if asked.peer == peer]:
+        for number in [number for number, pending in self._pending.items() if pending.peer == peer]:
             self._fail(number, "unreachable")
         self._gone(peer)
 
@@ -239,22 +242,22 @@ class Channel:
                 self.unreadable += 1
                 continue
             if isinstance(message, PeerRequest):
-                self._serve(peer, message, lambda answer, peer=peer, number=message.number: self._reply(peer, number, answer))  # type: ignore[misc]
+                self._serve(peer, message, lambda response, peer=peer, number=message.number: self._reply(peer, number, response))  # type: ignore[misc]
             else:
-                self._take(peer, message)
+                self._on_response(peer, message)
 
-    def _take(self, peer: str, answer: PeerResponse) -> None:
-        asked = self._asked.get(answer.number)
-        if asked is None:
-            self._come_late(peer, answer)
+    def _on_response(self, peer: str, response: PeerResponse) -> None:
+        pending = self._pending.get(response.number)
+        if pending is None:
+            self._on_late_response(peer, response)
             return
-        if asked.peer != peer or asked.answer.done():
+        if pending.peer != peer or pending.answer.done():
             return
-        if answer.outcome == WAIT:
-            if not asked.heard.done():
-                asked.heard.set_result(None)
+        if response.outcome == WAIT:
+            if not pending.heard.done():
+                pending.heard.set_result(None)
         else:
-            asked.answer.set_result(answer)
+            pending.answer.set_result(response)
 
-    def _reply(self, peer: str, number: int, answer: PeerResponse) -> None:
-        self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(replace(answer, number=number))))
+    def _reply(self, peer: str, number: int, response: PeerResponse) -> None:
+        self.transport.send(peer, Frame(GROUP, SERVICE, 0, 0, encode(replace(response, number=number))))

@@ -9,7 +9,7 @@ from agent.core.peer_cache.leases import FOUND, LEASED, NOT_MINE, OVER, WAIT, Fi
 from agent.core.peer_cache.messages import FILL, HOTTEST, LOOK, NOTHING, OFFER, STORED, VOID, PeerRequest, PeerResponse, encode_page
 
 LOOK_S: Final = 0.05
-"""Leases and waits are looked at so often while there are any."""
+"""Interval for expiring leases and waits, while there are any."""
 WAITING_MAX: Final = 16_384
 PAGE_BYTES_MAX: Final = 512 * 1024
 PAGE_KEYS_MAX: Final = 512
@@ -18,23 +18,23 @@ Reply = Callable[[PeerResponse], None]
 
 
 class CacheSpace(Protocol):
-    """A kind of cached things, each under a key, and their octets as they go between agents. Nothing here may raise or wait."""
+    """A namespace of cached values, serialized for transfer between agents. Methods must not raise or block."""
 
     def home_key(self, key: bytes) -> bytes:
-        """What decides where the key is at home: all that must be at one agent has the same."""
+        """Return the key that determines the owner. Entries that must share an owner return the same one."""
 
     def look(self, key: bytes) -> bytes | None:
-        """The fresh thing that this agent has."""
+        """Return the fresh local value, if any."""
 
     def take(self, key: bytes, body: bytes, shift_s: float) -> bool:
-        """A peer has loaded it. shift_s: what to add to its times to have them by our clock. False: it is not to be had here."""
+        """Store a value from a peer, adding `shift_s` to convert its timestamps to our clock. Return False if it cannot be stored."""
 
     def hottest(self, start: bytes, bytes_max: int, keys_max: int) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        """Things that are asked for most, the hottest first, and where to go on (empty: that was all)."""
+        """Return a page of entries, most requested first, and the next cursor, which is empty at the end."""
 
 
 class KeyOwner:
-    """`spaces`: by name. `mine(space, key)`: whether we are home to it; `owner_of` who is, and among which members."""
+    """Serves `spaces` by name. `mine(space, key)` tells whether this agent owns a key. `owner_of` returns its owner and ring view."""
 
     def __init__(
         self,
@@ -50,13 +50,13 @@ class KeyOwner:
         self._loop = asyncio.get_running_loop()
         self.leases = FillLeases(lease_s, WAITING_MAX, tokens)
         self._waiting: dict[int, tuple[bytes, Reply, float]] = {}
-        """Question (a number of our own) → its key with its space, where its answer goes, and since when."""
+        """Local request number -> (namespaced key, reply callback, start time)."""
         self._last = 0
         self._timer: asyncio.TimerHandle | None = None
         self.answered: dict[int, int] = {}
-        """Answers by outcome."""
+        """Response counts by outcome."""
         self.granted = 0
-        """Leases that were given."""
+        """Fill leases granted."""
         self.bytes_out = 0
 
     def stop(self) -> None:
@@ -65,40 +65,42 @@ class KeyOwner:
         for number in list(self._waiting):
             self._answer(Verdict(number, OVER))
 
-    def serve(self, peer: str, ask: PeerRequest, reply: Reply) -> None:
-        """Answer a question, now or (FILL) later."""
-        space = self._spaces.get(ask.space)
+    def serve(self, peer: str, request: PeerRequest, reply: Reply) -> None:
+        """Handle a peer's request. A FILL may be answered later."""
+        space = self._spaces.get(request.space)
         if space is None:
             self._send(reply, NOT_MINE)
-        elif ask.kind == FILL:
-            self._fill(space, peer, ask, reply)
-        elif ask.kind == LOOK:
-            body = space.look(ask.key)
+        elif request.kind == FILL:
+            self._fill(space, peer, request, reply)
+        elif request.kind == LOOK:
+            body = space.look(request.key)
             self._send(reply, NOTHING if body is None else FOUND, body or b"")
-        elif ask.kind == OFFER:
-            shift_s = min(time.time() - ask.now, 0.0)  # a clock ahead of ours is set back; one behind makes things older, which is safe
-            taken = self.offered(ask.space, ask.key, ask.token, ask.body, shift_s)
-            self._send(reply, STORED if taken else VOID)
-        elif ask.kind == HOTTEST:
-            page, following = space.hottest(ask.key, PAGE_BYTES_MAX, PAGE_KEYS_MAX)
-            self._send(reply, FOUND, encode_page(page), key=following)
+        elif request.kind == OFFER:
+            shift_s = min(time.time() - request.now, 0.0)  # correct only a fast peer clock; a slow one overstates age, which is safe
+            stored = self.offered(request.space, request.key, request.token, request.body, shift_s)
+            self._send(reply, STORED if stored else VOID)
+        elif request.kind == HOTTEST:
+            page, cursor = space.hottest(request.key, PAGE_BYTES_MAX, PAGE_KEYS_MAX)
+            self._send(reply, FOUND, encode_page(page), key=cursor)
         else:
-            self.released(ask.space, ask.key, ask.token, unshared=ask.unshared)
+            self.released(request.space, request.key, request.token, unshared=request.unshared)
             self._send(reply, STORED)
 
-    def _fill(self, space: CacheSpace, peer: str, ask: PeerRequest, reply: Reply) -> None:
-        body = space.look(ask.key)
+    def _fill(self, space: CacheSpace, peer: str, request: PeerRequest, reply: Reply) -> None:
+        body = space.look(request.key)
         if body is not None:
             self._send(reply, FOUND, body)
-        elif not ask.stand_in and not self._mine(ask.space, ask.key):
-            owner, view = self._owner_of(ask.space, ask.key)
+        elif not request.stand_in and not self._mine(request.space, request.key):
+            owner, view = self._owner_of(request.space, request.key)
             self._send(reply, NOT_MINE, owner=owner, view=view)
         else:
-            self.want(ask.space, ask.key, peer, ask.wait_ms / 1000.0, reply)
+            self.want(request.space, request.key, peer, request.wait_ms / 1000.0, reply)
 
     def want(self, space: str, key: bytes, agent: str, wait_s: float, reply: Reply) -> int:
-        """An agent, this one perhaps, wants what is not here. `reply` gets LEASED, PASS, BUSY or OVER; or WAIT and later one of these, or
-        FOUND with the thing. The number by which it may `leave`."""
+        """Handle a miss for a local or remote agent, and return a number for `leave`.
+
+        `reply` gets LEASED, PASS, BUSY or OVER. It may first get WAIT, followed by one of those or by FOUND with the value.
+        """
         self._last += 1
         number = self._last
         verdict = self.leases.ask(self._loop.time(), full_key(space, key), number, agent, wait_s)
@@ -112,25 +114,25 @@ class KeyOwner:
         return number
 
     def leave(self, number: int) -> None:
-        """Who wanted something has gone."""
+        """Cancel a waiting request."""
         waiting = self._waiting.pop(number, None)
         if waiting is not None:
             self.leases.left(waiting[0], number)
 
     def offered(self, space: str, key: bytes, token: int, body: bytes, shift_s: float) -> bool:
-        """A peer has loaded it. token: of its lease; 0 where it had none. False: it is not taken."""
-        known = self._spaces.get(space)
+        """Store a value that a peer loaded and return whether it was accepted. `token` is its fill lease, or 0."""
+        cache = self._spaces.get(space)
         full = full_key(space, key)
-        if known is None or (token and not self.leases.valid(self._loop.time(), full, token)):
+        if cache is None or (token and not self.leases.valid(self._loop.time(), full, token)):
             return False
-        if not known.take(key, body, shift_s):
+        if not cache.take(key, body, shift_s):
             self._all(self.leases.released(self._loop.time(), full, token, unshared=False))
             return False
         self.came(space, key, body)
         return True
 
     def came(self, space: str, key: bytes, body: bytes) -> None:
-        """It is here now. body: what those get that wait for it, where it is not to be found here all the same."""
+        """Send a newly available value to its waiters, using `body` if the local cache does not have it."""
         verdicts = self.leases.offered(full_key(space, key))
         if verdicts:
             found = self._spaces[space].look(key) or body
@@ -138,18 +140,18 @@ class KeyOwner:
                 self._answer(verdict, found)
 
     def released(self, space: str, key: bytes, token: int, *, unshared: bool) -> None:
-        """Who was to load it has nothing to hand over."""
+        """Release a fill lease whose holder has no value to share."""
         self._all(self.leases.released(self._loop.time(), full_key(space, key), token, unshared=unshared))
 
     def gone(self, peer: str) -> None:
-        """Nothing leads to that peer any more."""
+        """Release the leases and waits of an unreachable peer."""
         self._all(self.leases.gone(self._loop.time(), peer))
 
     def moved(self) -> None:
-        """Others may be home to some keys now."""
+        """Drop the leases of keys that now have another owner."""
         self._all(self.leases.keep(lambda full: self._mine(*split_key(full))))
 
-    # -- inside
+    # -- internals
 
     def _all(self, verdicts: list[Verdict]) -> None:
         for verdict in verdicts:
@@ -193,9 +195,9 @@ class KeyOwner:
 
     def _watch(self) -> None:
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(LOOK_S, self._expire)
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         self._timer = None
         self._all(self.leases.expire(self._loop.time()))
         if len(self.leases):
@@ -203,7 +205,7 @@ class KeyOwner:
 
 
 def full_key(space: str, key: bytes) -> bytes:
-    """A key with its space."""
+    """Prefix a key with its namespace."""
     return space.encode() + b"\0" + key
 
 

@@ -9,22 +9,22 @@ BOUNDS_S: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5
 
 
 class PeerCacheStats:
-    """Questions to peers since the start."""
+    """Cumulative statistics of requests to peers."""
 
     def __init__(self) -> None:
         self.asks: dict[tuple[int, str], int] = {}
-        """By kind, and the outcome or why there was no answer."""
+        """Counts by (kind, outcome or failure reason)."""
         self.latency: dict[int, Histogram] = {}
-        """By kind, of those that were answered; a FILL's with what it waited."""
+        """Latency of answered requests by kind. FILL includes the wait for the lease holder."""
         self.bytes_in = 0
         self.bytes_out = 0
 
     def asked(self, kind: int, outcome: str) -> None:
         self.asks[kind, outcome] = self.asks.get((kind, outcome), 0) + 1
 
-    def answered(self, kind: int, answer: PeerResponse, seconds: float) -> None:
-        self.asked(kind, OUTCOMES[answer.outcome])
-        self.bytes_in += len(answer.body)
+    def answered(self, kind: int, response: PeerResponse, seconds: float) -> None:
+        self.asked(kind, OUTCOMES[response.outcome])
+        self.bytes_in += len(response.body)
         histogram = self.latency.get(kind)
         if histogram is None:
             histogram = self.latency[kind] = Histogram(BOUNDS_S)

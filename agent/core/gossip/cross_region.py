@@ -57,7 +57,7 @@ class BridgedInput(Struct, frozen=True):
 
 
 class Bridge:
-    """One gateway's. name: of the agent. The host gives each `BridgedInput` to the core of that side."""
+    """Bridges the LAN and WAN cores of the gateway `name`. The host feeds each `BridgedInput` to the core it names."""
 
     def __init__(self, region: str, name: str) -> None:
         self.region = region

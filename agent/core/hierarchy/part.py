@@ -21,17 +21,18 @@ from agent.core.replica.log import MEMBERS, Entry, HardState, Members, Recovered
 
 VERSION: Final = 1
 SNAPSHOT_EVERY: Final = 4096
-"""Entries between two images of the global state, which other regions are given when they are too far behind. Taken by all replicas at
-the same indices, within the command that reaches them, so the global state is meant to be small: configuration, shard maps, leases."""
+"""Entries between global snapshots, which are sent to lagging regions. All replicas take them synchronously at the same indices, so the
+global state should stay small: configuration, shard maps and leases.
+"""
 LOG_BYTES: Final = 4 << 20
 """Applied bytes that also trigger an image, or the previous image's size if that is larger. Version 0.1 lacks this rule, which is safe:
 applied entries are never replaced, so no outcome depends on when a replica drops them."""
 IMAGE_ROW_BYTES: Final = 256 << 10
 SNAPSHOT_BYTES_MAX: Final = 64 << 20
 FENCE: Final = 1_000
-"""What was to be kept of a group that was left may come after the command to leave it: it bears a serial below."""
+"""A regroup advances the serial by this much, so that late writes from the old group are rejected."""
 FRESH_MAX: Final = 65536
-"""Outcomes that are kept for the acting leader to fetch; where nobody acts they are let go."""
+"""Outcomes buffered for the regional leader. On other replicas they are simply evicted."""
 HEAD: Final = 0
 ENTRY: Final = 1
 IMAGE: Final = 2
@@ -39,7 +40,7 @@ STATE: Final = 3
 
 
 class Marks(Part):
-    """Of the global state; holds nothing."""
+    """A stateless part of the global state machine that handles `Mark`."""
 
     def on_mark(self, command: Mark) -> Outcome:
         return Outcome("", self.shared.revision, self.shared.index)
@@ -53,7 +54,7 @@ class Marks(Part):
 
 
 REGISTRY: Final = Registry((*BUILT_IN, PartType("marks", 1, Marks, (CommandType(Mark, Marks.on_mark),))))
-"""Of the global state."""
+"""The global state machine's registry."""
 LIMITS: Final = Limits(
     value_bytes=256 << 10,
     keys=50_000,
@@ -68,14 +69,16 @@ LIMITS: Final = Limits(
     counters=10_000,
     barriers=1_000,
 )
-"""An image of it is made at once, and travels between regions."""
+"""Kept small because global snapshots are taken synchronously and sent between regions."""
 
 _members: Final = msgspec.msgpack.Decoder(Members)
 
 
 class GlobalPart(Part):
-    """`applied`: up to which index the global log is applied in `machine`. `life`, `serial`, `number`: of the last command from the
-    acting leader. To be changed by commands alone."""
+    """The region's copy of the global log and state, which only commands may modify.
+
+    `applied` is the last global index applied to `machine`. `life`, `serial` and `number` come from the regional leader's last command.
+    """
 
     snapshot_every = SNAPSHOT_EVERY
 
@@ -84,38 +87,38 @@ class GlobalPart(Part):
         self.machine = Machine(registry, LIMITS)
         self.life = 0
         self.serial = 0
-        self._begin()
+        self._reset()
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self.me = 0
         self.group = 0
-        """The global group's id,"""
+        """The global group's ID."""
         self.home = 0
-        """and that of the group whose log this is, when it was told `me`."""
+        """The regional group's ID at the time `me` was assigned."""
         self.hard = HardState()
         self.meta = SnapshotMeta()
         self.image = b""
         """The global state at `meta`."""
         self.entries: list[Entry] = []
-        """Those after `meta`."""
+        """The entries after `meta`."""
         self._applied_bytes = 0
         """The size of the applied entries after `meta`."""
         self.applied = 0
         self.members = Members()
-        """At `applied`."""
+        """The membership at `applied`."""
         self.number = 0
         self.incoming = bytearray()
         self.installed: tuple[SnapshotMeta, bool] | None = None
-        """The last snapshot from another region: which, and whether it was right."""
+        """The last snapshot received from another region, and whether it was valid."""
         self.fresh: deque[tuple[Entry, Outcome | None]] = deque(maxlen=FRESH_MAX)
-        """Applied since the acting leader looked last. Not of the state."""
+        """Entries applied since the regional leader last checked. Not part of the replicated state."""
 
     @property
     def last(self) -> int:
         return self.meta.index + len(self.entries)
 
     def recovered(self) -> Recovered:
-        """What a global core begins from here: as from a disk."""
+        """Return the state that a global core starts from, as if read from disk."""
         commit = max(min(self.hard.commit, self.last), self.applied)
         hard = HardState(self.hard.term, self.hard.vote, commit, self.hard.extra)
         return Recovered(hard, self.meta, tuple(self.entries))
@@ -126,12 +129,12 @@ class GlobalPart(Part):
         if self.me:
             if not command.anew or command.me == self.me:
                 return Outcome("conflict", self.shared.revision, self.me)
-            self._begin()
+            self._reset()
             self.machine.clear()
         self.me, self.group, self.home = command.me, command.group, command.home
         if command.members.voters:
             self.applied, self.members = 1, command.members
-            self._take_image(1)
+            self._take_snapshot(1)
         return Outcome("", self.shared.revision)
 
     def on_regroup(self, command: Regroup) -> Outcome:
@@ -141,7 +144,7 @@ class GlobalPart(Part):
         return self._regroup(command.regroup, command.floor)
 
     def _regroup(self, command: Regroup, floor: int) -> Outcome:
-        """All that the log here holds counts as committed, as with `pilotfish consensus recover`."""
+        """Start or join a replacement group. Starting one commits the whole local log, like `pilotfish consensus recover`."""
         if not self.me or command.me == self.me or command.home != self.home:
             return Outcome("conflict", self.shared.revision, self.me)
         serial = self.serial + FENCE
@@ -153,18 +156,18 @@ class GlobalPart(Part):
             image = b"".join(self.machine.snapshot())
             digest = hashlib.sha256(image).digest()
             self.entries.clear()
-            self._keep_image(SnapshotMeta(self.applied, term, command.members, 0, len(image), digest), image)
+            self._store_snapshot(SnapshotMeta(self.applied, term, command.members, 0, len(image), digest), image)
             self.members, self.hard = command.members, HardState(term, 0, self.applied)
         else:
-            self._begin()
+            self._reset()
             self.machine.clear()
         self.me, self.group, self.home = command.me, command.group, command.home
         self.serial, self.number, self.installed = serial, 0, None
         self.incoming.clear()
         return Outcome("", self.shared.revision)
 
-    def _begins(self, life: int, serial: int) -> bool:
-        """Is it the next of its life? Others' lives are over: their commands cannot come after this one's."""
+    def _advance_serial(self, life: int, serial: int) -> bool:
+        """Advance to (life, serial), or return False if the command is a duplicate or from an earlier regional term."""
         if life < self.life or (life == self.life and serial <= self.serial):
             return False
         if life > self.life:
@@ -175,7 +178,7 @@ class GlobalPart(Part):
         return True
 
     def on_keep(self, command: PersistGlobal) -> Outcome:
-        if not self._begins(command.life, command.serial):
+        if not self._advance_serial(command.life, command.serial):
             return Outcome("conflict", self.shared.revision)
         for batch in command.batches:
             self._put(batch)
@@ -188,7 +191,7 @@ class GlobalPart(Part):
     def _put(self, batch: tuple[Entry, ...]) -> None:
         first = batch[0].index
         if first <= self.meta.index or first > self.last + 1:
-            # The core never asks for it; state that is not understood is not gone on from.
+            # The core never requests this. Stop rather than continue from an inconsistent state.
             raise ValueError(f"global entry {first} in a log of {self.meta.index + 1} to {self.last}")
         del self.entries[first - self.meta.index - 1 :]
         self.entries.extend(batch)
@@ -202,21 +205,21 @@ class GlobalPart(Part):
                 self.members = _members.decode(entry.data)
         self.applied = max(self.applied, commit)
         if self.applied - self.meta.index >= self.snapshot_every or self._applied_bytes >= max(LOG_BYTES, self.meta.size):
-            self._take_image(self.entries[self.applied - self.meta.index - 1].term)
+            self._take_snapshot(self.entries[self.applied - self.meta.index - 1].term)
 
-    def _take_image(self, term: int) -> None:
+    def _take_snapshot(self, term: int) -> None:
         image = b"".join(self.machine.snapshot())
         if len(image) > SNAPSHOT_BYTES_MAX and self.meta.index:
             return
         del self.entries[: self.applied - self.meta.index]
-        self._keep_image(SnapshotMeta(self.applied, term, self.members, 0, len(image), hashlib.sha256(image).digest()), image)
+        self._store_snapshot(SnapshotMeta(self.applied, term, self.members, 0, len(image), hashlib.sha256(image).digest()), image)
 
-    def _keep_image(self, meta: SnapshotMeta, image: bytes) -> None:
+    def _store_snapshot(self, meta: SnapshotMeta, image: bytes) -> None:
         self.meta, self.image = meta, image
         self._applied_bytes = 0
 
     def on_piece(self, command: SnapshotChunk) -> Outcome:
-        if not self._begins(command.life, command.serial):
+        if not self._advance_serial(command.life, command.serial):
             return Outcome("conflict", self.shared.revision)
         if command.offset == 0:
             self.incoming.clear()
@@ -236,10 +239,10 @@ class GlobalPart(Part):
             self.machine.restore([data])
         except SnapshotError:
             return False
-        place = meta.index - self.meta.index - 1
-        same = 0 <= place < len(self.entries) and self.entries[place].term == meta.term
-        self.entries = self.entries[place + 1 :] if same else []
-        self._keep_image(meta, data)
+        position = meta.index - self.meta.index - 1
+        same = 0 <= position < len(self.entries) and self.entries[position].term == meta.term
+        self.entries = self.entries[position + 1 :] if same else []
+        self._store_snapshot(meta, data)
         self.applied, self.members = meta.index, meta.members
         return True
 
@@ -249,8 +252,8 @@ class GlobalPart(Part):
         return True
 
     def freeze(self) -> Iterator[Any]:
-        kept = (self.hard, self.meta, self.applied, self.members, self.life, self.serial, self.number, bytes(self.incoming))
-        head = (self.me, self.group, self.home, *kept)
+        fields = (self.hard, self.meta, self.applied, self.members, self.life, self.serial, self.number, bytes(self.incoming))
+        head = (self.me, self.group, self.home, *fields)
         return _rows(msgspec.msgpack.encode(head), list(self.entries), self.image, self.machine.snapshot())
 
     def load(self, version: int, rows: Iterator[Any]) -> None:
@@ -288,7 +291,7 @@ def _rows(head: bytes, entries: list[Entry], image: bytes, state: Iterator[bytes
 
 
 def global_part(kind: Callable[[SharedState], GlobalPart] = GlobalPart) -> PartType:
-    """For the registry of a region's state machine."""
+    """Return the part to register in a regional state machine."""
     commands = (
         CommandType(BootstrapGlobal, GlobalPart.on_found),
         CommandType(PersistGlobal, GlobalPart.on_keep),

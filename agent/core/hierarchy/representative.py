@@ -44,19 +44,21 @@ from agent.core.replica.io import (
 from agent.core.replica.log import Entry, HardState, SnapshotMeta
 
 KEEP_BYTES_MAX: Final = 512 << 10
-"""Of one command to the region's group, about."""
+"""Approximate size limit of one regional command."""
 
 
 class ToRegion(Struct, frozen=True):
-    """A message for whoever acts for that region."""
+    """A message for the region's current representative."""
 
     region: int
     message: object
 
 
 class CommandApplied(Struct, frozen=True):
-    """The ticket's command is applied here, at this index of the global log. `outcome` None: what came of it is not known here (another
-    took its place, or a snapshot jumped over it); under a session it may be asked again."""
+    """The ticket's global log index has been applied.
+
+    `outcome` is None if unknown, because the entry was replaced or skipped by a snapshot. A command with a session can then be retried.
+    """
 
     ticket: int
     index: int
@@ -67,8 +69,10 @@ ActingEffect = ToRegion | CommandApplied | Refused | Proposed | Changed
 
 
 class Representative:
-    """`life`: the region's term. `core`: made from `part.recovered()`, when nothing that an earlier one of this life offered can still be
-    decided."""
+    """Represents the region during regional term `life`.
+
+    Create `core` from `part.recovered()`, once no proposal of an earlier core in this term can still commit.
+    """
 
     def __init__(self, part: GlobalPart, life: int, core: Replica) -> None:
         self.life = life
@@ -78,37 +82,37 @@ class Representative:
         self._batches: deque[Persist] = deque()
         self._pieces: deque[StoreChunk] = deque()
         self._commit = part.applied
-        """Up to where the core says it is committed."""
+        """The core's commit index."""
         self._offered: bytes | None = None
         self._offered_commit = part.applied
         self._earlier = part.number if part.life == life else 0
-        """The last number of an earlier core in this life; ours count on from there."""
+        """The last `Persist` number of an earlier core in this term. Our numbers are offset by it."""
         self._stored = 0
         self._applied = part.meta.index
         self._image = part.meta.index
         self._transfers: dict[int, tuple[SnapshotMeta, bytes]] = {}
         """The images being sent, by region."""
-        self._places: dict[int, tuple[int, int]] = {}
+        self._proposals: dict[int, tuple[int, int]] = {}
         """Index in the global log → (term, ticket)."""
         self._out: list[ActingEffect] = []
         self.fresh_since = -inf
-        """All that was committed by this time, on the host's clock, is in the region's copy of the global state."""
+        """The regional copy includes everything committed before this time on the host's clock."""
         self._fresh: list[tuple[int, float]] = []
         part.fresh.clear()
         part.installed = None
 
     @property
     def leads(self) -> bool:
-        """Does this region lead the global group?"""
+        """Whether this region leads the global group."""
         return self.core.leader == self._part.me
 
     # -- the global core
 
     def step(self, now: float, event: Input) -> tuple[ActingEffect, ...]:
-        """An input of the core's own: `Wake`, `Receive` (the sender is a region), `Propose`, `Change`, `Transfer`."""
+        """Feed the core a `Wake`, `Receive` (whose sender is a region), `Propose`, `Change` or `Transfer`."""
         assert not isinstance(event, Read), "a global core knows nothing of now"
         self._step(now, event)
-        return self._taken()
+        return self._drain_effects()
 
     def _step(self, now: float, event: Input) -> None:
         inputs: deque[Input] = deque((event,))
@@ -129,7 +133,7 @@ class Representative:
                 elif isinstance(effect, Refused | Changed):
                     self._out.append(effect)
                 else:
-                    # What the log forgets, the state machine forgets by itself.
+                    # The state machine compacts the global log by itself.
                     assert isinstance(effect, Compact), effect
 
     def _keep(self, batch: Persist, inputs: deque[Input]) -> None:
@@ -142,10 +146,10 @@ class Representative:
 
     def _on_proposed(self, effect: Proposed) -> None:
         if effect.index:
-            before = self._places.get(effect.index)
+            before = self._proposals.get(effect.index)
             if before is not None:
                 self._out.append(CommandApplied(before[1], effect.index, None))
-            self._places[effect.index] = (effect.term, effect.ticket)
+            self._proposals[effect.index] = (effect.term, effect.ticket)
         self._out.append(effect)
 
     def _chunk(self, read: ReadChunk) -> Chunk:
@@ -158,7 +162,7 @@ class Representative:
                 return Chunk(read.to, read.meta, read.offset, image[read.offset : end])
         return Chunk(read.to, read.meta, read.offset, None)
 
-    def _taken(self) -> tuple[ActingEffect, ...]:
+    def _drain_effects(self) -> tuple[ActingEffect, ...]:
         out = tuple(self._out)
         self._out.clear()
         return out
@@ -166,7 +170,7 @@ class Representative:
     # -- the region's log
 
     def wanted(self) -> bytes | None:
-        """A command for the region's group to decide next; None while there is none, or one is under way."""
+        """Return the next command to propose to the regional group, or None if there is none or one is in flight."""
         if self._offered is not None:
             return None
         command = self._next()
@@ -178,11 +182,11 @@ class Representative:
 
     @property
     def offered(self) -> bytes | None:
-        """What was wanted, and is not known to be kept yet."""
+        """The command in flight, which is not yet known to be applied."""
         return self._offered
 
     def refused(self) -> bytes:
-        """What was wanted was refused, or is lost, and this leader leads on: the same, to be offered again (later)."""
+        """Return the in-flight command for a later retry, after it was refused or lost while this member is still leader."""
         assert self._offered is not None
         return self._offered
 
@@ -190,7 +194,7 @@ class Representative:
         serial = self._serial + 1
         batches = self._batches
         if not batches and self._pieces:
-            # In the order in which the core wanted them: what it keeps after a snapshot comes after it.
+            # Preserve the core's order: writes that follow a snapshot are stored after it.
             piece = self._pieces.popleft()
             return SnapshotChunk(self.life, serial, piece.meta, piece.offset, piece.data, piece.last)
         if not batches and self._commit <= self._offered_commit:
@@ -210,26 +214,26 @@ class Representative:
         return PersistGlobal(self.life, serial, self._earlier + number, hard, tuple(kept), self._offered_commit)
 
     def progress(self, now: float) -> tuple[ActingEffect, ...]:
-        """The region's state machine has applied more: tell the core what is kept, and the clients what came of their commands."""
+        """After regional entries are applied, report durable writes to the core and outcomes to clients."""
         part = self._part
         if part.life == self.life:
             if self._offered is not None and part.serial >= self._serial:
                 self._offered = None
             self._answer()
-            self._tell_installed(now)
+            self._report_installed(now)
             if part.number - self._earlier > self._stored:
                 self._stored = part.number - self._earlier
                 self._step(now, Stored(self._stored))
         if part.applied > self._applied:
             self._applied = part.applied
-            self._see_fresh()
+            self._update_freshness()
             self._step(now, Applied(part.applied))
         if part.meta.index > self._image:
             self._image = part.meta.index
             self._step(now, SnapshotTaken(part.meta))
-        return self._taken()
+        return self._drain_effects()
 
-    def _tell_installed(self, now: float) -> None:
+    def _report_installed(self, now: float) -> None:
         part = self._part
         if part.installed is not None:
             meta, ok = part.installed
@@ -241,34 +245,36 @@ class Representative:
             self._step(now, SnapshotStored(meta, ok))
 
     def _forget(self, meta: SnapshotMeta) -> None:
-        """What a snapshot jumped over: what came of those commands is not known here."""
-        for index in [index for index in self._places if index <= meta.index]:
-            self._out.append(CommandApplied(self._places.pop(index)[1], index, None))
+        """Report an unknown outcome for the commands that a snapshot skipped."""
+        for index in [index for index in self._proposals if index <= meta.index]:
+            self._out.append(CommandApplied(self._proposals.pop(index)[1], index, None))
 
     def _answer(self) -> None:
         fresh = self._part.fresh
         while fresh:
             entry, outcome = fresh.popleft()
-            place = self._places.pop(entry.index, None)
-            if place is not None:
-                term, ticket = place
+            proposal = self._proposals.pop(entry.index, None)
+            if proposal is not None:
+                term, ticket = proposal
                 self._out.append(CommandApplied(ticket, entry.index, outcome if term == entry.term else None))
 
-    # -- how stale the region's copy may be
+    # -- staleness of the regional copy
 
-    def note_fresh(self, asked: float, index: int) -> None:
-        """A global command that was asked at this time stands at this index of the global log: once that is applied here, so is all that
-        was committed before it was asked."""
-        self._fresh.append((index, asked))
-        self._see_fresh()
+    def note_fresh(self, submitted_at: float, index: int) -> None:
+        """Record that a global command submitted at time `submitted_at` has this index.
 
-    def _see_fresh(self) -> None:
+        Once it is applied here, so is everything committed before that time.
+        """
+        self._fresh.append((index, submitted_at))
+        self._update_freshness()
+
+    def _update_freshness(self) -> None:
         applied = self._part.applied
-        for index, asked in self._fresh:
+        for index, submitted_at in self._fresh:
             if index <= applied:
-                self.fresh_since = max(self.fresh_since, asked)
-        self._fresh = [one for one in self._fresh if one[0] > applied]
+                self.fresh_since = max(self.fresh_since, submitted_at)
+        self._fresh = [marker for marker in self._fresh if marker[0] > applied]
 
     def staleness(self, now: float) -> float:
-        """In seconds, at most; infinity: nobody knows."""
+        """Return an upper bound on staleness in seconds, or infinity if unknown."""
         return now - self.fresh_since
