@@ -56,24 +56,24 @@ async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
     except InvalidBodyError as error:
         return error_response(str(error))
     count = purge(agent.path, parsed.kind, parsed.host, parsed.value, parsed.soft)
-    answer: dict[str, Any] = {"purged": count, "soft": parsed.soft}
+    response: dict[str, Any] = {"purged": count, "soft": parsed.soft}
     peers = agent.purge_broadcaster if parsed.cluster else None
     try:
         if peers is not None and (parsed.waits or parsed.after):
             result = await peers.purge_and_wait(parsed.kind, parsed.host, parsed.value, parsed.soft, parsed.wait_s, parsed.after)
-            answer.update(_format_result(result))
+            response.update(_format_result(result))
         elif peers is not None:
-            answer["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
+            response["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
         elif parsed.waits:
-            answer.update(acked=1, of=1, missing=[], early=[], context="")
+            response.update(acked=1, of=1, missing=[], early=[], context="")
     except ValueError as error:
         return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
-    return web.json_response(answer)
+    return web.json_response(response)
 
 
 def _format_result(result: "PurgeResult") -> dict[str, Any]:
     """Format a purge's acknowledgements, including those by region in a multi-region cluster."""
-    shown = {
+    fields = {
         "acked": result.acked,
         "of": result.of,
         "missing": list(result.missing),
@@ -81,9 +81,9 @@ def _format_result(result: "PurgeResult") -> dict[str, Any]:
         "context": result.context,
     }
     if result.regions:
-        shown["regions"] = {name: {"acked": each.acked, "of": each.of} for name, each in result.regions.items()}
-        shown["unreachable"] = list(result.unreachable)
-    return shown
+        fields["regions"] = {name: {"acked": each.acked, "of": each.of} for name, each in result.regions.items()}
+        fields["unreachable"] = list(result.unreachable)
+    return fields
 
 
 async def on_load(agent: AgentContext, request: web.Request) -> web.Response:

@@ -149,7 +149,7 @@ class AdminServer:
 
     async def cache(self, request: web.Request) -> web.Response:
         store = self.agent.path.store
-        answer = store.stats()
+        stats = store.stats()
         query = request.query
         text = query.get("limit", "100")
         if not (text.isascii() and text.isdigit()):
@@ -158,7 +158,7 @@ class AdminServer:
             limit = min(int(text[:9]), 10_000)
             now = self.agent.path.wall()
             found = store.listing(query.get("service", ""), query.get("host", "").encode(), query.get("prefix", "").encode(), limit)
-            answer["listing"] = [
+            stats["listing"] = [
                 {
                     "service": entry.service,
                     "host": entry.host.decode("latin-1"),
@@ -171,7 +171,7 @@ class AdminServer:
                 }
                 for entry in found
             ]
-        return web.json_response(answer)
+        return web.json_response(stats)
 
     async def purge(self, request: web.Request) -> web.Response:
         return await on_purge(self.agent, request)

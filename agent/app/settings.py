@@ -267,13 +267,13 @@ def _override(walker: Walker, document: dict[str, Any], environ: Mapping[str, st
         if name in POLICY_OVERRIDES:
             _override_policy(walker, document, name, text)
             continue
-        place = OVERRIDES.get(name)
-        if place is None:
+        setting = OVERRIDES.get(name)
+        if setting is None:
             near = difflib.get_close_matches(name, OVERRIDES, 1, 0.8)
             hint = f"; did you mean {near[0]}?" if near else ""
             walker.warnings.append(Problem(f"${name}", f"unknown variable, ignored{hint}"))
             continue
-        section, field = place
+        section, field = setting
         values: Any = document
         kind: Any = Settings
         for part in section.split("."):
@@ -374,8 +374,8 @@ def redacted(settings: Settings) -> dict[str, Any]:
             plain = _masked(plain, path.split("."))
     for service in [*plain["services"].values(), plain["application"] or {}]:
         _hide_headers(service)
-    shown: dict[str, Any] = _without_passwords(plain)
-    return shown
+    masked: dict[str, Any] = _without_passwords(plain)
+    return masked
 
 
 def _without_passwords(value: Any) -> Any:

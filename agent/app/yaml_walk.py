@@ -322,12 +322,12 @@ class Walker:
     def _bounded(self, node: yaml.Node, value: Any, meta: msgspec.Meta, path: str) -> Any:
         if isinstance(value, int | float) and not isinstance(value, bool):
             unit = (meta.extra or {}).get("unit", "")
-            most = meta.le if meta.le is not None else _UPPER_BOUNDS[unit]
+            maximum = meta.le if meta.le is not None else _UPPER_BOUNDS[unit]
             if meta.ge is not None and value < meta.ge:
                 self._add_problem(path, node, f"found {node.value[:60]}, expected at least {meta.ge}")
                 return None
-            if value > most:
-                self._add_problem(path, node, f"found {node.value[:60]}, expected at most {most}")
+            if value > maximum:
+                self._add_problem(path, node, f"found {node.value[:60]}, expected at most {maximum}")
                 return None
         return value
 

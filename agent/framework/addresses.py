@@ -41,7 +41,7 @@ def endpoint_specs(service: Service) -> list[EndpointSpec]:
     specs = []
     for item in service.endpoints:
         config = item if isinstance(item, EndpointConfig) else EndpointConfig(address=item)
-        place = parse_address(config.address)
-        if place is not None:
-            specs.append(EndpointSpec(place[0], place[1], config.weight, config.zone, config.region, identity=config.identity))
+        address = parse_address(config.address)
+        if address is not None:
+            specs.append(EndpointSpec(address[0], address[1], config.weight, config.zone, config.region, identity=config.identity))
     return specs

@@ -45,8 +45,8 @@ class LatencyWindow:
         buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
         for series in counters.table:
             if series is not None:
-                for place, count in enumerate(series.buckets):
-                    buckets[place] += count
+                for bucket, count in enumerate(series.buckets):
+                    buckets[bucket] += count
         self._readings.append(buckets)
 
     def latency(self) -> tuple[Latency | None, int]:
@@ -61,10 +61,10 @@ class LatencyWindow:
 
 def _quantile(window: list[int], wanted: float) -> float:
     seen = 0
-    for place, count in enumerate(window):
+    for bucket, count in enumerate(window):
         seen += count
         if seen >= wanted:
-            return LATENCY_BOUNDS_S[min(place, len(LATENCY_BOUNDS_S) - 1)]
+            return LATENCY_BOUNDS_S[min(bucket, len(LATENCY_BOUNDS_S) - 1)]
     return LATENCY_BOUNDS_S[-1]
 
 

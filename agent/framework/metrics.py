@@ -24,13 +24,13 @@ class Families:
 
     def __init__(self, definitions: MetricDefinitions) -> None:
         self._definitions = definitions
-        self._made: dict[str, Any] = {}
+        self._families: dict[str, Any] = {}
 
     def _family(self, name: str) -> Any:
-        family = self._made.get(name)
+        family = self._families.get(name)
         if family is None:
             kind, labels, meaning = self._definitions[name]
-            family = self._made[name] = _FAMILIES[kind](name, meaning, labels=labels)
+            family = self._families[name] = _FAMILIES[kind](name, meaning, labels=labels)
         return family
 
     def add(self, name: str, labels: tuple[str, ...], value: float) -> None:
@@ -43,8 +43,8 @@ class Families:
 
     def add_info(self, name: str, value: dict[str, str]) -> None:
         """Add an info metric with these labels."""
-        self._made[name] = InfoMetricFamily(name, self._definitions[name][2], value=value)
+        self._families[name] = InfoMetricFamily(name, self._definitions[name][2], value=value)
 
     def metrics(self) -> list[Metric]:
         """In definition order."""
-        return [self._made[name] for name in self._definitions if name in self._made]
+        return [self._families[name] for name in self._definitions if name in self._families]

@@ -21,8 +21,8 @@ class Zstd:
             import zstandard
 
             self._compressor = zstandard.ZstdCompressor(level=LEVEL)
-        made: bytes = self._compressor.compress(data)
-        return made
+        compressed: bytes = self._compressor.compress(data)
+        return compressed
 
     def decompress(self, data: bytes) -> bytes:
         """Raises ValueError if the data is not valid zstd or exceeds the size limit."""

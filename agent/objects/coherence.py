@@ -57,7 +57,7 @@ class Coherence:
         self.speaker: StreamPublisher | None = None
         self.listener: StreamConsumer | None = None
         self.far = StreamStats()
-        self._tell = tell
+        self._broadcast = tell
         self._outbox = WrittenOutbox()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -127,7 +127,7 @@ class Coherence:
         if part.policy.coherence == "ttl":
             return None
         message = Invalidation(namespace, key, version)
-        if self._tell is not None:
+        if self._broadcast is not None:
             self._outbox.put(namespace, key, version, self._loop.time())
             self._flush_soon()
         waits: list[Awaitable[None]] = []
@@ -159,12 +159,12 @@ class Coherence:
             self._timer = self._loop.call_later(max(self._outbox.wait_s(self._loop.time()), 0.005), self._flush)
 
     def _gossip(self, message: Invalidation) -> None:
-        if self._tell is None:
+        if self._broadcast is None:
             return
         try:
-            self._tell(*invalidation.say(message))
+            self._broadcast(*invalidation.say(message))
         except ValueError:  # the key or tag does not fit in a packet
-            self._tell(*invalidation.say(Invalidation(message.namespace, b"", None)))
+            self._broadcast(*invalidation.say(Invalidation(message.namespace, b"", None)))
         self.stats.told(GOSSIP)
 
     # -- other agents' writes
@@ -216,9 +216,9 @@ class Coherence:
             elif message.stamp:
                 work.append(raise_clock(tier, message.namespace, message.tag.decode("latin-1"), message.stamp))
             self.stats.heard(STREAM)
-        for answer in await asyncio.gather(*work, return_exceptions=True):
-            if isinstance(answer, BaseException):
-                raise answer
+        for result in await asyncio.gather(*work, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
 
     def swept(self, namespace: str) -> bool:
         """Return whether a namespace is shared with other regions, even if this agent has not opened it."""

@@ -114,11 +114,11 @@ class HotObjects:
         now = self._clock()
         own = {entry.key: entry.rate for entry in self._table.top(KEYS_HELD, now, self.config.rate * TOLD_SHARE)}
         self.fleet = merged([own, *self._others])
-        came, went = self.set.update(self.fleet)
+        added, removed = self.set.update(self.fleet)
         self.service.stats.hot = len(self.set.keys)
-        for name in came:
+        for name in added:
             self._due[name] = now + self._share() * PULL_WITHIN_S
-        for name in went:
+        for name in removed:
             self._due.pop(name, None)
         for name, at in self._due.items():
             if at <= now:

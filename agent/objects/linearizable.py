@@ -69,11 +69,11 @@ class LinearizableAccess:
         writer = self._writer
         for _ in range(TRIES_MAX):
             floor = await oracle.floor(part.name, key)
-            there = (await self._read(part, key, oracle)).record
-            if there is None and floor is not None and self._wall_s() * 1000 - physical_ms(floor.newest) < ON_ITS_WAY_MS:
+            current = (await self._read(part, key, oracle)).record
+            if current is None and floor is not None and self._wall_s() * 1000 - physical_ms(floor.newest) < ON_ITS_WAY_MS:
                 await asyncio.sleep(PAUSE_S)
                 continue
-            check(put_request.expect, there)
+            check(put_request.expect, current)
             seen = writer.seen(part, key)
             above = floor if seen is None or (floor is not None and floor.rank > seen.rank) else seen
             record = writer.record(part, put_request, writer.version(part, put_request.tags, above))

@@ -155,7 +155,7 @@ class StreamConsumer:
         self._reader_key = head + b":reader"
         self._cursor_key = head + b":place"
         self._alive_key = head + b":alive"
-        self._speaker = speaker
+        self._publisher = speaker
         self._horizon_s = horizon_s
         self._beat_s = beat_s
         self._carry_out = carry_out
@@ -180,11 +180,11 @@ class StreamConsumer:
     async def _watch(self) -> None:
         """Check at each heartbeat that the region has a consumer that is caught up."""
         while True:
-            asked_at = self._loop.time()
+            sent_at = self._loop.time()
             with contextlib.suppress(TierError):
                 left_ms = await self._l2.call(self._alive_key, ("PTTL", self._alive_key), False)
                 if isinstance(left_ms, int) and left_ms > 0:
-                    self.trusted_until = max(self.trusted_until, asked_at + left_ms / 1000.0)
+                    self.trusted_until = max(self.trusted_until, sent_at + left_ms / 1000.0)
                 elif isinstance(left_ms, int):
                     self.trusted_until = 0.0
             await asyncio.sleep(self._beat_s)
@@ -219,7 +219,7 @@ class StreamConsumer:
 
     async def _read_batch(self, reader: StreamCursor) -> bool:
         """Read one batch and return whether it had new entries."""
-        asked_at = self._loop.time()
+        sent_at = self._loop.time()
         entries = await self._l3.call(self._stream, ("XRANGE", self._stream, reader.start, "+", "COUNT", BATCH), False)
         if not isinstance(entries, list):
             raise TierError("protocol", f"XRANGE: {entries!r:.100}")
@@ -232,11 +232,11 @@ class StreamConsumer:
             await asyncio.sleep(SETTLE_S)
             await self._sweep()
             if not reader.place:
-                reader.place = await self._speaker.stand()
+                reader.place = await self._publisher.stand()
         if reader.place != before:
             await self._l2.call(self._cursor_key, ("SET", self._cursor_key, reader.place), True)
             self.stats.place = reader.place.decode("ascii", "replace")
-        left_ms = round((self._horizon_s - (self._loop.time() - asked_at)) * 1000)
+        left_ms = round((self._horizon_s - (self._loop.time() - sent_at)) * 1000)
         if left_ms > 0 and len(entries) < BATCH:
             await self._l2.call(self._alive_key, ("SET", self._alive_key, "1", "PX", left_ms), True)
         return bool(new)

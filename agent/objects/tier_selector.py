@@ -32,6 +32,6 @@ class TierSelector:
         found = self._found.get(part.name)
         if found is None:
             stores = [tier for tier in self.all_tiers if tier.name in part.policy.tiers]
-            asks = part.policy.coherence == "ttl" or not stores
-            found = self._found[part.name] = (stores, [*stores, self.peers] if asks and self.peers is not None else stores)
+            uses_peers = part.policy.coherence == "ttl" or not stores
+            found = self._found[part.name] = (stores, [*stores, self.peers] if uses_peers and self.peers is not None else stores)
         return found

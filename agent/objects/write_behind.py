@@ -82,10 +82,10 @@ class WriteBehindQueue:
         size = len(data) - (len(old.data) if old is not None else 0)
         if (old is None and len(self) >= self._entries_max) or self.bytes + size > self._bytes_max:
             return False
-        made = QueuedWrite(key, data, ttl_ms, tombstone, self._loop.time())
+        entry = QueuedWrite(key, data, ttl_ms, tombstone, self._loop.time())
         if old is not None:
-            made.since = old.since
-        held[key] = made
+            entry.since = old.since
+        held[key] = entry
         self.bytes += size
         if self._task is None:
             self._task = self._loop.create_task(self._run())

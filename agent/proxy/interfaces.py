@@ -1,4 +1,4 @@
-"""What the data path requires of the components that plug into it.
+"""Interfaces of the components that plug into the data path.
 
 They are protocols so that interpreted and compiled classes can both implement them; this module itself must stay interpreted.
 """

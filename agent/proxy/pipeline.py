@@ -315,8 +315,8 @@ def _no_route(exchange: Exchange) -> bool:
         head = exchange.head
         authority = head.authority.decode("latin-1")
         claimed = exchange.listener_context.table.service_of(authority)
-        who = f"no route of service {claimed.name}" if claimed is not None else "no service"
-        text = f"{who} matches host {authority or '(none)'} with path {head.path.decode('latin-1')}"
+        subject = f"no route of service {claimed.name}" if claimed is not None else "no service"
+        text = f"{subject} matches host {authority or '(none)'} with path {head.path.decode('latin-1')}"
         exchange.fail(Failure(404, flags.NO_ROUTE, text))
     return True
 

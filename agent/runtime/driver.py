@@ -56,7 +56,7 @@ class Driver:
         self._core = core
         self._transport = transport
         self._envelope = envelope
-        self._tell = tell
+        self._notify = tell
         self._log = log
         self._clock = clock
         self._loop = asyncio.get_running_loop()
@@ -171,7 +171,7 @@ class Driver:
         elif isinstance(effect, StreamReply):
             self.streams.reply(effect)
         else:
-            self._tell(effect)
+            self._notify(effect)
 
     # -- time
 

@@ -20,7 +20,7 @@ class LinkStats:
         self._log = log
         self._clock = clock
         self._unlogged: dict[str, int] = {}
-        self._said_at: dict[str, float] = {}
+        self._logged_at: dict[str, float] = {}
         self.packets_in = 0
         self.packets_out = 0
         self.bytes_in = 0
@@ -39,9 +39,9 @@ class LinkStats:
         self.dropped[reason] = self.dropped.get(reason, 0) + 1
         unlogged = self._unlogged.get(reason, 0) + 1
         now = self._clock()
-        if now < self._said_at.get(reason, -LOG_INTERVAL_S) + LOG_INTERVAL_S:
+        if now < self._logged_at.get(reason, -LOG_INTERVAL_S) + LOG_INTERVAL_S:
             self._unlogged[reason] = unlogged
             return
         self._unlogged[reason] = 0
-        self._said_at[reason] = now
+        self._logged_at[reason] = now
         self._log.warning("peer_dropped", reason=reason, source=f"{source[0]}:{source[1]}", text=text, count=unlogged)

@@ -70,13 +70,13 @@ def _name(listener: socket.socket, index: int) -> bool:
 
 def _probe_arrives_here(listener: socket.socket, accepted: Accepted) -> bool:
     host, port = listener.getsockname()[:2]
-    place = ({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)
-    came: list[socket.socket] = []
-    with socket.create_connection(place, _PROBE_S) as probe:
-        accept_all(listener, came.append)
+    address = ({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)
+    connections: list[socket.socket] = []
+    with socket.create_connection(address, _PROBE_S) as probe:
+        accept_all(listener, connections.append)
         own = probe.getsockname()[:2]
     found = False
-    for connection in came:
+    for connection in connections:
         try:
             is_probe = connection.getpeername()[:2] == own
         except OSError:

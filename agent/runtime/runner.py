@@ -30,9 +30,9 @@ def make_runner(app: web.Application, silent_s: float = SILENT_S, **options: Any
         seen: dict[Any, int] = {}
         while True:
             await asyncio.sleep(silent_s / 2)
-            there = runner.server.connections if runner.server is not None else []
-            active.intersection_update(there)
-            seen = {one: seen.get(one, 0) + 1 for one in there if one not in active}
+            connections = runner.server.connections if runner.server is not None else []
+            active.intersection_update(connections)
+            seen = {one: seen.get(one, 0) + 1 for one in connections if one not in active}
             for one, looks in seen.items():
                 if looks > 2:
                     one.force_close()

@@ -68,12 +68,12 @@ class CanaryRelease(Plugin):
 
 
 def _chosen(canary: Canary, request: RequestView, agent: str) -> bool:
-    asked = request.header(canary.header) if canary.header else None
-    if asked is None and canary.cookie:
-        asked = request.cookie(canary.cookie)
-    if asked in canary.values:
+    selector = request.header(canary.header) if canary.header else None
+    if selector is None and canary.cookie:
+        selector = request.cookie(canary.cookie)
+    if selector in canary.values:
         return True
-    if asked in canary.never or canary.share <= 0.0:
+    if selector in canary.never or canary.share <= 0.0:
         return False
     return bucket(canary, request, agent) < canary.share * _BUCKETS
 

@@ -32,8 +32,8 @@ class Cache:
 
     async def stats(self) -> dict[str, Any]:
         """Return cache statistics, such as entries, bytes and hits."""
-        answer: dict[str, Any] = await self._admin.get("/cache")
-        return answer
+        response: dict[str, Any] = await self._admin.get("/cache")
+        return response
 
     async def list(self, *, service: str = "", host: str = "", prefix: str = "", limit: int = 100) -> list[dict[str, Any]]:
         """Return up to `limit` cache entries (at most 10,000)."""
@@ -74,8 +74,8 @@ class Cache:
             body["wait"] = wait_s
         if after:
             body["after"] = after
-        answer: dict[str, Any] = await self._admin.post("/cache/purge", body, None if wait_s is None else wait_s + PATIENCE_S)
-        return answer
+        response: dict[str, Any] = await self._admin.post("/cache/purge", body, None if wait_s is None else wait_s + PATIENCE_S)
+        return response
 
 
 class Cluster:
@@ -94,8 +94,8 @@ class Cluster:
 
     async def info(self) -> dict[str, Any]:
         """Return this agent's view of the cluster."""
-        answer: dict[str, Any] = await self._get("/cluster")
-        return answer
+        response: dict[str, Any] = await self._get("/cluster")
+        return response
 
     async def members(self) -> list[dict[str, Any]]:
         """Return the members with their state and metadata."""
@@ -104,5 +104,5 @@ class Cluster:
 
     async def health(self) -> dict[str, Any]:
         """Return the unhealthy members and this agent's local health."""
-        answer: dict[str, Any] = await self._get("/cluster/health")
-        return answer
+        response: dict[str, Any] = await self._get("/cluster/health")
+        return response

@@ -100,13 +100,13 @@ class AsyncSidecar:
 
     async def status(self) -> dict[str, Any]:
         """Return the agent's local view of the consensus group: `ready`, `leader`, `term` and `revision`."""
-        answer: dict[str, Any] = (await self._api.read("/v1/status")).json()
-        return answer
+        response: dict[str, Any] = (await self._api.read("/v1/status")).json()
+        return response
 
     async def agent_status(self) -> dict[str, Any]:
         """Return the agent's uptime, services and last reload result."""
-        answer: dict[str, Any] = await self._admin.get("/status")
-        return answer
+        response: dict[str, Any] = await self._admin.get("/status")
+        return response
 
     async def is_ready(self) -> bool:
         """Return whether the agent accepts requests. An unreachable agent gives False, not an exception."""

@@ -56,8 +56,8 @@ class Barrier:
 
         async def attempt(lease: Lease, wait_s: float) -> int:
             body = {"lease": lease.id, "owner": self._owner, "parties": self.parties, "wait": duration(wait_s)}
-            answer = await self._api.plain("POST", f"{self._path}/enter", body, again=False, waits_s=wait_s)
-            return int(answer.json()["generation"])
+            response = await self._api.plain("POST", f"{self._path}/enter", body, again=False, waits_s=wait_s)
+            return int(response.json()["generation"])
 
         if self._lease is not None:
             raise RuntimeError(f"the barrier {self.name!r} is entered already")

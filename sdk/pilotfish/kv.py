@@ -50,15 +50,15 @@ class Kv:
     ) -> Item | None:
         """Return the item, or None if the key does not exist."""
         query = reading(consistency, max_staleness_s)
-        answer = await self._api.read(_path(key), query, timeout_s, NOT_FOUND)
-        if answer.status == 404:
-            if "Pilotfish-Revision" not in answer.headers:
-                raise error_of(404, answer.json(), Item.of)
+        response = await self._api.read(_path(key), query, timeout_s, NOT_FOUND)
+        if response.status == 404:
+            if "Pilotfish-Revision" not in response.headers:
+                raise error_of(404, response.json(), Item.of)
             return None
-        headers = answer.headers
+        headers = response.headers
         return Item(
             octets(key),
-            answer.body,
+            response.body,
             int(headers.get("Pilotfish-Create", "0")),
             int(headers.get("ETag", '"0"').strip('"')),
             int(headers.get("Pilotfish-Version", "0")),
@@ -121,8 +121,8 @@ class Kv:
     ) -> bool:
         """Delete a key and return whether it existed."""
         query = _conditions(if_revision, if_version, False)
-        answer = await self._api.command("DELETE", _path(key), query, None, timeout_s)
-        return bool(answer.json()["deleted"])
+        response = await self._api.command("DELETE", _path(key), query, None, timeout_s)
+        return bool(response.json()["deleted"])
 
     async def range(
         self,
@@ -236,8 +236,8 @@ class Kv:
     ) -> dict[str, Any]:
         """Run a transaction in the API's JSON format: `{"key": "a", "revision": 7}`, `{"put": {"key": "a", "value": "b"}}`."""
         body = {"if": conditions, "then": then, "else": otherwise or []}
-        answer: dict[str, Any] = (await self._api.command("POST", "/v1/txn", None, body, timeout_s)).json()
-        return answer
+        response: dict[str, Any] = (await self._api.command("POST", "/v1/txn", None, body, timeout_s)).json()
+        return response
 
     def watch(
         self,

@@ -42,8 +42,8 @@ class Lock:
 
     async def holder(self, *, timeout_s: float | None = None) -> Holder | None:
         """Return the current holder, or None if the lock is free."""
-        answer = await self._api.read(self._path, None, timeout_s)
-        return Holder.of(answer.json().get("holder"))
+        response = await self._api.read(self._path, None, timeout_s)
+        return Holder.of(response.json().get("holder"))
 
     async def __aenter__(self) -> Held:
         if self._held is not None:
@@ -99,8 +99,8 @@ class Election:
 
     async def leader(self, *, timeout_s: float | None = None) -> Holder | None:
         """Return the current leader, or None."""
-        answer = await self._api.read(self._path, None, timeout_s)
-        return Holder.of(answer.json().get("leader"))
+        response = await self._api.read(self._path, None, timeout_s)
+        return Holder.of(response.json().get("leader"))
 
     async def observe(self) -> AsyncIterator[Holder | None]:
         """Yield the current leader, then each change, indefinitely. Rapid changes may be coalesced."""
@@ -136,5 +136,5 @@ async def _claimed(api: Api, path: str, body: dict[str, Any], wait_s: float) -> 
     """Send the acquire request and return the fencing token."""
     if wait_s > 0:
         body["wait"] = duration(wait_s)
-    answer = await api.plain("POST", path, body, again=False, waits_s=wait_s)
-    return int(answer.json()["token"])
+    response = await api.plain("POST", path, body, again=False, waits_s=wait_s)
+    return int(response.json()["token"])

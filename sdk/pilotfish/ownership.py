@@ -28,7 +28,7 @@ class Held:
         self.lease = lease
         self.name = name
         self.token = token
-        self._what = what
+        self._description = what
 
     @property
     def lost(self) -> asyncio.Event:
@@ -43,7 +43,7 @@ class Held:
         try:
             self.lease.check()
         except LeaseLost:
-            raise LockLost(f"{self._what} {self.name!r} is no longer held: stop the work it protects", "lock_lost") from None
+            raise LockLost(f"{self._description} {self.name!r} is no longer held: stop the work it protects", "lock_lost") from None
 
     async def release(self) -> None:
         """Release the lock. If the agent is unreachable, the lock expires with its lease."""
@@ -59,7 +59,7 @@ class Held:
         lost = self.lost.is_set()
         await self.release()
         if lost and kind is None:
-            raise LockLost(f"{self._what} {self.name!r} was lost while in use", "lock_lost")
+            raise LockLost(f"{self._description} {self.name!r} was lost while in use", "lock_lost")
 
 
 async def claim(api: Api, ttl_s: float, wait_s: float | None, attempt: Callable[[Lease, float], Awaitable[T]]) -> tuple[Lease, T]:

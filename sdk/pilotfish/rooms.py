@@ -24,5 +24,5 @@ class Rooms:
 
     async def token(self, name: str, access: Access, *, ttl_s: float = 3600.0) -> str:
         """Return a token that admits a browser to one room. The agent closes the connection when the token expires."""
-        answer = await self._api.plain("POST", "/v1/room-tokens", {"room": name, "access": access, "ttl": duration(ttl_s)})
-        return str(answer.json()["token"])
+        response = await self._api.plain("POST", "/v1/room-tokens", {"room": name, "access": access, "ttl": duration(ttl_s)})
+        return str(response.json()["token"])

@@ -48,10 +48,10 @@ class HotSet:
                 break
             if one.rate >= (self.rate * COOLS_BELOW if one.key in self.keys else self.rate):
                 keys[one.key] = one
-        came = [key for key in keys if key not in self.keys]
-        went = [key for key in self.keys if key not in keys]
+        added = [key for key in keys if key not in self.keys]
+        removed = [key for key in self.keys if key not in keys]
         self.keys = keys
-        return came, went
+        return added, removed
 
     def __contains__(self, key: bytes) -> bool:
         return key in self.keys

@@ -70,10 +70,10 @@ class SpaceSaving:
         heappush(self._heap, (error + weight, key))
 
     def _pop_least(self) -> _Counter:
-        heap, places = self._heap, self._counters
+        heap, counters = self._heap, self._counters
         while True:
             count, key = heappop(heap)
-            counter = places[key]
+            counter = counters[key]
             if counter.count <= count:
                 return counter
             heappush(heap, (counter.count, key))

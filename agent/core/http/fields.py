@@ -251,15 +251,15 @@ def make_field(name: bytes, value: bytes) -> Field:
 
 
 def _describe_error(line: bytes) -> str:
-    shown = line[:60]
+    excerpt = line[:60]
     if line[:1] in (b" ", b"\t"):
-        return f"folded field line {shown!r} (RFC 9112 section 5.2 forbids it)"
+        return f"folded field line {excerpt!r} (RFC 9112 section 5.2 forbids it)"
     for octet, called in ((b"\x00", "NUL"), (b"\n", "bare LF"), (b"\r", "bare CR")):
         if octet in line:
-            return f"{called} in field line {shown!r}"
+            return f"{called} in field line {excerpt!r}"
     name, colon, _ = line.partition(b":")
     if not colon:
-        return f"field line without a colon: {shown!r}"
+        return f"field line without a colon: {excerpt!r}"
     if name != name.strip():
-        return f"white space before the colon in {shown!r}"
-    return f"field line with a character that is not allowed: {shown!r}"
+        return f"white space before the colon in {excerpt!r}"
+    return f"field line with a character that is not allowed: {excerpt!r}"

@@ -33,9 +33,9 @@ class Ring:
         self._points: list[int] = []
         self._slots: list[int] = []
         if self.members:
-            self._place()
+            self._assign_slots()
 
-    def _place(self) -> None:
+    def _assign_slots(self) -> None:
         owners: dict[int, int] = {}
         for index, name in enumerate(self.members):
             for point in _points_of(name):
@@ -47,10 +47,10 @@ class Ring:
         held = [0] * len(self.members)
         count = len(self._points)
         for slot in range(SLOTS):
-            place = bisect_left(self._points, slot * width)
-            while held[self._next[place % count]] >= share:
-                place += 1
-            member = self._next[place % count]
+            position = bisect_left(self._points, slot * width)
+            while held[self._next[position % count]] >= share:
+                position += 1
+            member = self._next[position % count]
             held[member] += 1
             self._slots.append(member)
 
@@ -67,11 +67,11 @@ class Ring:
         number = _hash(key)
         slot = number * SLOTS >> 64
         first = self._slots[slot]
-        place = bisect_left(self._points, slot * ((1 << 64) // SLOTS))
+        position = bisect_left(self._points, slot * ((1 << 64) // SLOTS))
         count = len(self._points)
-        while self._next[place % count] == first:
-            place += 1
-        return self.members[self._next[place % count]]
+        while self._next[position % count] == first:
+            position += 1
+        return self.members[self._next[position % count]]
 
     def shares(self) -> dict[str, float]:
         """Return the fraction of the key space that each member owns."""

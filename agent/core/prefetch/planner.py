@@ -200,8 +200,8 @@ class Planner:
         rate = self._pace.rate(visitor, now)
         if rate <= PACE_MOST:
             return True
-        most = max(PACE_MOST, SHARE_MOST * self._pace.rate(b"", now))
-        return self._random_below(1_000) < 1_000.0 * most / rate
+        max_rate = max(PACE_MOST, SHARE_MOST * self._pace.rate(b"", now))
+        return self._random_below(1_000) < 1_000.0 * max_rate / rate
 
     def _worth(self, key: bytes, features: Features, now: float, visitor: bytes, counts: bool) -> bool:
         row = features.row()

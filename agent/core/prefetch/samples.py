@@ -124,6 +124,6 @@ class Reservoir:
         if len(self.rows) < self.limit:
             self.rows.append((row, requested))
             return
-        place = self._random_below(min(self.offered, HORIZON * self.limit))
-        if place < self.limit:
-            self.rows[place] = (row, requested)
+        index = self._random_below(min(self.offered, HORIZON * self.limit))
+        if index < self.limit:
+            self.rows[index] = (row, requested)

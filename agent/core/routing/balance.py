@@ -51,8 +51,8 @@ class Chooser:
         self.random = random
         self.weighted: list[Endpoint] = []
         """Each endpoint repeated in proportion to its weight. With equal weights, this is `endpoints` itself."""
-        least = min((endpoint.weight for endpoint in endpoints), default=1)
-        if all(endpoint.weight == least for endpoint in endpoints):
+        min_weight = min((endpoint.weight for endpoint in endpoints), default=1)
+        if all(endpoint.weight == min_weight for endpoint in endpoints):
             self.weighted = endpoints
         else:
             total = sum(endpoint.weight for endpoint in endpoints)
@@ -154,11 +154,11 @@ class RingHash(Chooser):
 
     def __init__(self, endpoints: list[Endpoint], random: Random) -> None:
         super().__init__(endpoints, random)
-        least = min(endpoint.weight for endpoint in endpoints)
+        min_weight = min(endpoint.weight for endpoint in endpoints)
         owners: dict[int, Endpoint] = {}
         for endpoint in endpoints:
             name = endpoint.address.encode("latin-1")
-            for number in range(round(min(endpoint.weight / least, VNODES_FACTOR_MAX) * VNODES / 8)):
+            for number in range(round(min(endpoint.weight / min_weight, VNODES_FACTOR_MAX) * VNODES / 8)):
                 for point in eight_points(b"%b/%d" % (name, number)):
                     owners[point] = endpoint
         self._points = sorted(owners)
@@ -198,13 +198,13 @@ def _maglev_table(endpoints: list[Endpoint], size: int) -> list[int]:
         name = endpoint.address.encode("latin-1")
         offsets.append(hash_of(name + b"/offset") % size)
         skips.append(hash_of(name + b"/skip") % (size - 1) + 1)
-    most = max(endpoint.weight for endpoint in endpoints)
+    max_weight = max(endpoint.weight for endpoint in endpoints)
     due = [0.0] * len(endpoints)
     table = [-1] * size
     filled = 0
     while True:
         for index, endpoint in enumerate(endpoints):
-            due[index] += endpoint.weight / most
+            due[index] += endpoint.weight / max_weight
             if due[index] < 1.0:
                 continue
             due[index] -= 1.0

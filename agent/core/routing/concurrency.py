@@ -40,7 +40,7 @@ class AdaptiveLimit:
         self._window_sum_s = 0.0
         self._window_count = 0
         self._window_peak = 0
-        self._window_least_s = 0.0
+        self._window_min_s = 0.0
         self._next_at = 0.0
         self._forget_at = 0.0
         self._probe_at = 0.0
@@ -71,8 +71,8 @@ class AdaptiveLimit:
         self._window_count += 1
         if in_flight > self._window_peak:
             self._window_peak = in_flight
-        if self._window_least_s == 0.0 or latency_s < self._window_least_s:
-            self._window_least_s = latency_s
+        if self._window_min_s == 0.0 or latency_s < self._window_min_s:
+            self._window_min_s = latency_s
 
     def record_lost(self, latency_s: float, in_flight: int) -> None:
         """A request timed out or its client left. That counts only if it had waited longer than a healthy response takes."""
@@ -91,7 +91,7 @@ class AdaptiveLimit:
         self._next_at = now + config.window
         if self._window_count < 10:
             return
-        present = self._window_least_s
+        present = self._window_min_s
         self._measure(now, self._window_sum_s / self._window_count)
         congested = self._is_slow(present) and self._window_peak > config.limit_min
         self.overload.observe(now, congested, present, self._window_peak, self._window_lost / self._window_count)
@@ -111,7 +111,7 @@ class AdaptiveLimit:
         self._window_sum_s = 0.0
         self._window_count = 0
         self._window_peak = 0
-        self._window_least_s = 0.0
+        self._window_min_s = 0.0
 
     def _adjust(self, present_s: float, now: float) -> None:
         config = self.config
@@ -147,7 +147,7 @@ class AdaptiveLimit:
             self.shortest_s = mean_s
             self._forget_at = now + self.config.rtt_window
         elif now >= self._forget_at:
-            queued = self._is_slow(self._window_least_s)
+            queued = self._is_slow(self._window_min_s)
             if not queued or self.limit <= self.config.limit_min + sqrt(self.limit):
                 self.shortest_s = mean_s
                 self._forget_at = now + self.config.rtt_window

@@ -191,7 +191,7 @@ class Endpoint:
         """
         self.in_flight -= 1
         breaker = self.breaker
-        judged = answered and breaker.state == HALF_OPEN
+        already_recorded = answered and breaker.state == HALF_OPEN
         if outcome == OK:
             self.consecutive_5xx = 0
             self.consecutive_gateway = 0
@@ -199,13 +199,13 @@ class Endpoint:
             self.window_requests += 1
             self.window_latency_s += latency_s
             self._observe(now, latency_s)
-            if breaker.enabled and not judged and breaker.record(now, True, 0.0 if isolated else latency_s):
+            if breaker.enabled and not already_recorded and breaker.record(now, True, 0.0 if isolated else latency_s):
                 self._board.dirty = True
             return
         if outcome == CANCELLED or outcome == LOCAL:
             if outcome == CANCELLED and latency_s > self.ewma_s:
                 self._observe(now, latency_s)  # it took at least that long
-            if breaker.probes_out and not judged:
+            if breaker.probes_out and not already_recorded:
                 breaker.release()
                 self._board.dirty = True
             return

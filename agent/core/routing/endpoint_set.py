@@ -126,13 +126,13 @@ class EndpointSet:
         self._board.dirty = False
         count = len(self.endpoints)
         self._look_after = now + LOOK_APART_S * count if count > LOOK_WHOLE else 0.0
-        look_at = now + 3600.0
+        refresh_at = now + 3600.0
         self._eject_consecutive(now)
         usable: list[Endpoint] = []
         busy: list[Endpoint] = []
         healthy = 0
         for endpoint in self.endpoints:
-            look_at = min(look_at, self._next_change(endpoint, now))
+            refresh_at = min(refresh_at, self._next_change(endpoint, now))
             endpoint.usable = False
             if endpoint.ejected_until and endpoint.ejected_until <= now:
                 endpoint.ejected_until = 0.0
@@ -164,7 +164,7 @@ class EndpointSet:
             endpoint.usable = True
         self._usable = usable
         self._set_choosers(usable)
-        self._look_at = look_at
+        self._look_at = refresh_at
 
     def _next_change(self, endpoint: Endpoint, now: float) -> float:
         """Return when the endpoint's next timed state change is due."""
@@ -195,10 +195,10 @@ class EndpointSet:
             self._far = [endpoint for ring in rings[1:] for endpoint in ring if endpoint.usable]
         if len(rings) > 2:
             for ring in rings[1:]:
-                some = [endpoint for endpoint in ring if endpoint.usable]
-                if some:
-                    self._wider.append(make_chooser(policy, some, self._random))
-                    self._wider_shares.append(min(1.0, OVERPROVISION * len(some) / len(ring)))
+                ring_usable = [endpoint for endpoint in ring if endpoint.usable]
+                if ring_usable:
+                    self._wider.append(make_chooser(policy, ring_usable, self._random))
+                    self._wider_shares.append(min(1.0, OVERPROVISION * len(ring_usable) / len(ring)))
             if self._wider:
                 self._far = self._wider[0].endpoints
 

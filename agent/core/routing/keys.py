@@ -35,13 +35,13 @@ def query_value(target: bytes, name: bytes) -> bytes | None:
     return None
 
 
-def key_problem(place: str) -> str:
+def key_problem(source: str) -> str:
     """Return the error in a key source specification, or an empty string if it is valid."""
-    kind, _, name = place.partition(":")
+    kind, _, name = source.partition(":")
     if kind not in _KINDS or (kind == "client") == bool(name):
-        return f"found {place!r}, expected header:NAME, cookie:NAME, query:NAME, path:/PATTERN/{{key}} or client"
+        return f"found {source!r}, expected header:NAME, cookie:NAME, query:NAME, path:/PATTERN/{{key}} or client"
     if kind == "path" and (not name.startswith("/") or name.split("/").count("{key}") != 1):
-        return f"found {place!r}, expected a path with one part {{key}}, such as path:/carts/{{key}}"
+        return f"found {source!r}, expected a path with one part {{key}}, such as path:/carts/{{key}}"
     return ""
 
 
@@ -53,8 +53,8 @@ class KeySource:
         self._kinds: list[int] = []
         self._names: list[bytes] = []
         self._paths: list[list[bytes]] = []
-        for place in places:
-            kind, _, name = place.partition(":")
+        for source in places:
+            kind, _, name = source.partition(":")
             self._kinds.append(_KINDS[kind])
             self._names.append(name.lower().encode("latin-1") if kind == "header" else name.encode("latin-1"))
             self._paths.append(name.encode("latin-1").split(b"/") if kind == "path" else [])

@@ -76,9 +76,9 @@ class RouteTarget:
             self.rewrite = Rewriter(route.rewrite, route.match.prefix)
         self.redirect = route.redirect
         if route.respond is not None:
-            answer = route.respond
-            content_type = answer.content_type.encode("latin-1")
-            self.direct = (answer.status, [(b"Content-Type", content_type)], answer.body.encode("utf-8"))
+            response = route.respond
+            content_type = response.content_type.encode("latin-1")
+            self.direct = (response.status, [(b"Content-Type", content_type)], response.body.encode("utf-8"))
         if route.split:
             self.split = Splitter([part.service for part in route.split], [part.weight for part in route.split])
 
@@ -233,7 +233,7 @@ class RouteTable:
         return self._any
 
     def explain(self, head: RequestHead, service: str = "") -> list[dict[str, Any]]:
-        """What was compared, in order, and why each route did or did not match. `service` overrides the choice by host."""
+        """Return the routes compared, in order, and why each did or did not match. `service` overrides the choice by host."""
         authority = head.authority.decode("latin-1")
         routes = self.services.get(service) if service else self.service_of(authority)
         if routes is None:

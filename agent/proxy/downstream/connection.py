@@ -197,16 +197,16 @@ class ClientConnection(Downstream):
     def _incomplete(self, data: bytes) -> None:
         http = self.path.http
         if len(data) > http.head_bytes_max:
-            status, what = (414, "request line") if b"\n" not in data and data.count(b" ") < 2 else (431, "head")
-            self._refuse(status, flags.DOWNSTREAM_PROTOCOL_ERROR, f"{what} of more than {http.head_bytes_max} bytes")
+            status, part = (414, "request line") if b"\n" not in data and data.count(b" ") < 2 else (431, "head")
+            self._refuse(status, flags.DOWNSTREAM_PROTOCOL_ERROR, f"{part} of more than {http.head_bytes_max} bytes")
             return
-        complaint = complaint_of_beginning(data)
-        if complaint:
+        problem = complaint_of_beginning(data)
+        if problem:
             reason = "the client does not speak HTTP, and there is no destination to relay to; see listen.tcp and application.protocol"
             self.path.connector.log.warning(
                 "connection refused", listener=self.listener_context.counters.name, client=self.client.decode(), reason=reason
             )
-            self._refuse(400, flags.DOWNSTREAM_PROTOCOL_ERROR, complaint)
+            self._refuse(400, flags.DOWNSTREAM_PROTOCOL_ERROR, problem)
             return
         if self.eof:
             self.transport.close()

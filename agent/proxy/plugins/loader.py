@@ -66,22 +66,22 @@ def installed() -> list[Any]:
 def bundled_names() -> list[str]:
     """The plugins that come with the agent."""
     spec = importlib.util.find_spec(BUNDLED)
-    places = list(spec.submodule_search_locations or []) if spec is not None else []
-    return sorted(found.parent.name for place in places for found in Path(place).glob("*/__init__.py"))
+    directories = list(spec.submodule_search_locations or []) if spec is not None else []
+    return sorted(found.parent.name for location in directories for found in Path(location).glob("*/__init__.py"))
 
 
 def _from_path(name: str, path: str, at: str) -> type[Plugin]:
     file, colon, wanted = path.rpartition(":")
     if not colon or not wanted.isidentifier():
         file, wanted = path, ""
-    place = Path(file)
-    if place.is_dir():
-        place = place / "__init__.py"
-    if not place.is_file():
+    location = Path(file)
+    if location.is_dir():
+        location = location / "__init__.py"
+    if not location.is_file():
         raise PluginError(at, f"found {path!r}, expected a Python file or a package's directory, optionally with :Class")
     module_name = "pilotfish_plugin_" + re.sub(r"\W", "_", name)
-    package = [str(place.parent)] if place.name == "__init__.py" else None
-    spec = importlib.util.spec_from_file_location(module_name, place, submodule_search_locations=package)
+    package = [str(location.parent)] if location.name == "__init__.py" else None
+    spec = importlib.util.spec_from_file_location(module_name, location, submodule_search_locations=package)
     if spec is None or spec.loader is None:
         raise PluginError(at, f"found {path!r}, expected a Python file")
     module = importlib.util.module_from_spec(spec)

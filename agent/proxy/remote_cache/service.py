@@ -63,20 +63,20 @@ class RemoteCache:
         self,
         path: DataPath,
         log: Logger,
-        fellows: PeerCacheClient | None,
+        peers: PeerCacheClient | None,
         tiers: Sequence[Tier],
         region: str,
         origin: str,
         holders: Callable[[bytes], list[str]] = lambda key: [],
     ) -> None:
         self.path = path
-        self.fellows = fellows
+        self.fellows = peers
         self.stats = RemoteCacheStats()
         self.copies = ResponseCopies(path, self.stats)
         self.remote = ResponseTiers(self.copies, tiers, region, origin, self.services) if tiers else None
         self._log = log
         self._holders = holders
-        self._caps: dict[str, FillLimiter] = {}
+        self._limiters: dict[str, FillLimiter] = {}
         self._searches: set[asyncio.Task[None]] = set()
 
     def services(self) -> list[str]:
@@ -147,10 +147,10 @@ class RemoteCache:
 
     async def _enter(self, ticket: Ticket, fill: Fill) -> None:
         policy = fill.policy.cache
-        cap = self._caps.setdefault(ticket.service, FillLimiter())
-        if cap.under_way >= policy.tiers_down_max:
+        limiter = self._limiters.setdefault(ticket.service, FillLimiter())
+        if limiter.under_way >= policy.tiers_down_max:
             self.stats.cap_waits += 1
-        ticket.capped = await cap.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
+        ticket.capped = await limiter.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
 
     def kept(self, entry: Entry, ticket: FillLease | None) -> None:
         """Share a response that a fill has stored."""
@@ -162,17 +162,17 @@ class RemoteCache:
             return
         space = f"http.{entry.service}"
         key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
-        fellows = self.fellows
+        peers = self.fellows
         lease = None
         if ticket is not None:
             lease, ticket.tier_lease = ticket.tier_lease, None
-            if ticket.leased is not None and fellows is not None:
+            if ticket.leased is not None and peers is not None:
                 leased, ticket.leased = ticket.leased, None
-                fellows.offer(leased, space, ticket.key, data)
-                fellows = None
+                peers.offer(leased, space, ticket.key, data)
+                peers = None
             self.lost(ticket, False)
-        if fellows is not None:
-            fellows.tell_home(space, key, data)
+        if peers is not None:
+            peers.tell_home(space, key, data)
         if self.remote is not None:
             self.remote.store(entry, data, lease)
 
@@ -186,7 +186,7 @@ class RemoteCache:
             self.remote.release(ticket.service, lease)
         if ticket.capped:
             ticket.capped = False
-            self._caps[ticket.service].leave()
+            self._limiters[ticket.service].leave()
 
     def on_purge(self, kind: str, host: bytes, value: bytes, heard: bool) -> None:
         """Record a purge and apply it to the tiers, unless it came from another agent, which has already done so."""

@@ -172,8 +172,8 @@ class ResponseTiers:
         if len(self._writes) >= WRITES_MAX:
             self._copies.stats.write_drops += 1
             return
-        asked_ms = max(int(self._copies.asked_wall(entry) * 1000), 1)
-        stamp = make(asked_ms)
+        requested_ms = max(int(self._copies.asked_wall(entry) * 1000), 1)
+        stamp = make(requested_ms)
         if lease is not None and lease.behind is not None:
             stamp = max(stamp, lease.behind.newest + 1)
         version = first(self._region, stamp, self._origin)

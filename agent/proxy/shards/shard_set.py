@@ -134,9 +134,9 @@ class ShardUse:
             return slot_of(key)
         if not self.by_client:
             return -1
-        said = Told(head.get(b"x-pilotfish-shard") or b"") if self.owner and head.flags & f.SHARD else None
-        if said is not None and said.name == self.shards.name and 0 <= said.slot < SLOTS:
-            return said.slot
+        header = Told(head.get(b"x-pilotfish-shard") or b"") if self.owner and head.flags & f.SHARD else None
+        if header is not None and header.name == self.shards.name and 0 <= header.slot < SLOTS:
+            return header.slot
         return slot_of(client)
 
     def endpoint(self, address: str) -> Endpoint | None:

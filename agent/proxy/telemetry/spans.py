@@ -178,12 +178,12 @@ def _events(record: RequestRecord, offset_s: float) -> list[bytes]:
     found = []
     for when, step, *values in record.more:
         if step not in _ATTEMPT_STEPS:
-            told = [
+            attributes = [
                 attribute(f"pilotfish.{name}", value if isinstance(value, (str, int)) else str(value))
                 for name, value in zip(STEPS[step], values, strict=False)
                 if isinstance(value, (str, int, float)) and value != ""
             ]
-            found.append(event(_ns(when + offset_s), step, told))
+            found.append(event(_ns(when + offset_s), step, attributes))
     return found
 
 

@@ -69,10 +69,10 @@ async def check_health(cluster: Cluster, random: Callable[[], float], connector:
     check = cluster.service.health
     streaks: dict[str, Streak] = {}
     loop = asyncio.get_running_loop()
-    places = asyncio.Semaphore(PROBES_MAX)
+    slots = asyncio.Semaphore(PROBES_MAX)
 
     async def one(endpoint: Endpoint) -> bool | None:
-        async with places:
+        async with slots:
             return await probe(
                 endpoint, check, http2=cluster.service.protocol == "http2", dialer=connector.dialer(cluster.service, endpoint)
             )
@@ -116,12 +116,12 @@ class ResolvedEndpoints:
 
     async def _ask(self, host: str, port: int) -> None:
         try:
-            answer = await self._lookup(host, port)
+            addresses = await self._lookup(host, port)
         except OSError as error:
             self.failing[host] = str(error)
             return
-        if answer:
-            self._known[(host, port)] = answer
+        if addresses:
+            self._known[(host, port)] = addresses
             self.failing.pop(host, None)
         else:
             self.failing[host] = "no address"

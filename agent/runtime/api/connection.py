@@ -177,9 +177,9 @@ class ApiConnection(ResponseWriter):
         if end > limit or len(data) > limit:
             self._refuse(ApiError(431, "too_large", f"a head of more than {limit} bytes", "no"))
             return
-        complaint = complaint_of_beginning(data)
-        if complaint:
-            self._refuse(ApiError(400, "bad_request", complaint, "no"))
+        problem = complaint_of_beginning(data)
+        if problem:
+            self._refuse(ApiError(400, "bad_request", problem, "no"))
             return
         self._buffer = data
         self._start_request_timeout()

@@ -21,11 +21,11 @@ class ApiError(Exception):
         self.more = more
 
     def document(self) -> dict[str, Any]:
-        made: dict[str, Any] = {"error": self.code, "detail": self.detail}
+        document: dict[str, Any] = {"error": self.code, "detail": self.detail}
         if self.applied:
-            made["applied"] = self.applied
-        made.update(self.more)
-        return made
+            document["applied"] = self.applied
+        document.update(self.more)
+        return document
 
 
 def bad(name: str, found: object, expected: str) -> ApiError:

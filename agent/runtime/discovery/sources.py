@@ -36,7 +36,7 @@ async def resolve_each(addresses: Sequence[Place]) -> tuple[set[Place], str]:
         except Exception as error:
             failed[host] = error
 
-    await asyncio.gather(*(resolve_one(*place) for place in addresses))
+    await asyncio.gather(*(resolve_one(*address) for address in addresses))
     if failed and not found:
         raise next(iter(failed.values()))
     return found, "; ".join(f"{host}: {error}" for host, error in sorted(failed.items()))
@@ -86,15 +86,15 @@ class AddressFile:
         self._path = path
         self._port = default_port
         self._seen: tuple[int, ...] = ()
-        self._places: tuple[Place, ...] = ()
+        self._addresses: tuple[Place, ...] = ()
 
     async def find(self) -> tuple[Place, ...]:
         stat = os.stat(self._path)
         seen = (stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns)
         if seen != self._seen:
-            self._places = await self._resolved(self._read())
+            self._addresses = await self._resolved(self._read())
             self._seen = () if self.left_out else seen
-        return self._places
+        return self._addresses
 
     def _read(self) -> list[Place]:
         with open(self._path, "rb") as file:

@@ -145,9 +145,9 @@ class Exporter:
         deadline = loop.time() + retry_s
         pause_s = PAUSE_S
         while True:
-            asked_s = 0.0
+            requested_delay_s = 0.0
             try:
-                status, asked_s, response = await self._post(body)
+                status, requested_delay_s, response = await self._post(body)
                 if 200 <= status < 300:
                     return self._on_accepted(response)
                 if status not in AGAIN:
@@ -161,7 +161,7 @@ class Exporter:
             backoff_s = pause_s * random.uniform(0.5, 1.0)
             if loop.time() + backoff_s >= deadline:
                 return None
-            await asyncio.sleep(max(backoff_s, asked_s))  # Retry-After may extend the retry period by one attempt
+            await asyncio.sleep(max(backoff_s, requested_delay_s))  # Retry-After may extend the retry period by one attempt
             pause_s = min(pause_s * 2, PAUSE_MAX_S)
 
     async def _post(self, body: bytes) -> tuple[int, float, bytes]:
@@ -175,8 +175,8 @@ class Exporter:
         headers = {**config.headers, **headers_of(config.headers_file), "Content-Type": "application/x-protobuf"}
         if config.compression:
             headers["Content-Encoding"] = "gzip"
-        async with self._session.post(self.url, data=body, headers=headers, allow_redirects=False) as answer:
-            return answer.status, retry_after_s(answer.headers.get("Retry-After", "")), await answer.content.read(ANSWER_BYTES_MAX)
+        async with self._session.post(self.url, data=body, headers=headers, allow_redirects=False) as response:
+            return response.status, retry_after_s(response.headers.get("Retry-After", "")), await response.content.read(ANSWER_BYTES_MAX)
 
     def _on_accepted(self, said: bytes) -> int:
         self.exports["ok"] += 1

@@ -118,19 +118,19 @@ class Handshake:
                 "keys", "the peer has no keys, but this agent requires them" if self._keys else "the peer has keys, but this agent has none"
             )
         self.key = self._choose(peer)
-        answer = []
+        replies = []
         if not self._initiator:
-            answer.append(self._hello((key_name(self.key),) if self.key else ()))
+            replies.append(self._hello((key_name(self.key),) if self.key else ()))
         self.peer = peer
         if not self.key:
             self._finish()
-            return answer
+            return replies
         first, second = (self._own, body) if self._initiator else (body, self._own)
         self._derive(peer, first, second)
         if not self._initiator:
             assert self.sender is not None
-            answer.append(self.sender.seal(b""))
-        return answer
+            replies.append(self.sender.seal(b""))
+        return replies
 
     def _choose(self, peer: Hello) -> bytes:
         if not self._keys:

@@ -149,8 +149,8 @@ class Link(asyncio.Protocol):
     def _on_handshake_record(self, body: bytes) -> None:
         handshake = self._handshake
         assert handshake is not None
-        for answer in handshake.take(body):
-            self._write(record(answer))
+        for reply in handshake.take(body):
+            self._write(record(reply))
         self._reader.limit = handshake.limit
         if not handshake.done:
             return

@@ -80,7 +80,7 @@ async def _get_together(client: Client, names: Sequence[bytes], remember: bool) 
 async def _call_batch(client: Client, calls: Sequence[Call], write: bool, remember: bool) -> list[Reply | TierError]:
     sent: list[_Sent | None] = []
     replies: list[Reply | TierError] = []
-    again: list[int] = []
+    retries: list[int] = []
     try:
         client.enter()
     except TierError as error:
@@ -92,7 +92,7 @@ async def _call_batch(client: Client, calls: Sequence[Call], write: bool, rememb
         for at, one in enumerate(sent):
             reply = await _answer(client, one, began) if one is not None else None
             if one is None or type(reply) is ReplyError:
-                again.append(at)
+                retries.append(at)
             replies.append(reply)
     finally:
         client.in_flight -= 1
@@ -100,9 +100,9 @@ async def _call_batch(client: Client, calls: Sequence[Call], write: bool, rememb
             if one is not None:
                 one.future.cancel()
                 one.breaker.gave_up(one.ticket)
-    if again:
-        long_way = [client.call(*calls[at], write, remember) for at in again]
-        for at, reply in zip(again, await asyncio.gather(*long_way, return_exceptions=True), strict=True):
+    if retries:
+        fallbacks = [client.call(*calls[at], write, remember) for at in retries]
+        for at, reply in zip(retries, await asyncio.gather(*fallbacks, return_exceptions=True), strict=True):
             if isinstance(reply, BaseException) and not isinstance(reply, TierError | ReplyError):
                 raise reply
             replies[at] = reply

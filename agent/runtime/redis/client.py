@@ -163,11 +163,11 @@ class Client:
             breaker.gave_up(ticket)
             raise
         if type(reply) is ReplyError:
-            trouble = trouble_of(str(reply))
-            if trouble is not None:
-                node.record_failure(breaker, ticket, began, trouble[0])
+            failure = trouble_of(str(reply))
+            if failure is not None:
+                node.record_failure(breaker, ticket, began, failure[0])
                 self.roster.hint()
-                raise TierError(trouble[0], str(reply))
+                raise TierError(failure[0], str(reply))
         if breaker.succeeded(ticket, self._loop.time()):
             self.roster.node_changed(node)
         return reply
@@ -177,11 +177,11 @@ class Client:
         kind, _, rest = text.partition(" ")
         slot, _, target = rest.partition(" ")
         host, _, port = target.rpartition(":")
-        place = split_place(f"[{host}]:{port}" if ":" in host else f"{host or source.host}:{port}")
-        if place is None or not slot.isdecimal() or int(slot) >= SLOTS:
+        address = split_place(f"[{host}]:{port}" if ":" in host else f"{host or source.host}:{port}")
+        if address is None or not slot.isdecimal() or int(slot) >= SLOTS:
             raise TierError("protocol", text)
         self.redirected += 1
-        return self.roster.learn(int(slot), place) if kind == "MOVED" else self.roster.at(place)
+        return self.roster.learn(int(slot), address) if kind == "MOVED" else self.roster.at(address)
 
     async def _wait_known(self, key: bytes) -> Node:
         """Wait up to the call timeout for the key's node to be known. Fails immediately if topology discovery has failed."""
@@ -196,5 +196,5 @@ class Client:
         pool.hint()
         if pool.known.is_set():
             raise TierError("cluster_down", f"no node serves slot {key_slot(key)}")
-        trouble = pool.trouble
-        raise TierError("open", trouble.detail, trouble.reason) if trouble is not None else TierError("timeout", "no topology yet")
+        failure = pool.trouble
+        raise TierError("open", failure.detail, failure.reason) if failure is not None else TierError("timeout", "no topology yet")

@@ -71,10 +71,10 @@ async def _greet(connection: Connection, config: TierConfig, sentinel: bool) -> 
     if password:
         command += ["AUTH", username or "default", password]
     command += ["SETNAME", CLIENT_NAME]
-    asked = [connection.call(*command, timeout_s=config.connect_timeout)]
+    pending = [connection.call(*command, timeout_s=config.connect_timeout)]
     if config.database and not sentinel:
-        asked.append(connection.call("SELECT", config.database, timeout_s=config.connect_timeout))
-    for reply in await asyncio.gather(*asked):
+        pending.append(connection.call("SELECT", config.database, timeout_s=config.connect_timeout))
+    for reply in await asyncio.gather(*pending):
         if isinstance(reply, ReplyError):
             raise _refusal(str(reply))
 

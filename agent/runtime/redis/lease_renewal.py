@@ -52,15 +52,15 @@ class LeaseRenewer:
             await asyncio.sleep(self._renew_s)
             now = loop.time()
             calls: list[Call] = []
-            asked: list[tuple[bytes, bytes]] = []
+            renewing: list[tuple[bytes, bytes]] = []
             for (name, token), until in list(self._held.items()):
                 left_ms = int((until - now) * 1000.0)
                 if left_ms <= 0:
                     del self._held[name, token]
                     continue
                 calls.append((name, ("EVALSHA", RENEW.sha1, 1, name, token, min(left_ms, self.step_ms))))
-                asked.append((name, token))
-            for held, call, reply in zip(asked, calls, await call_each(self._client, calls, True), strict=True):
+                renewing.append((name, token))
+            for held, call, reply in zip(renewing, calls, await call_each(self._client, calls, True), strict=True):
                 if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):
                     reply = await self._eval(call)
                 if isinstance(reply, TierError):

@@ -236,12 +236,12 @@ class Node:
             return
         key = self.probe_key()
         began = self._loop.time()
-        asked = [(self.reads, connection.call(*(("PING",) if key is None else ("GET", key))))]
+        probes = [(self.reads, connection.call(*(("PING",) if key is None else ("GET", key))))]
         if self.writes.state != CLOSED or self.writes.doubtful:
-            asked.append((self.writes, connection.call(*(("PING",) if key is None else ("SET", key, "1", "PX", PROBE_TTL_MS)))))
-        answers = await asyncio.gather(*[future for _, future in asked], return_exceptions=True)
+            probes.append((self.writes, connection.call(*(("PING",) if key is None else ("SET", key, "1", "PX", PROBE_TTL_MS)))))
+        answers = await asyncio.gather(*[future for _, future in probes], return_exceptions=True)
         changed = False
-        for (breaker, _), reply in zip(asked, answers, strict=True):
+        for (breaker, _), reply in zip(probes, answers, strict=True):
             reason = _reason(reply, breaker is self.writes)
             if reason is None or breaker.state == CLOSED or breaker.probe_due(began):  # a success counts even before the probe is due
                 changed |= breaker.probed(self._loop.time(), began, reason)
@@ -267,7 +267,7 @@ def _reason(reply: Reply, writes: bool) -> Reason | None:
     if isinstance(reply, BaseException) and not isinstance(reply, ReplyError):
         raise reply
     if isinstance(reply, ReplyError):
-        trouble = trouble_of(str(reply))
-        if trouble is not None and (writes or trouble[1]):
-            return trouble[0]
+        failure = trouble_of(str(reply))
+        if failure is not None and (writes or failure[1]):
+            return failure[0]
     return None

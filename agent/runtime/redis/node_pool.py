@@ -102,8 +102,8 @@ class NodePool:
         if node is None:
             if len(self.nodes) >= NODES_MAX:
                 raise TierError("protocol", f"more than {NODES_MAX} nodes")
-            made = node = self.nodes[place] = Node(self.config, *place, self._random.random, self.node_changed, self.tracker)
-            node.probe_key = lambda: self._probe_key(made)
+            created = node = self.nodes[place] = Node(self.config, *place, self._random.random, self.node_changed, self.tracker)
+            node.probe_key = lambda: self._probe_key(created)
         node.named_at = self._loop.time()
         return node
 
@@ -119,13 +119,13 @@ class NodePool:
         while True:
             self._hint.clear()
             await self._refresh()
-            pause_s = TROUBLED_REFRESH_S if self._in_trouble() else self.config.refresh
+            pause_s = TROUBLED_REFRESH_S if self._is_degraded() else self.config.refresh
             await asyncio.sleep(REFRESH_S_MIN)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s * (0.75 + self._random.random() / 2)):
                     await self._hint.wait()
 
-    def _in_trouble(self) -> bool:
+    def _is_degraded(self) -> bool:
         return self.trouble is not None or any(node.reads.state != CLOSED or node.writes.state != CLOSED for node in self.serving)
 
     async def _refresh(self) -> None:

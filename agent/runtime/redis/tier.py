@@ -196,8 +196,8 @@ class RedisTier:
             return Stored()
         if kind == 3:
             return Void()
-        there = _as_bytes(reply[1]) or b""
-        return Older(there) if kind == 2 else Mismatch(there or None)
+        current = _as_bytes(reply[1]) or b""
+        return Older(current) if kind == 2 else Mismatch(current or None)
 
     def _accepts_writes(self, name: bytes) -> bool:
         node = self.client.roster.of(name)

@@ -18,12 +18,12 @@ def problems(config: TiersConfig) -> list[tuple[str, str]]:
         tier: TierConfig | None = getattr(config, name)
         if tier is not None:
             found.extend((f"{name}.{path}".rstrip("."), message) for path, message in _tier(tier))
-    if config.l2 is not None and config.l3 is not None and _place(config.l2) == _place(config.l3):
+    if config.l2 is not None and config.l3 is not None and _location(config.l2) == _location(config.l3):
         found.append(("l3", "is the same Redis, with the same prefix, as l2: expected another"))
     return found
 
 
-def _place(config: TierConfig) -> tuple[object, ...]:
+def _location(config: TierConfig) -> tuple[object, ...]:
     return (*sorted(config.nodes), config.master, config.database, config.prefix)
 
 

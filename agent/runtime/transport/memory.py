@@ -124,10 +124,10 @@ class MemoryTransport:
         peer = self._network.reach(self._place, to)
         if peer is None or peer._receiver is None:
             raise ConnectionRefusedError(f"nobody listens at {to}")
-        there, back = Pipe(), Pipe()
+        outbound, inbound = Pipe(), Pipe()
         source = self._network.free_place(self._place[0])
-        peer._receiver.on_connection(MemoryConnection(source, MemoryStream(there, back)))
-        return MemoryStream(back, there)
+        peer._receiver.on_connection(MemoryConnection(source, MemoryStream(outbound, inbound)))
+        return MemoryStream(inbound, outbound)
 
     async def close(self) -> None:
         self._receiver = None

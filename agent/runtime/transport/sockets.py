@@ -1,4 +1,4 @@
-"""UDP and TCP at one address and port, with mTLS for the streams where it is configured."""
+"""UDP and TCP on one address and port, with optional mTLS for streams."""
 
 import asyncio
 import errno

@@ -26,7 +26,7 @@ class MemoryWal:
         self._host: WalHost | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stored = 0
-        self._told = True
+        self._notified = True
         self._kept: dict[SnapshotMeta, bytes] = {}
 
     @classmethod
@@ -47,12 +47,12 @@ class MemoryWal:
     def persist(self, batch: Persist) -> None:
         self.stats.persists += 1
         self._stored = batch.number
-        if self._told and self._loop is not None:
-            self._told = False
+        if self._notified and self._loop is not None:
+            self._notified = False
             self._loop.call_soon(self._notify_stored)
 
     def _notify_stored(self) -> None:
-        self._told = True
+        self._notified = True
         if self._host is not None:
             self._host.stored(self._stored)
 

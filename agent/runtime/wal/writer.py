@@ -48,9 +48,9 @@ class Writer:
         self._log = log
         self._folder = folder
         self._stats = stats
-        self._tell_stored = tell_stored
-        self._tell_storage = tell_storage
-        self._tell_failed = tell_failed
+        self._on_stored = tell_stored
+        self._on_storage = tell_storage
+        self._on_failed = tell_failed
         self._queue: SimpleQueue[Item] = SimpleQueue()
         self._compact_to = 0
         self._stopping = False
@@ -73,9 +73,9 @@ class Writer:
                 if self._compact_to:
                     self._compact()
         except WalFailed as error:
-            self._tell_failed(error)
+            self._on_failed(error)
         except Exception as error:
-            self._tell_failed(WalFailed(f"{type(error).__name__}: {error}"))
+            self._on_failed(WalFailed(f"{type(error).__name__}: {error}"))
 
     def _gather(self, item: Item) -> list[Persist | SnapshotMeta]:
         batches: list[Persist | SnapshotMeta] = []
@@ -106,18 +106,18 @@ class Writer:
                 break
             if not full:
                 self._stats.full += 1
-                self._tell_storage(False, reason)
+                self._on_storage(False, reason)
             full = reason
             if not self._wait_for_space(batches, retry_s):
                 return
             retry_s = min(retry_s * 2, RETRY_S_MAX)
         if full:
-            self._tell_storage(True, "")
+            self._on_storage(True, "")
         self._stats.segments = len(self._log.segments)
         self._stats.log_bytes = self._log.bytes_on_disk
         numbers = [batch.number for batch in batches if isinstance(batch, Persist)]
         if numbers:
-            self._tell_stored(numbers[-1])
+            self._on_stored(numbers[-1])
 
     def _execute(self, plan: Callable[[], tuple[Op, ...]]) -> str:
         """Execute the planned operations. Returns the error message if the disk is full, otherwise an empty string. Raises WalFailed."""

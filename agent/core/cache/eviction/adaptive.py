@@ -126,10 +126,10 @@ class Adaptive(Queues):
         """At the end of a block, compare the shapes and adjust the sampling rate."""
         shadows = self._shadows
         saved = [shadow.saved for shadow in shadows.each]
-        least_spread = self._wanted * self._wanted / self._seen
+        min_variance = self._wanted * self._wanted / self._seen
         self._differ = self._differ or max(saved) > min(saved)
         if self._differ:
-            self._compare(saved, least_spread)
+            self._compare(saved, min_variance)
         entries = shadows.entries()
         if entries > (SHADOW_ENTRIES if self._shift < SHIFT_MAX else SHADOW_ENTRIES_MAX) and self._shift < SHIFT_LAST:
             self._resample(self._shift + 1)
@@ -142,7 +142,7 @@ class Adaptive(Queues):
         for shadow in shadows.each:
             shadow.saved = 0.0
 
-    def _compare(self, saved: list[float], least_spread: float) -> None:
+    def _compare(self, saved: list[float], min_variance: float) -> None:
         count = len(saved)
         for one in range(count):
             for other in range(count):
@@ -154,8 +154,8 @@ class Adaptive(Queues):
         for one in range(count):
             shape, lead = SHAPES[one], self._leads[one * count + chosen]
             closed = shape.fills and shape.ghosts == 0.0
-            price = held * (HOLD_COST if closed else MOVE_COST * abs(shape.share - SHAPES[chosen].share))
-            if one != chosen and lead.total > max(ahead, price) and lead.certainty(least_spread) > SURE:
+            switch_cost = held * (HOLD_COST if closed else MOVE_COST * abs(shape.share - SHAPES[chosen].share))
+            if one != chosen and lead.total > max(ahead, switch_cost) and lead.certainty(min_variance) > SURE:
                 best, ahead = one, lead.total
         if best != chosen:
             self.chosen = best

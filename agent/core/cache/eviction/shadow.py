@@ -64,20 +64,20 @@ class Shadows:
         key.holders += 1  # pin the key, which may be evicted and reinserted during this call
         number = 0
         for shadow in self.each:
-            place = key.places[number]
+            node = key.places[number]
             number += 1
-            if place.queue:
+            if node.queue:
                 shadow.saved += cost
-                if place.size == size:
-                    shadow.queues.hit(place)
+                if node.size == size:
+                    shadow.queues.hit(node)
                     continue
-                shadow.queues.remove(place)
+                shadow.queues.remove(node)
                 key.holders -= 1
             if size <= self.capacity:
-                place.size = size
-                place.cost = cost
+                node.size = size
+                node.cost = cost
                 key.holders += 1
-                self._release(shadow.queues.insert(place))
+                self._release(shadow.queues.insert(node))
         key.holders -= 1
         if key.holders == 0:
             self._drop(key)
@@ -85,8 +85,8 @@ class Shadows:
     def forget(self, ident: int) -> None:
         key = self.keys.get(ident)
         if key is not None:
-            for shadow, place in zip(self.each, key.places, strict=True):
-                shadow.queues.remove(place)
+            for shadow, node in zip(self.each, key.places, strict=True):
+                shadow.queues.remove(node)
             self._drop(key)
 
     def resample(self, mask: int) -> None:
@@ -108,15 +108,15 @@ class Shadows:
     def _add(self, ident: int) -> Key:
         key = self._spare.pop() if self._spare else Key(len(self.each))
         key.ident = ident
-        for place in key.places:
-            place.ident = ident
+        for node in key.places:
+            node.ident = ident
         self.keys[ident] = key
         return key
 
     def _release(self, evicted: list[Node]) -> None:
-        for place in evicted:
-            assert isinstance(place, ShadowNode)
-            key = place.key
+        for node in evicted:
+            assert isinstance(node, ShadowNode)
+            key = node.key
             key.holders -= 1
             if key.holders == 0:
                 self._drop(key)

@@ -45,12 +45,12 @@ class Sketch:
     def estimate(self, ident: int) -> int:
         h = ident ^ (ident >> 29)
         mask = self._mask
-        least = COUNT_MAX
+        minimum = COUNT_MAX
         for row in range(4):
             count = self._rows[row][(h >> (row * 13)) & mask]
-            if count < least:
-                least = count
-        return least
+            if count < minimum:
+                minimum = count
+        return minimum
 
 
 class WTinyLfu(Policy):
