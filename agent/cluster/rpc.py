@@ -76,7 +76,7 @@ class MemberRpc:
         self._act = act
         self._number = 0
         self._waiting: dict[int, PendingRequest] = {}
-        self._heard: dict[tuple[str, int, int], bytes] = {}
+        self._responses: dict[tuple[str, int, int], bytes] = {}
         """(caller, number, timestamp) -> encoded response, which is empty while in progress."""
         self._tasks: set[asyncio.Task[None]] = set()
         self.refused = 0
@@ -119,14 +119,14 @@ class MemberRpc:
             self.refused += 1
             return
         key = (request.asker, request.number, request.stamp)
-        cached = self._heard.get(key)
+        cached = self._responses.get(key)
         if cached is not None:
             if cached:
                 self._send(request.asker, True, cached)
             return
-        self._heard[key] = b""
-        if len(self._heard) > HEARD_MAX:
-            del self._heard[next(iter(self._heard))]
+        self._responses[key] = b""
+        if len(self._responses) > HEARD_MAX:
+            del self._responses[next(iter(self._responses))]
         try:
             values = self._act(request.what, request.arguments)
         except (ValueError, OSError) as error:
@@ -151,8 +151,8 @@ class MemberRpc:
     def _answer(self, request: RpcRequest, values: tuple[str, ...], error: str = "") -> None:
         data = _encode(RpcResponse(request.number, self._name, error[:512], values[:NAMED_MAX]))
         key = (request.asker, request.number, request.stamp)
-        if key in self._heard:
-            self._heard[key] = data
+        if key in self._responses:
+            self._responses[key] = data
         self._send(request.asker, True, data)
 
     def stop(self) -> None:

@@ -71,7 +71,7 @@ class LockRequest:
         lease, token, position = value_of(outcome)
         self.lease = lease
         if position == 0:
-            self._held(token, self.value, outcome)
+            self._respond_acquired(token, self.value, outcome)
         elif call.connection.gone:
             self._cancel()
         elif self.wait_s <= 0.0:
@@ -106,9 +106,9 @@ class LockRequest:
 
     def _schedule_keepalive(self) -> None:
         if self._ttl_s:
-            self.api.loop.call_later(self._ttl_s / KEEPS, self._keep)
+            self.api.loop.call_later(self._ttl_s / KEEPS, self._keep_alive)
 
-    def _keep(self) -> None:
+    def _keep_alive(self) -> None:
         if self.wait is not None and not self.wait.over:
             self._submit_keepalive(lambda reason, outcome: None)
             self._schedule_keepalive()
@@ -128,12 +128,12 @@ class LockRequest:
             if kept is not None and kept.error:
                 self.call.fail(of_outcome(kept))
             else:
-                self._held(token, value, outcome)
+                self._respond_acquired(token, value, outcome)
 
         if self._ttl_s:
             self._submit_keepalive(kept)
         else:
-            self._held(token, value, outcome)
+            self._respond_acquired(token, value, outcome)
 
     def _poll(self) -> None:
         """Without a local replica, poll by resubmitting the idempotent command."""
@@ -167,7 +167,7 @@ class LockRequest:
         machine = self.api.service.machine
         return self._lock_table(machine).table.get(self.call.plan.name) if machine is not None else None
 
-    def _held(self, token: int, value: bytes, outcome: Outcome | None) -> None:
+    def _respond_acquired(self, token: int, value: bytes, outcome: Outcome | None) -> None:
         document = {
             **octets_json("name", self.call.plan.name),
             "lease": self.lease,
@@ -209,8 +209,8 @@ class LockRequest:
         else:
             self._refuse(holder_json(self._local_lock()))
 
-    def _on_holder_read(self, reason: str, told: ReadResponse | None) -> None:
-        found = json.loads(told.body) if told is not None and told.status == 200 else {}
+    def _on_holder_read(self, reason: str, response: ReadResponse | None) -> None:
+        found = json.loads(response.body) if response is not None and response.status == 200 else {}
         self._refuse(found.get("holder" if self.kind == LOCKS else "leader"))
 
     def _refuse(self, holder: dict[str, Any] | None) -> None:

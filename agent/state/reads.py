@@ -17,8 +17,8 @@ Answer = Callable[[Machine, Call], None]
 STALE: Final = "stale"
 
 
-def _relay_response(call: Call, told: ReadResponse) -> None:
-    call.reply(told.status, told.kind, told.body, told.fields)
+def _relay_response(call: Call, response: ReadResponse) -> None:
+    call.reply(response.status, response.kind, response.body, response.fields)
 
 
 class Reads:

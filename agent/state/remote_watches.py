@@ -19,9 +19,9 @@ RANGE: Final = ("key", "prefix", "start", "end", "values")
 class Feed:
     """Polls for events after revision `after` (-1 for now) until stopped.
 
-    - `began`: receives the current revision at the start.
-    - `heard`: receives JSON events and the revision they reach.
-    - `gone`: receives the `compacted` error, after which the feed has stopped.
+    - `on_start`: receives the current revision at the start.
+    - `on_events`: receives JSON events and the revision they reach.
+    - `on_compacted`: receives the `compacted` error, after which the feed has stopped.
     - `ready`: polling pauses while it returns False.
     """
 
@@ -39,20 +39,20 @@ class Feed:
         self._range = {name: value for name, value in call.plan.parameters.items() if name in RANGE}
         self._after = after
         self._on_start: Callable[[int], None] | None = on_start
-        self._heard = on_events
+        self._deliver = on_events
         self._on_compacted = on_compacted
         self._ready = ready
         self._limit = EVENTS_MAX
         self._stopped = False
         self._timer: Any = None
-        self._ask()
+        self._poll()
 
     def stop(self) -> None:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
 
-    def _ask(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         if self._on_start is not None:
             # Any linearizable read returns the current revision.
@@ -66,7 +66,7 @@ class Feed:
 
     def _schedule_poll(self, seconds: float) -> None:
         if not self._stopped:
-            self._timer = self._api.loop.call_later(seconds, self._ask)
+            self._timer = self._api.loop.call_later(seconds, self._poll)
 
     def _on_revision(self, reason: str, response: ReadResponse | None) -> None:
         if self._stopped:
@@ -100,7 +100,7 @@ class Feed:
         events = document["events"]
         self._after = document["revision"]
         if events:
-            self._heard(events, self._after)
+            self._deliver(events, self._after)
         self._schedule_poll(0.0 if events or document["more"] else POLL_S)
 
 

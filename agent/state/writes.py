@@ -179,11 +179,11 @@ class Writes:
         self._done.clear()
         self._unpark()
         if self._keepalive_timer is None:
-            self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep)
+            self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep_alive)
 
-    def _keep(self) -> None:
+    def _keep_alive(self) -> None:
         """Keep an idle session alive and acknowledge its outcomes."""
-        self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep)
+        self._keepalive_timer = self._loop.call_later(TTL_S / 5, self._keep_alive)
         if self._session and self._loop.time() - self._used_at >= TTL_S / 5:
             session = self._session
             data = encode_command(SessionKeep(session, self._acked))

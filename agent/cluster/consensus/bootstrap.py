@@ -70,12 +70,12 @@ class Bootstrap:
         self.promised = True
         self._since = now
 
-    def look(self, now: float, seats: Mapping[str, MemberInfo]) -> Step:
+    def look(self, now: float, advertised: Mapping[str, MemberInfo]) -> Step:
         """Return the next step, given the other live agents' advertisements.
 
         On `promise`, the caller persists `voters` and `floor` and calls `keep`. On `withdraw`, it takes a new ID.
         """
-        others = {name: info for name, info in seats.items() if name != self._name}
+        others = {name: info for name, info in advertised.items() if name != self._name}
         if self.promised:
             return self._collect(now, others)
         if any(info.group_id for info in others.values()):

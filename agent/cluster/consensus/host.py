@@ -86,7 +86,7 @@ class Host:
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
-        self._carry = self._table()
+        self._handlers = self._table()
 
     def _table(self) -> dict[type, Callable[[Any], None]]:
         """Map each effect type to its handler."""
@@ -184,10 +184,10 @@ class Host:
         if not self._scheduled:
             self._schedule()
 
-    def change(self, members: Members, answer: Callable[[str, int], None]) -> None:
-        """Change the membership. `answer` receives ("", index) or (reason, 0)."""
+    def change(self, members: Members, callback: Callable[[str, int], None]) -> None:
+        """Change the membership. `callback` receives ("", index) or (reason, 0)."""
         self._ticket += 1
-        self._admin_callbacks[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = callback
         self.feed(Change(self._ticket, members))
 
     def transfer(self, to: int, callback: Callable[[str, int], None]) -> None:
@@ -223,9 +223,9 @@ class Host:
 
     def _schedule(self) -> None:
         self._scheduled = True
-        self._loop.call_soon(self._turn)
+        self._loop.call_soon(self._run_iteration)
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         self._scheduled = False
         if self.broken:
             return
@@ -242,7 +242,7 @@ class Host:
 
     def _step_core(self) -> None:
         now = self._clock()
-        step, handlers = self.core.step, self._carry
+        step, handlers = self.core.step, self._handlers
         inputs = self._inputs
         if inputs:
             self._inputs = []
@@ -292,7 +292,7 @@ class Host:
         if self.mode == BYZANTINE:
             self.time.follow()
         for effect in self.core.step(self._clock(), Applied(index)):
-            self._carry[type(effect)](effect)
+            self._handlers[type(effect)](effect)
 
     # -- effects
 

@@ -138,11 +138,11 @@ class Lifecycle:
         has_log = self._folder is not None and (self._folder / kept.WAL).is_dir() and any((self._folder / kept.WAL).iterdir())
         if state == "member" and not has_log:
             self._log.warning("consensus_log_gone", folder=str(self._folder), text="the agent rejoins its group as a learner")
-            await self._keep(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
+            await self._save_state(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
         elif state in ("member", "joining", "founding"):
             await self._open()
         elif self._folder is not None:
-            await self._keep(self.standing)
+            await self._save_state(self.standing)
 
     def _check(self, found: MemberState) -> None:
         for field, ours, theirs in (("cluster", self._cluster, found.cluster), ("group", self.config.group, found.group)):
@@ -181,18 +181,18 @@ class Lifecycle:
         step = bootstrap.look(now, {name: observed.info for name, observed in seen.items() if observed.alive})
         self.why = bootstrap.why
         if step == "promise":
-            await self._keep(replace(self.standing, state="promised", voters=bootstrap.voters, floor=bootstrap.floor))
+            await self._save_state(replace(self.standing, state="promised", voters=bootstrap.voters, floor=bootstrap.floor))
             bootstrap.keep(bootstrap.voters, bootstrap.floor, now)
         elif step == "found":
             fresh = replace(self.standing, state="founding", group_id=bootstrap.ballot, voters=bootstrap.voters, floor=bootstrap.floor)
-            await self._keep(fresh)
+            await self._save_state(fresh)
             self._log.info(
                 "consensus_founded", group=config.group, id=f"{bootstrap.ballot:x}", voters=[name for name, _ in bootstrap.voters]
             )
             await self._open()
         elif step == "withdraw":
             self._bootstrap = None
-            await self._keep(MemberState(cluster=self._cluster, group=config.group, member=draw_id()))
+            await self._save_state(MemberState(cluster=self._cluster, group=config.group, member=draw_id()))
 
     async def _join(self, groups: dict[int, list[str]]) -> None:
         if len(groups) > 1:
@@ -200,7 +200,7 @@ class Lifecycle:
             self.why = f"{len(groups)} groups of this name are there ({listed}): one of them must go (docs/operations/consensus.md)"
             return
         group_id = next(iter(groups))
-        await self._keep(replace(self.standing, state="joining", group_id=group_id, voters=(), floor=0))
+        await self._save_state(replace(self.standing, state="joining", group_id=group_id, voters=(), floor=0))
         self._bootstrap = None
         await self._open()
 
@@ -208,11 +208,11 @@ class Lifecycle:
         """Discard the old membership and log, and take a new member ID. Raises OSError."""
         self.member = None
         self._bootstrap = None
-        await self._keep(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
+        await self._save_state(MemberState(cluster=self._cluster, group=self.config.group, member=draw_id()))
         if self._folder is not None:
             await asyncio.to_thread(shutil.rmtree, self._folder / kept.WAL, True)
 
-    async def _keep(self, member_state: MemberState) -> None:
+    async def _save_state(self, member_state: MemberState) -> None:
         if self._folder is not None:
             await asyncio.to_thread(kept.write, self._folder, member_state)
         self.standing = member_state
@@ -246,7 +246,7 @@ class Lifecycle:
         snapshots = Snapshots(host, store, machine, sizes.entries, sizes.size, self._log)
         snapshots.newest = recovered.snapshot
         if standing.state != "member":
-            await self._keep(replace(standing, state="member", floor=0))
+            await self._save_state(replace(standing, state="member", floor=0))
         self.member = Membership(host, core, store, machine, snapshots, consents, group, keys)
         self.why = "is a member, or is waiting for the leader to add it"
 

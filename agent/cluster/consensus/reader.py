@@ -73,7 +73,7 @@ class Reader:
             return
         wait = _PendingRead(ready, consistency, now, now + timeout_s)
         self._waits.add(wait)
-        self._ask(wait)
+        self._submit(wait)
         if self._timer is None:
             self._timer = self._loop.call_later(LOOK_S, self._poll)
 
@@ -82,14 +82,14 @@ class Reader:
         host = self._host()
         return time.monotonic() - (self.fresh_at if host is None else max(self.fresh_at, host.applier.fresh_at))
 
-    def _ask(self, wait: _PendingRead) -> None:
+    def _submit(self, wait: _PendingRead) -> None:
         host = self._host()
         if host is None or host.broken:
             self._retries.append(wait)
             return
-        host.read(lambda reason, index: self._heard(wait, reason, index), lease=wait.lease)
+        host.read(lambda reason, index: self._on_result(wait, reason, index), lease=wait.lease)
 
-    def _heard(self, wait: _PendingRead, reason: str, index: int) -> None:
+    def _on_result(self, wait: _PendingRead, reason: str, index: int) -> None:
         if wait.ready is None:
             return
         if reason in AGAIN:
@@ -113,7 +113,7 @@ class Reader:
         retries, self._retries = self._retries, []
         for wait in retries:
             if wait.deadline > now:
-                self._ask(wait)
+                self._submit(wait)
         for wait in [wait for wait in self._waits if wait.deadline <= now]:
             self._end(wait, wait.late, 0)
         if self._waits:

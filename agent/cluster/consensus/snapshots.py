@@ -95,7 +95,7 @@ class Snapshots:
         applier.bytes_since = 0
         chunks = self._machine.snapshot()
         self._sink = self._store.begin_snapshot(meta)
-        self._make(chunks, self._sink)
+        self._write_slice(chunks, self._sink)
 
     def take_exactly(self, index: int) -> None:
         """Snapshot exactly the current state at the core's request, abandoning any snapshot in progress."""
@@ -112,7 +112,7 @@ class Snapshots:
         self.newest = SnapshotMeta()
         self.take()
 
-    def _make(self, chunks: Iterator[bytes], sink: SnapshotSink) -> None:
+    def _write_slice(self, chunks: Iterator[bytes], sink: SnapshotSink) -> None:
         self._timer = None
         try:
             urgent = self._host.applier.bytes_since > self._size // 8
@@ -121,7 +121,7 @@ class Snapshots:
                 if chunk:
                     sink.append(chunk)
                 if time.monotonic() >= end_at:
-                    self._timer = self._loop.call_later(0 if urgent else PAUSE_S, self._make, chunks, sink)
+                    self._timer = self._loop.call_later(0 if urgent else PAUSE_S, self._write_slice, chunks, sink)
                     return
             sink.commit(self._on_written)
         except Exception:

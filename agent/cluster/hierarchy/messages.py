@@ -1,4 +1,4 @@
-"""Forwarded commands, queries and responses of the global group, sent within a region (`consensus.messages.Carried`) and between
+"""Forwarded commands, queries and responses of the global group, sent within a region (`consensus.messages.GlobalEnvelope`) and between
 regions.
 """
 

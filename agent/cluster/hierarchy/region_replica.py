@@ -169,10 +169,10 @@ class RegionReplica:
     def renewed(self, session: int, asked: float, revision: int) -> None:
         """Unused, since there is no fast path."""
 
-    def change(self, members: Members, answer: Callable[[str], None]) -> None:
-        """Change the member regions. `answer` receives a refusal reason, which is empty on success."""
+    def change(self, members: Members, callback: Callable[[str], None]) -> None:
+        """Change the member regions. `callback` receives a refusal reason, which is empty on success."""
         self._ticket += 1
-        self._admin_callbacks[self._ticket] = answer
+        self._admin_callbacks[self._ticket] = callback
         self.feed(Change(self._ticket, members))
 
     def transfer(self, to: int, callback: Callable[[str], None]) -> None:
@@ -208,7 +208,7 @@ class RegionReplica:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._guarded, self._turn)
+            self._loop.call_soon(self._guarded, self._run_iteration)
 
     def _guarded(self, work: Callable[[], None]) -> None:
         if self.over:
@@ -218,7 +218,7 @@ class RegionReplica:
         except Exception:
             self._fail(traceback.format_exc(limit=-6))
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         self._scheduled = False
         now = time.monotonic()
         inputs, self._inputs = self._inputs, []

@@ -180,7 +180,14 @@ class Hierarchy(GlobalState):
     def _poll(self) -> None:
         """Run the periodic tasks, four times a second."""
         self._timer = self._loop.call_later(LOOK_S, self._poll)
-        for work in (self._on_endpoints, self._update_replica, self._bootstrap, self._ask, self._mark, self.forwarder.leader_changed):
+        for work in (
+            self._on_endpoints,
+            self._update_replica,
+            self._bootstrap,
+            self._request_status,
+            self._mark,
+            self.forwarder.leader_changed,
+        ):
             try:
                 work()
             except Exception:
@@ -249,7 +256,7 @@ class Hierarchy(GlobalState):
             self.log.info("global_founding", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers])
             host.submit(_BootstrapJob(self, encode_command(found_command)))
 
-    def _ask(self) -> None:
+    def _request_status(self) -> None:
         """Poll the representative for status. Agents without a replica poll less often, since there may be many."""
         now = time.monotonic()
         leader = self.consensus.leader_name() if self.replica is None else ""

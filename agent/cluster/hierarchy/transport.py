@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from agent.runtime.transport.tls import MutualTls
 
 DIALLED_MAX: Final = 3
-"""Agents of a region that connections are kept to."""
+"""Connections kept per region."""
 Regions = Mapping[str, Mapping[str, RegionEndpoint]]
 
 
 def peer_name(name: str, region: str) -> str:
-    """An agent's name between regions."""
+    """Qualify an agent's name with its region."""
     return f"{name}.{region}"
 
 
@@ -33,8 +33,10 @@ def region_of(peer: str) -> str:
 
 
 class RegionTransport:
-    """One agent's. `on_replica(region, frame)` and `on_service(peer, payload)` take what comes, `on_lost(region, peer)` hears that what was
-    sent to that agent lately is lost."""
+    """Delivers incoming traffic to `on_replica(region, frame)` and `on_service(peer, payload)`.
+
+    `on_lost(region, peer)` reports that recent messages to that agent were lost.
+    """
 
     def __init__(
         self,
@@ -50,7 +52,7 @@ class RegionTransport:
         self.on_service: Callable[[str, bytes], None] = lambda peer, payload: None
         self.on_lost: Callable[[str, str], None] = lambda region, peer: None
         self.wire_group = ""
-        """The global group's; frames of another are not heard. Empty: none is."""
+        """Identifies the global group. Frames of other groups are dropped, as are all frames while this is empty."""
         random = Random(SystemRandom().getrandbits(64))
         self.transport = PeerTransport(
             f"{cluster}.global", peer_name(name, region), self._on_frames, self._on_unreachable, log, random, keys, tls
@@ -58,47 +60,47 @@ class RegionTransport:
         self._loop = asyncio.get_running_loop()
         self._endpoints: Regions = {}
         self._heard: dict[str, str] = {}
-        """Region → the agent there that spoke last."""
+        """The agent that last sent a Raft message, by region."""
         self.strangers = 0
-        """Frames of another group, or of who is of no other region."""
+        """Frames from another group or from this region."""
         self.unsent: dict[str, int] = {}
-        """Frames to a region that nothing led to."""
+        """Frames dropped for lack of a route, by region."""
 
-    # -- who is connected
+    # -- connections
 
     def look(self, endpoints: Regions, *, dial: bool) -> None:
-        """These are the other regions' doors; keep connections to some of each, if this agent is to."""
+        """Update the other regions' endpoints and, with `dial`, keep connections to a few in each."""
         self._endpoints = endpoints
         wanted: dict[str, Place] = {}
         if dial:
-            for region, there in endpoints.items():
-                rows = sorted(there.values(), key=lambda endpoint: (not endpoint.leads, endpoint.name))
+            for region, agents in endpoints.items():
+                rows = sorted(agents.values(), key=lambda endpoint: (not endpoint.leads, endpoint.name))
                 for endpoint in [row for row in rows if row.port][:DIALLED_MAX]:
                     wanted[peer_name(endpoint.name, region)] = (endpoint.address, endpoint.port)
         self.transport.want(wanted)
         self.transport.recheck()
 
     def way_to(self, region: str) -> str:
-        """The connected agent of that region that would be spoken to; empty for none."""
+        """Return the connected agent to use for a region, or an empty string."""
         connected = self.transport.connected
-        heard = self._heard.get(region, "")
-        if heard and connected(heard):
-            return heard
+        last_sender = self._heard.get(region, "")
+        if last_sender and connected(last_sender):
+            return last_sender
         rows = sorted(self._endpoints.get(region, {}).values(), key=lambda endpoint: (not endpoint.leads, endpoint.name))
         return next((name for name in (peer_name(row.name, region) for row in rows) if connected(name)), "")
 
     # -- out
 
     def send(self, region: str, sender: int, to: int, payload: bytes) -> bool:
-        """A message of the protocol; whether something leads there."""
-        way = self.way_to(region)
-        if not way or not self.wire_group:
+        """Send a Raft message to a region. Return False if there is no route."""
+        peer = self.way_to(region)
+        if not peer or not self.wire_group:
             self.unsent[region] = self.unsent.get(region, 0) + 1
             return False
-        return self.transport.send(way, Frame(self.wire_group, REPLICA, sender, to, payload))
+        return self.transport.send(peer, Frame(self.wire_group, REPLICA, sender, to, payload))
 
     def say(self, peer: str, payload: bytes) -> bool:
-        """To that agent."""
+        """Send a service message to an agent."""
         if not self.wire_group or not self.transport.connected(peer):
             return False
         return self.transport.send(peer, Frame(self.wire_group, SERVICE, 0, 0, payload))

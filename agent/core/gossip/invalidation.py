@@ -109,9 +109,9 @@ class Invalidator:
 
     def invalidate(self, now: float, request: Invalidate) -> None:
         """Issue an invalidation. Raises ValueError if the request is invalid or too large."""
-        item = self._make(request)
+        item = self._build_invalidation(request)
         self.own.take(item.sequence, now)
-        self._keep(item)
+        self._store(item)
         self.effects.append(Issued(request.request, item.sequence, self.context()))
         if request.wait_s > 0.0:
             self._wait(request, item, now)
@@ -127,7 +127,7 @@ class Invalidator:
         if early:
             self._acknowledge(item, now)
 
-    def _make(self, request: Invalidate) -> Invalidation:
+    def _build_invalidation(self, request: Invalidate) -> Invalidation:
         kind, host, value = request.kind, request.host, request.value
         if kind not in KINDS:
             raise ValueError(f"an invalidation is of a kind among {', '.join(KINDS)}, not {kind}")
@@ -193,7 +193,7 @@ class Invalidator:
             self.applied += 1
             self.effects.append(Apply(item))
             if invalidation_bytes(item) <= ITEM_BYTES_MAX:
-                self._keep(item)
+                self._store(item)
                 if message.rumour:
                     self._forward(item, now)
             if item.ack:
@@ -279,7 +279,7 @@ class Invalidator:
         for item in issued:  # peers discarded these as duplicates
             reissued = msgspec.structs.replace(item, generation=generation, sequence=self.own.highest + 1, ack=False)
             self.own.take(reissued.sequence, now)
-            self._keep(reissued)
+            self._store(reissued)
             self._forward(reissued, now)
 
     def _stale_if(self, older_than: float, stream: StreamState) -> None:
@@ -306,7 +306,7 @@ class Invalidator:
                 else:
                     self._early.append(item)
 
-    def _keep(self, item: Invalidation) -> None:
+    def _store(self, item: Invalidation) -> None:
         """Store an invalidation for repair requests."""
         for evicted in self.ring.add(item):
             if evicted.origin == self.name and evicted.generation == self.own.generation:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 ASKED_MAX: Final = 128
 """Sequence numbers per repair request."""
 ASK_NEXT_S: Final = 0.05
-"""Delay before trying another peer after a `Lost` response."""
+"""Delay before trying another peer after a `RepairUnavailable` response."""
 ANSWER_PACKETS_MAX: Final = 8
 
 
@@ -50,13 +50,13 @@ class Repairs:
             if not stream.missing:
                 del self.gaps[key]
             elif now >= stream.next_ask_at:
-                self._ask(stream, now)
+                self._request_repair(stream, now)
         if now >= self._digest_at:
             self._send_digest(now)
             # Add jitter so that agents started together do not stay synchronized.
             self._digest_at = now + self.core.config.digest * (0.75 + 0.5 * self.core.rng.random())
 
-    def _ask(self, stream: StreamState, now: float) -> None:
+    def _request_repair(self, stream: StreamState, now: float) -> None:
         core, config = self.core, self.core.config
         due = [number for number, since in sorted(stream.missing.items()) if now - since >= config.gap_patience]
         if not due:

@@ -16,7 +16,7 @@ MISSING_MAX = 1_024
 
 SHED_HOSTS_MAX = 256
 LOST_HOSTS_MAX = 4
-"""Hosts per `Lost` message. This many fit a packet at any length."""
+"""Hosts per `RepairUnavailable` message. This many fit a packet at any length."""
 
 StreamKey = tuple[str, int]
 """Origin and generation."""

@@ -140,7 +140,7 @@ class Representative:
         if batch.sync or batch.entries or self._batches or self._offered is not None:
             self._batches.append(batch)
             return
-        # A commit index alone, which `PersistGlobal` carries anyway: not worth a command of its own.
+        # Only the commit index changed. `PersistGlobal` carries it anyway, so no separate command is needed.
         self._stored = batch.number
         inputs.append(Stored(batch.number))
 

@@ -104,8 +104,8 @@ class Barriers(Part):
                 del self.by_lease[command.lease]
         return Outcome("", self.shared.revision, (generation, len(barrier.inside)))
 
-    def _remove_participant(self, name: bytes, barrier: Barrier, who: Owner) -> None:
-        del barrier.inside[who]
+    def _remove_participant(self, name: bytes, barrier: Barrier, participant: Owner) -> None:
+        del barrier.inside[participant]
         barrier.left = barrier.generation > 0
         if not barrier.inside:
             del self.table[name]

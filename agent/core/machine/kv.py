@@ -140,10 +140,10 @@ class Store(Part):
             results.append(result)
         return Outcome("", shared.revision, (succeeded, results))
 
-    def _run(self, operation: c.Op, revision: int, room: int) -> tuple[object, int]:
+    def _run(self, operation: c.Op, revision: int, budget: int) -> tuple[object, int]:
         """Run one transaction operation at `revision`.
 
-        Return its result and the size of the returned values, which `room` roughly limits.
+        Return its result and the size of the returned values, which `budget` roughly limits.
         """
         key = operation.start if isinstance(operation, c.OpRange) else operation.key
         old = self.records.get(key)
@@ -159,7 +159,7 @@ class Store(Part):
         if isinstance(operation, c.OpGet):
             return (item_of(key, old), len(old.value)) if old is not None else (None, 0)
         limit = self.shared.limits.range_items
-        found, more = self.page(key, operation.end, min(operation.limit or limit, limit), room)
+        found, more = self.page(key, operation.end, min(operation.limit or limit, limit), budget)
         items: list[Item] = [item_of(key, record) for key, record in found]
         return (items, more), sum(len(item[1]) for item in items)
 
@@ -185,7 +185,7 @@ class Store(Part):
         limits = self.shared.limits
         if response_bytes > limits.range_bytes + limits.value_bytes:
             return Outcome("too_large", self.shared.revision, f"values of more than {limits.range_bytes} octets to answer with")
-        return self._no_room(new_keys, added_bytes)
+        return self._check_capacity(new_keys, added_bytes)
 
     def _validate_put(self, key: bytes, value: bytes, old: Record | None) -> Outcome | None:
         limits = self.shared.limits
@@ -196,15 +196,15 @@ class Store(Part):
         if len(value) > limits.value_bytes:
             return Outcome("too_large", self.shared.revision, f"value of {len(value)} octets; at most {limits.value_bytes}")
         if old is None:
-            return self._no_room(1, len(key) + len(value))
-        return self._no_room(0, len(value) - len(old.value))
+            return self._check_capacity(1, len(key) + len(value))
+        return self._check_capacity(0, len(value) - len(old.value))
 
     def _exceeds_lease_keys(self, lease: int, more: int) -> bool:
         """Whether `more` additional keys would exceed the per-lease limit."""
         keys = self.leased.get(lease)
         return (len(keys) if keys is not None else 0) + more > self.shared.limits.lease_keys
 
-    def _no_room(self, keys: int, size: int) -> Outcome | None:
+    def _check_capacity(self, keys: int, size: int) -> Outcome | None:
         limits = self.shared.limits
         if keys and len(self.records) + keys > limits.keys:
             return Outcome("full", self.shared.revision, f"keys: at most {limits.keys}")
@@ -216,7 +216,7 @@ class Store(Part):
 
     def _write(self, key: bytes, value: bytes, lease: int, revision: int, old: Record | None) -> Record:
         if self._frozen:
-            self._keep(key, old)
+            self._save_for_snapshots(key, old)
         if old is None:
             record = Record(value, revision, revision, 1, lease)
             self.order.add(key)
@@ -236,13 +236,13 @@ class Store(Part):
         self.history.add(Event(revision, key, record), limits.history_events, limits.history_bytes)
         return record
 
-    def _keep(self, key: bytes, old: Record | None) -> None:
+    def _save_for_snapshots(self, key: bytes, old: Record | None) -> None:
         for frozen in self._frozen:
             frozen.keep(key, old)
 
     def _erase(self, key: bytes, old: Record, revision: int, expired: bool) -> None:
         if self._frozen:
-            self._keep(key, old)
+            self._save_for_snapshots(key, old)
         del self.records[key]
         self.order.remove(key)
         self.bytes -= len(key) + len(old.value)

@@ -68,7 +68,7 @@ class LockTable(Part):
         shared.touch(self.kind, name)
         if lock is None:
             self.table[name] = lock = LockState()
-            self._lock(lock, claimant, value)
+            self._grant(lock, claimant, value)
             return Outcome("", shared.revision, (lease, lock.token, 0))
         lock.waiting[claimant] = value
         return Outcome("", shared.revision, (lease, 0, len(lock.waiting)))
@@ -116,7 +116,7 @@ class LockTable(Part):
                 return Outcome(error, shared.revision, detail)
         return None
 
-    def _lock(self, lock: LockState, claimant: Owner, value: bytes) -> None:
+    def _grant(self, lock: LockState, claimant: Owner, value: bytes) -> None:
         lock.holder = claimant
         lock.value = value
         lock.token = self.shared.next_token()
@@ -125,7 +125,7 @@ class LockTable(Part):
         self.shared.touch(self.kind, name)
         for claimant, value in lock.waiting.items():
             del lock.waiting[claimant]
-            self._lock(lock, claimant, value)
+            self._grant(lock, claimant, value)
             return
         del self.table[name]
 

@@ -181,7 +181,7 @@ class Machine:
         return outcome
 
     def _execute(self, data: bytes) -> Outcome:
-        """Execute the command nested in a `Once`."""
+        """Execute the command nested in an `Idempotent` command."""
         try:
             command = self.registry.decode(data)
         except UNREADABLE:

@@ -9,7 +9,7 @@ from agent.core.modes.epoch import EpochState, decode_epoch, next_state, wrong_w
 from agent.core.replica.log import Entry, Members
 
 TELL_S: Final = 0.2
-"""Minimum interval between `Ended` or `Ask` messages to one member."""
+"""Minimum interval between `EpochEnded` or `EpochRequest` messages to one member."""
 TOLD_MAX: Final = 1024
 
 

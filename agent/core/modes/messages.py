@@ -33,7 +33,7 @@ class EpochEnded(Struct, frozen=True, array_like=True, tag=1):
 
 
 class EpochRequest(Struct, frozen=True, array_like=True, tag=2):
-    """Requests an `Ended`: the sender is in epoch `number` and has seen a later one."""
+    """Requests an `EpochEnded`: the sender is in epoch `number` and has seen a later one."""
 
     number: int
 

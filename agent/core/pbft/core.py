@@ -156,7 +156,7 @@ class Pbft:
             self._read(event)
         else:
             self._other(event)
-        self._due()
+        self._run_timers()
         if self.requests.ready:
             self.normal.propose()
         self.reads.settle()
@@ -255,7 +255,7 @@ class Pbft:
 
     # -- time
 
-    def _due(self) -> None:
+    def _run_timers(self) -> None:
         context, replica_state = self.context, self.replica_state
         self.views.expire()
         self.requests.tick()

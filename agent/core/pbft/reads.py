@@ -94,9 +94,9 @@ class Reads:
         """Complete the reads whose index has been executed."""
         executed = self._replica_state.executed.index
         for nonce in [nonce for nonce, query in self._queries.items() if 0 <= query.index <= executed]:
-            self._answer(nonce, self._queries[nonce].index)
+            self._complete(nonce, self._queries[nonce].index)
 
-    def _answer(self, nonce: int, index: int) -> None:
+    def _complete(self, nonce: int, index: int) -> None:
         query = self._queries.pop(nonce)
         self._tickets -= len(query.tickets)
         self._context.out += [ReadReady(ticket, index) for ticket in query.tickets]
@@ -120,7 +120,7 @@ class Reads:
     def ordered(self, nonce: int, index: int) -> None:
         """Complete a query whose marker executed at `index`."""
         if nonce in self._queries:
-            self._answer(nonce, index)
+            self._complete(nonce, index)
 
     def next_wake(self) -> float:
         return min((query.until for query in self._queries.values()), default=inf)

@@ -100,7 +100,7 @@ class StateReceiver:
             self._due = inf
             return
         self._next_peer()
-        self._ask()
+        self._request_entries()
 
     def _next_peer(self) -> None:
         """Try the checkpoint's signers in turn. Every correct one has the state."""
@@ -120,7 +120,7 @@ class StateReceiver:
         self._entries, self._size = [], 0
         self._chain, self._base = self._replica_state.executed.chain, self._replica_state.executed.index
 
-    def _ask(self) -> None:
+    def _request_entries(self) -> None:
         self._due = self._context.now + self._replica_state.config.fetch_s
         if self._peer:
             first = 0 if self._replica_state.blank else self._replica_state.executed.index + len(self._entries) + 1
@@ -149,7 +149,7 @@ class StateReceiver:
             return
         if self._base != replica_state.executed.index:
             self._restart()
-            self._ask()
+            self._request_entries()
             return
         expected = self._base + len(self._entries) + 1
         if message.entries and message.entries[0].index < expected:
@@ -164,7 +164,7 @@ class StateReceiver:
             expected += 1
         if expected <= self.target[0].index:
             if message.entries:
-                self._ask()
+                self._request_entries()
             return
         self._finish(sender, message)
 

@@ -191,7 +191,7 @@ class Leader:
         self.advance()
 
     def on_append_reply(self, sender: int, message: AppendReply) -> None:
-        progress = self._heard(sender)
+        progress = self._record_contact(sender)
         if progress is None:
             return
         if not self._replication.on_reply(sender, progress, message):
@@ -204,11 +204,11 @@ class Leader:
         self._handover.on_progress(sender, progress)
 
     def on_snapshot_reply(self, sender: int, message: SnapshotReply) -> None:
-        progress = self._heard(sender)
+        progress = self._record_contact(sender)
         if progress is not None:
             self._replication.on_snapshot_reply(sender, progress, message)
 
-    def _heard(self, sender: int) -> Progress | None:
+    def _record_contact(self, sender: int) -> Progress | None:
         context = self._context
         progress = self.progress.get(sender)
         if progress is None:
@@ -262,7 +262,7 @@ class Leader:
         self._overdue_at = inf
         self._send_round(self.progress)
 
-    def _ask(self) -> None:
+    def _start_read_round(self) -> None:
         """Start a heartbeat round only for reads, which needs just a quorum."""
         if not self._fastest_quorum:
             self._broadcast_heartbeat()
@@ -298,7 +298,7 @@ class Leader:
 
     def on_heartbeat_reply(self, sender: int, message: HeartbeatReply) -> None:
         context = self._context
-        progress = self._heard(sender)
+        progress = self._record_contact(sender)
         if progress is None or message.round > self._round:
             return
         progress.acked_sent = max(progress.acked_sent, message.sent)
@@ -329,7 +329,7 @@ class Leader:
         confirmed = own_term and self._makes_majority(requester[0])
         lease = own_term and not confirmed and requester[2] and context.now < self.lease_until
         if self._reads.ask(requester, own_term, confirmed, lease) and self._reads.wants_round:
-            self._ask()
+            self._start_read_round()
             self._confirm_reads()
 
     def _makes_majority(self, member: int) -> bool:
@@ -348,7 +348,7 @@ class Leader:
             if self._reads.confirm(quorum.jointly(members.voters, members.outgoing, acked, 0, self._round)):
                 self._overdue_at = self._read_round_deadline() if self._fastest_quorum and self._reads.under_way else inf
             if self._reads.wants_round:
-                self._ask()
+                self._start_read_round()
 
     # -- non-members
 

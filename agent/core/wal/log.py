@@ -72,7 +72,7 @@ class Log:
         self.config = config
         self.segments = list(segments)
         """Segments on disk. The last is the active one."""
-        self._at = position
+        self._position = position
         self._then: Position | None = None
 
     @classmethod
@@ -94,12 +94,12 @@ class Log:
     @property
     def last(self) -> EntryPosition:
         """Index and term of the last entry written by a completed plan."""
-        return self._at.last
+        return self._position.last
 
     @property
     def bytes_on_disk(self) -> int:
         """Total size of the segments, excluding zero fill."""
-        return sum(segment.size for segment in self.segments[:-1]) + self._at.end
+        return sum(segment.size for segment in self.segments[:-1]) + self._position.end
 
     # -- plans
 
@@ -134,7 +134,7 @@ class Log:
 
     def plan_roll(self) -> tuple[Op, ...]:
         """Plan a new segment if the current one is full. An empty plan needs no `done`."""
-        position = self._at
+        position = self._position
         if position.end < self.config.segment_bytes:
             return ()
         self._begin()
@@ -147,19 +147,19 @@ class Log:
         planned = self._then
         if planned is None:
             raise ValueError("no plan")
-        if planned.sequence != self._at.sequence:
+        if planned.sequence != self._position.sequence:
             before = self.segments[-1]
-            self.segments[-1] = SegmentInfo(before.sequence, before.before, self._at.end)
+            self.segments[-1] = SegmentInfo(before.sequence, before.before, self._position.end)
             self.segments.append(SegmentInfo(planned.sequence, planned.last, planned.end))
-        self._at, self._then = planned, None
+        self._position, self._then = planned, None
 
     def undo(self) -> tuple[Op, ...]:
         """Return the operations that roll back a plan that failed for lack of space."""
-        position, planned = self._at, self._then
+        position, planned = self._position, self._then
         if planned is None:
             raise ValueError("no plan")
         self._then = None
-        self._at = Position(
+        self._position = Position(
             position.sequence, position.salt, position.end, position.crc, position.end, position.hard, position.last, position.terms
         )
         if planned.sequence != position.sequence:
@@ -169,7 +169,7 @@ class Log:
     def _begin(self) -> Position:
         if self._then is not None:
             raise ValueError("the plan before is not done")
-        return self._at
+        return self._position
 
     # -- compaction
 
@@ -179,9 +179,9 @@ class Log:
         Each deletion is synced before the next, so a crash leaves a contiguous suffix. It needs no `done`, and the next compaction retries
         a failed operation.
         """
-        position = self._at
+        position = self._position
         needed = [place for place, after in pairwise(position.terms) if after.index > index]
-        self._at = structs.replace(position, terms=(*needed, position.terms[-1]))
+        self._position = structs.replace(position, terms=(*needed, position.terms[-1]))
         ops: list[Op] = []
         while len(self.segments) > 1 and self.segments[1].before.index <= index:
             ops += (Remove(segment_name(self.segments.pop(0).sequence)), SyncFolder())
@@ -204,7 +204,7 @@ def extended(
 
 
 def begins_anew(snapshot: EntryPosition, last: EntryPosition, terms: tuple[EntryPosition, ...]) -> bool:
-    """Whether the log lacks the snapshot's entry and must restart after it (see `recover.Rebuilt.mark`)."""
+    """Whether the log lacks the snapshot's entry and must restart after it (see `recover.RebuiltLog.mark`)."""
     if snapshot.index <= terms[0].index:
         return False
     return snapshot.index > last.index or next(run.term for run in reversed(terms) if run.index <= snapshot.index) != snapshot.term

@@ -56,11 +56,11 @@ class ModeSelector:
         self.windows = 0
         """Windows since the epoch began or this member became leader."""
         self.stats = GroupStats(0)
-        self._heard: dict[str, Window] = {}
+        self._reports: dict[str, Window] = {}
         self._conflicts: Conflicts | None = None
         self._before: Counts | None = None
         self._ends_at = 0.0
-        self._look_at = 0.0
+        self._sample_at = 0.0
         self._was_leader = False
 
     def entered(self, *, pinned: bool) -> None:
@@ -69,13 +69,13 @@ class ModeSelector:
         self.recommendation, self.windows, self._before, self.advice = None, 0, None, None
         if self.adviser is not None:
             self.adviser.entered()
-        self._heard.clear()
+        self._reports.clear()
 
     def heard(self, name: str, window: Window) -> None:
         """Add a member's report to the current window."""
         host = self._service.host()
         if host is not None and any(peer.name == name for peer in host.members.peers):
-            self._heard[name] = window
+            self._reports[name] = window
 
     @property
     def looks(self) -> bool:
@@ -95,8 +95,8 @@ class ModeSelector:
             self.entered(pinned=member.core.state.pinned)
         if self._before is None:
             self._before, self._ends_at = Counts(self._service, member, conflicts), now + controller.WINDOW_S
-        if host.leads and host.mode != BYZANTINE and now >= self._look_at:
-            self._look_at = now + LOOK_EACH_S
+        if host.leads and host.mode != BYZANTINE and now >= self._sample_at:
+            self._sample_at = now + LOOK_EACH_S
             conflicts.open(now, LOOK_S, max(round_trip_s(member), UNDER_WAY_MIN_S))
         if now >= self._ends_at:
             self._end(member, conflicts, self._before)
@@ -118,9 +118,9 @@ class ModeSelector:
                 self._service.say(leader, own)
             return
         records, refused = after.records - before.records, after.refused - before.refused
-        windows = [own] if byzantine else [own, *self._heard.values()]
+        windows = [own] if byzantine else [own, *self._reports.values()]
         self.stats = figures_of(windows, member, (records, refused), (after.proposed - before.proposed) / controller.WINDOW_S)
-        self._heard.clear()
+        self._reports.clear()
         self.windows += 1
         state = member.core.state
         rules = self._service.config.mode == "auto"

@@ -96,9 +96,9 @@ class ModeSwitcher:
             mode, why, tuning = wanted
             self.refused = self.problem(mode, pinned=False)
             if not self.refused:
-                self._propose(mode, False, why, self._heard, tuning)
+                self._propose(mode, False, why, self._on_result, tuning)
 
-    def _heard(self, problem: str) -> None:
+    def _on_result(self, problem: str) -> None:
         self.refused = problem
 
     def _wanted(self, member: Membership) -> Change | None:
@@ -136,7 +136,7 @@ class ModeSwitcher:
         self._agreed_at = now
         self._send_consent(member, own)
         if consents.count(own) >= consents.needed() and now - consents.since >= (0.0 if host.leads else OTHERS_S):
-            self._propose(own.mode, own.pinned, f"{consents.count(own)} of {len(consents.voters())} voters want it", self._heard)
+            self._propose(own.mode, own.pinned, f"{consents.count(own)} of {len(consents.voters())} voters want it", self._on_result)
 
     def _send_consent(self, member: Membership, own: EpochProposal) -> None:
         messenger, me = self._service.post, member.host.me
@@ -147,12 +147,12 @@ class ModeSwitcher:
             if name and voter != me:
                 self._service.say(name, consent)
 
-    def take(self, name: str, said: Consent | Window) -> None:
+    def take(self, name: str, message: Consent | Window) -> None:
         """Handle another agent's consent or measurements."""
-        if isinstance(said, Window):
-            self.chooser.heard(name, said)
+        if isinstance(message, Window):
+            self.chooser.heard(name, message)
         else:
-            self._on_consent(said)
+            self._on_consent(message)
 
     def _on_consent(self, consent: Consent) -> None:
         member = self._member
