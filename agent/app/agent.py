@@ -46,6 +46,7 @@ class Agent(AgentContext):
         self.features = FeatureSet(self)
         self.listeners: list[Listener] = []
         self.drained = asyncio.Event()
+        self._leaving = False
         self._ingress = RouteTable({})
         self._background: dict[str, list[asyncio.Task[None]]] = {}
 
@@ -262,8 +263,27 @@ class Agent(AgentContext):
         return (False, waits) if waits else (True, "ready")
 
     def withdraw(self) -> float:
+        self._leaving = True
+        return self._stop_advertising()
+
+    def retire(self) -> float:
+        self.retired = True
+        return self._stop_advertising()
+
+    def reinstate(self) -> None:
+        if not self._leaving:
+            self.retired = self.path.draining = False
+            for feature in self.features:
+                feature.reinstate()
+
+    def _stop_advertising(self) -> float:
         self.path.draining = True  # from here on every response says that it is its connection's last
         return max((feature.withdraw() for feature in reversed(self.features)), default=0.0)
+
+    async def hand_over(self) -> bool:
+        for feature in reversed(self.features):
+            await feature.hand_over()
+        return all(feature.handed_over() for feature in self.features)
 
     async def drain(self) -> None:
         """Withdraw, hand over, stop accepting, and finish requests in flight within `drain.timeout`."""
@@ -274,8 +294,7 @@ class Agent(AgentContext):
         config = self.settings.drain
         self.log.info("draining", delay_s=config.delay, timeout_s=config.timeout, in_flight=self.path.in_flight)
         withdraw_s = self.withdraw()
-        for feature in reversed(self.features):
-            await feature.hand_over()
+        await self.hand_over()
         await asyncio.sleep(max(config.delay, withdraw_s))
         await asyncio.gather(*(listener.close() for listener in self.listeners))
         now = self.loop.time()

@@ -82,6 +82,8 @@ class AgentContext(ABC):
         self.management_addresses: list[str] = []
         """Listeners that, if bound to loopback, remote clients must not reach through the proxy."""
         self.draining = False
+        self.retired = False
+        """Out of service for a recovery, but not shutting down."""
         self.shutdown = asyncio.Event()
         """Set it to make the process drain and exit."""
         self.loop_lag_s = 0.0
@@ -141,6 +143,18 @@ class AgentContext(ABC):
     @abstractmethod
     def withdraw(self) -> float:
         """Announce that the agent is leaving, but keep serving. Returns the seconds that peers need to notice."""
+
+    @abstractmethod
+    def retire(self) -> float:
+        """Like `withdraw`, but reversible. The coordinator also moves the agent's shards away."""
+
+    @abstractmethod
+    def reinstate(self) -> None:
+        """Undo `retire`, unless the agent has begun to leave."""
+
+    @abstractmethod
+    async def hand_over(self) -> bool:
+        """Transfer leadership and ownership within a bounded time. Returns whether that is complete."""
 
     @abstractmethod
     def redacted_settings(self) -> dict[str, Any]:

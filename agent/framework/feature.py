@@ -56,6 +56,13 @@ class Feature:
     async def hand_over(self) -> None:
         """Transfer leadership or ownership while the proxy still accepts requests."""
 
+    def handed_over(self) -> bool:
+        """False while a restart would still fail requests. A recovery then calls `hand_over` again; a shutdown does not wait."""
+        return True
+
+    def reinstate(self) -> None:
+        """Undo `withdraw` after a failed recovery."""
+
     async def drain(self, deadline: float) -> None:
         """Flush pending work after the proxy's connections have closed. `deadline` is in event loop time."""
 

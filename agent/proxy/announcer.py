@@ -64,6 +64,10 @@ class Announcer:
         self._changed()
         return was_announced
 
+    def reinstate(self) -> None:
+        self._withdrawn = False
+        self._changed()
+
     def stop(self) -> None:
         for watch in self._watches:
             if watch.task is not None:

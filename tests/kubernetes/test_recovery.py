@@ -43,7 +43,7 @@ def test_a_failing_pod_is_replaced_once_its_budget_allows(cluster, node, install
             body = json.dumps({"ai": 0.1, "metrics": {"pool": used, "pool_limit": 20}, "ttl": 300})
             output(pod, "app", "curl", "-sf", "--json", body, "http://127.0.0.1:15020/load")
         cluster.wait(lambda: any("disruption budget" in row["reason"] for row in coordinator("recoveries")), "the budget to block")
-        cluster.kubectl("-n games delete poddisruptionbudget api")
+        cluster.apply({**BUDGET, "spec": {**BUDGET["spec"], "minAvailable": 1}}, namespace="games")
         cluster.wait(lambda: coordinator("recoveries")[0]["phase"] == "done", "the replacement")
     assert served_by(results + without_sidecar) >= names([failing, healthy])
     assert failing.deleted.is_set() and not healthy.deleted.is_set()

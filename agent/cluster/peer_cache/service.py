@@ -85,8 +85,14 @@ class PeerCache:
 
     def withdraw(self) -> None:
         """We are about to leave: others are home to everything."""
-        if not self._withdrawn:
-            self._withdrawn = True
+        self._set_withdrawn(True)
+
+    def reinstate(self) -> None:
+        self._set_withdrawn(False)
+
+    def _set_withdrawn(self, withdrawn: bool) -> None:
+        if self._withdrawn != withdrawn:
+            self._withdrawn = withdrawn
             self._tell()
             self._seen = -1
             self._look()

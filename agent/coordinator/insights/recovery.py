@@ -14,13 +14,13 @@ from msgspec.structs import replace
 
 from agent.coordinator.audit import AuditEvent
 from agent.coordinator.fleet import AgentCommandError
-from agent.coordinator.insights.reports import insights_of, service_of
+from agent.coordinator.insights.reports import insights_of, retirement_of, service_of
 from agent.coordinator.insights.restart import RestartError, preflight, restart
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.store.interfaces import Term
 from agent.core.anomaly.observations import Prediction
-from agent.core.failure.budget import HOUR_S, Phase, Recovery, Replica, objection
+from agent.core.failure.budget import HOUR_S, Phase, Recovery, Replica, objection, quorum_objection, shortage, total_load
 from agent.core.schema import Schema, array, operation
 
 PREFIX: Final = "recovery/v1/"
@@ -28,6 +28,10 @@ KEEP: Final = 200
 STEP_S: Final = 2.0
 RECONSIDER_STEPS: Final = 10
 """A dry run or a blocked recovery is reconsidered this rarely, which bounds audit records and calls to Kubernetes."""
+SHORTAGE_S: Final = 5.0
+"""A recovery pauses while the instance is needed after all, and fails if that lasts this long."""
+RESTART_GRACE_S: Final = 5.0
+"""An agent stays drained this long after the timeout, in case a restart was requested at the last moment."""
 Group = tuple[str, str, str]
 """(service, region, namespace): the replicas that can take over from each other."""
 
@@ -50,11 +54,13 @@ class RecoveryPart(Part):
         self._step_s = min(STEP_S, context.config.insights.interval)
         self._recoveries: dict[str, Recovery] = {}
         self._considered_at: dict[int, float] = {}
+        self._short_since: dict[int, float] = {}
         self._counts = dict.fromkeys(get_args(Phase), 0)
 
     async def lead(self, term: Term) -> None:
         entries, _ = await self.context.store.list(PREFIX)
         self._recoveries = {entry.key: msgspec.json.decode(entry.value, type=Recovery) for entry in entries}
+        self._short_since.clear()
         while True:
             await asyncio.sleep(self._step_s)
             if self.context.fleet.sure():
@@ -71,7 +77,7 @@ class RecoveryPart(Part):
         found = [
             (record.id, _group(record), prediction)
             for record in self.context.fleet.agents.values()
-            if record.state == "alive" and "insights" in record.sections and record.instance not in skipped
+            if record.state == "alive" and not record.draining and "insights" in record.sections and record.instance not in skipped
             for prediction in insights_of(record).predictions
             if prediction.signal in self._config.signals
         ]
@@ -84,7 +90,7 @@ class RecoveryPart(Part):
             gone = record.state == "left" or (record.state == "dead" and self.context.now() - record.heard_at > self._config.timeout)
             if not gone and service_of(record) == group[0] and _group(record) == group:
                 available = record.state == "alive" and not record.draining and bool(record.sections.get("state", {}).get("ready"))
-                replicas.append(Replica(record.id, record.instance, available, insights_of(record)))
+                replicas.append(Replica(record.id, record.instance, available, insights_of(record), retirement_of(record)))
         return replicas
 
     def _applies_to(self, service: str) -> bool:
@@ -105,6 +111,8 @@ class RecoveryPart(Part):
             namespace=candidate.insights.namespace,
             started_at=self.context.wall(),
             replicas=sum(one.available for one in replicas),
+            load=total_load(replicas) or 0.0,
+            voter_of=candidate.retirement.voter_of,
             signal=prediction.signal,
             evidence=prediction.evidence,
             phase="dry_run",
@@ -122,30 +130,56 @@ class RecoveryPart(Part):
         if not group[0]:
             return "the agent belongs to no service; set control.service"
         history = [recovery for recovery in self._recoveries.values() if recovery.group == group]
-        return objection(candidate, self._replicas(group), history, self._config, self.context.wall())
+        reason = objection(candidate, self._replicas(group), history, self._config, self.context.wall())
+        return reason or quorum_objection(candidate, self._recoveries.values())
+
+    def _instance(self, recovery: Recovery) -> AgentRecord | None:
+        """The agent process to be replaced, while it runs."""
+        record = self.context.fleet.agents.get(recovery.agent)
+        return record if record is not None and record.instance == recovery.instance and record.state in ("alive", "suspect") else None
 
     async def _advance(self, recovery: Recovery, term: Term) -> None:
-        context = self.context
-        if not self._applies_to(recovery.service):
-            await self._save(recovery, "failed", term, "recovery was switched off")
-        elif context.wall() - recovery.started_at > self._config.timeout:
-            await self._save(recovery, "failed", term, f"timed out while {recovery.phase}. {recovery.reason}".strip())
-        elif recovery.phase == "draining":
-            record = context.fleet.agents.get(recovery.agent)
-            if record is None or record.instance != recovery.instance or record.state in ("left", "dead"):
-                await self._save(recovery, "restarting", term)
-            elif not record.draining:
-                with suppress(AgentCommandError):  # repeated at the next step
-                    await context.fleet.order(recovery.agent, "retire", {"delay": str(self._config.shift_delay)})
-        elif recovery.phase == "restarting" and term.stands():
-            try:
-                await restart(context.config, recovery, context.wall())
-            except RestartError as error:
-                await self._save(recovery, "restarting", term, str(error))
-            else:
-                await self._save(replace(recovery, restarted_at=context.wall()), "replacing", term)
-        elif recovery.phase == "replacing" and self._replaced(recovery):
+        context, record = self.context, self._instance(recovery)
+        left_s = recovery.started_at + self._config.timeout - context.wall()
+        short_since = self._short_since.pop(recovery.instance, context.now())
+        if recovery.phase == "replacing" and record is None and self._replaced(recovery):
             await self._save(recovery, "done", term)
+        elif not self._applies_to(recovery.service):
+            await self._fail(recovery, term, "recovery was switched off")
+        elif left_s <= 0:
+            await self._fail(recovery, term, f"timed out while {recovery.phase}. {recovery.reason}".strip())
+        elif recovery.phase == "replacing":
+            return
+        elif record is not None and (reason := shortage(recovery, self._replicas(recovery.group), self._config)):
+            if context.now() - short_since >= SHORTAGE_S:
+                await self._fail(recovery, term, reason)
+            else:
+                self._short_since[recovery.instance] = short_since
+        elif record is not None and not retirement_of(record).drained:
+            await self._command(recovery, "retire", {"delay": str(self._config.shift_delay), "timeout": str(left_s + RESTART_GRACE_S)})
+        elif recovery.phase == "draining":
+            await self._save(recovery, "restarting", term)
+            if recovery.agent == context.identity:
+                term.lost.set()  # resign, so that another replica restarts this one
+        elif term.stands():
+            await self._restart(recovery, term)
+
+    async def _restart(self, recovery: Recovery, term: Term) -> None:
+        try:
+            await restart(self.context.config, recovery, self.context.wall())
+        except RestartError as error:
+            await self._save(recovery, "restarting", term, str(error))
+        else:
+            await self._save(replace(recovery, restarted_at=self.context.wall()), "replacing", term)
+
+    async def _fail(self, recovery: Recovery, term: Term, reason: str) -> None:
+        await self._save(recovery, "failed", term, reason)
+        await self._command(recovery, "reinstate", {})
+
+    async def _command(self, recovery: Recovery, action: str, arguments: dict[str, str]) -> None:
+        """A lost `retire` is repeated at the next step. After a lost `reinstate`, the agent returns at its own deadline."""
+        with suppress(AgentCommandError):
+            await self.context.fleet.order(recovery.agent, action, arguments)
 
     def _replaced(self, recovery: Recovery) -> bool:
         """An agent that the kubelet restarted inside the evicted pod is not a replacement."""

@@ -5,6 +5,7 @@ import msgspec
 from agent.coordinator.record import AgentRecord
 from agent.core.anomaly.observations import InsightsReport, Observation
 from agent.core.control.sections import ServiceReport
+from agent.core.failure.budget import RetirementReport
 
 
 def service_of(record: AgentRecord) -> str:
@@ -16,6 +17,13 @@ def insights_of(record: AgentRecord) -> InsightsReport:
         return msgspec.convert(record.sections.get("insights", {}), InsightsReport)
     except msgspec.ValidationError:
         return InsightsReport()
+
+
+def retirement_of(record: AgentRecord) -> RetirementReport:
+    try:
+        return msgspec.convert(record.sections.get("retirement", {}), RetirementReport)
+    except msgspec.ValidationError:
+        return RetirementReport()
 
 
 def observation_of(record: AgentRecord) -> Observation:

@@ -1,6 +1,6 @@
 """The disruption budget: decides whether one more replica may be drained."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from statistics import fmean
 from typing import Final, Literal, NamedTuple
 
@@ -14,11 +14,21 @@ SATURATION: Final = frozenset(("queue", "pool", "cpu_throttling"))
 Phase = Literal["dry_run", "blocked", "draining", "restarting", "replacing", "done", "failed"]
 
 
+class RetirementReport(Struct, frozen=True):
+    """The report section `retirement`."""
+
+    drained: bool = False
+    voter_of: str = ""
+    """The ID of the consensus group in which the agent votes."""
+    voter_down: bool = False
+
+
 class Replica(NamedTuple):
     agent: str
     instance: int
     available: bool
     insights: InsightsReport
+    retirement: RetirementReport = RetirementReport()
 
 
 class Recovery(Struct, frozen=True, kw_only=True):
@@ -33,6 +43,9 @@ class Recovery(Struct, frozen=True, kw_only=True):
     restarted_at: float = 0.0
     replicas: int
     """Available replicas at the start. The recovery is done once there are as many again."""
+    load: float = 0.0
+    """The sum of their utilizations at the start."""
+    voter_of: str = ""
     signal: str
     evidence: str
     phase: Phase
@@ -51,12 +64,35 @@ class Recovery(Struct, frozen=True, kw_only=True):
         return self.phase not in ("dry_run", "blocked")
 
 
+def total_load(replicas: Sequence[Replica]) -> float | None:
+    """The sum of the available replicas' utilizations. Those that report none count as average."""
+    loads = [one.insights.utilization for one in replicas if one.available and one.insights.utilization is not None]
+    return fmean(loads) * sum(one.available for one in replicas) if loads else None
+
+
+def quorum_objection(candidate: Replica, recoveries: Iterable[Recovery]) -> str:
+    """A consensus group can span services, so `recoveries` are those of the whole fleet."""
+    group = candidate.retirement.voter_of
+    busy = any(one.running and one.voter_of == group and one.agent != candidate.agent for one in recoveries)
+    return "another voter of its consensus group is unavailable" if group and (busy or candidate.retirement.voter_down) else ""
+
+
+def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryConfig) -> str:
+    """Why a drained instance is needed after all, or an empty string."""
+    remaining = [one for one in replicas if one.available and one.agent != recovery.agent]
+    if not remaining:
+        return "no other replica is available"
+    if max(recovery.load, total_load(remaining) or 0.0) / len(remaining) > config.utilization_max:
+        return "the remaining replicas exceed utilization_max"
+    return next((quorum_objection(one, ()) for one in replicas if one.agent == recovery.agent), "")
+
+
 def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence[Recovery], config: RecoveryConfig, now: float) -> str:
     """Why the candidate must stay, or an empty string. `replicas` and `history` are those of its service and region."""
     recent = [recovery for recovery in history if recovery.acted and now - recovery.started_at < HOUR_S]
     away = {one.agent for one in replicas if not one.available} | {recovery.agent for recovery in history if recovery.running}
     remaining = [one for one in replicas if one.agent not in away and one.agent != candidate.agent]
-    loads = [one.insights.utilization for one in replicas if one.available and one.insights.utilization is not None]
+    load = total_load(replicas)
     if any(recovery.phase == "failed" for recovery in recent):
         return "a recovery failed within the last hour"
     if len(recent) >= config.per_hour_max:
@@ -65,9 +101,9 @@ def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence
         return "unavailable_max is reached"
     if not remaining:
         return "it is the last available replica in its region"
-    if not loads:
+    if load is None:
         return "the replicas' load is unknown; set insights.process, metrics_url or capacity"
-    if fmean(loads) * sum(one.available for one in replicas) / len(remaining) > config.utilization_max:
+    if load / len(remaining) > config.utilization_max:
         return "the remaining replicas would exceed utilization_max"
     if any(prediction.signal in SATURATION for one in remaining for prediction in one.insights.predictions):
         return "a remaining replica is predicted to saturate"

@@ -68,4 +68,5 @@ class RecoveryConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     shift_delay: Duration = 10.0
     """How long an instance keeps serving after it reports not ready, so that load balancers can stop sending to it."""
     timeout: Duration = 300.0
-    """A recovery fails if no replacement is ready within this time. A failure stops the service's recoveries for an hour."""
+    """A recovery fails if no replacement is ready within this time. The instance then returns to service, and the service gets no
+    more recoveries for an hour."""

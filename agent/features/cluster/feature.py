@@ -59,6 +59,9 @@ class ClusterFeature(Feature):
     def withdraw(self) -> float:
         return self.mesh.withdraw()
 
+    def reinstate(self) -> None:
+        self.mesh.announcer.reinstate()
+
     async def stop(self) -> None:
         await self.node.stop()
         self.mesh.stop()

@@ -115,7 +115,7 @@ class Reports:
 
     def state(self) -> State:
         ready, why = self._agent.ready()
-        return State(ready=ready, draining=self._agent.draining, why="" if ready else why)
+        return State(ready=ready, draining=self._agent.draining or self._agent.retired, why="" if ready else why)
 
 
 def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceReport:

@@ -16,6 +16,7 @@ from agent.core.failure.trend import FAILURE_MODEL
 from agent.features.control.spec import CONTROL
 from agent.features.insights.advisor import Advisor
 from agent.features.insights.predictions import Predictions
+from agent.features.insights.retirement import Retirement
 from agent.features.insights.sampler import Sampler, totals
 from agent.features.insights.spec import INSIGHTS
 from agent.framework.config import Settings
@@ -37,6 +38,7 @@ class InsightsFeature(Feature):
         self._analyzer = Analyzer()
         self._storms: dict[str, StormDetector] = {}
         self._storms_at = 0.0
+        self._retirement: Retirement | None = None
         self._sampled_at = agent.loop.time()
         report = InsightsReport(pod=os.environ.get("POD_NAME", ""), namespace=os.environ.get("POD_NAMESPACE", ""))
         self._latest = Observation(agent.agent_id, 0, "", {}, report)
@@ -54,14 +56,13 @@ class InsightsFeature(Feature):
             from agent.control.models import ModelClient
 
             self._predictions.client = ModelClient(control, FAILURE_MODEL)
-            control.orders["retire"] = self._retire
+            self._retirement = Retirement(self.agent, control)
             control.report("insights", lambda: self._latest.insights)
         self.agent.tasks.append(self.agent.loop.create_task(self._run()))
 
-    def _retire(self, arguments: dict[str, str]) -> None:
-        """Stop attracting traffic now, and drain once callers have had time to notice. Safe to repeat."""
-        self.agent.loop.call_later(float(arguments["delay"]), self.agent.shutdown.set)
-        self.agent.withdraw()
+    async def stop(self) -> None:
+        if self._retirement is not None:
+            self._retirement.stop()
 
     async def _run(self) -> None:
         loop = self.agent.loop

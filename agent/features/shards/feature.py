@@ -26,3 +26,6 @@ class ShardsFeature(Feature):
 
     async def hand_over(self) -> None:
         await self.sharding.hand_over()
+
+    def handed_over(self) -> bool:
+        return not self.sharding.owns_shards()

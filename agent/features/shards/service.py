@@ -192,10 +192,10 @@ class Sharding:
             return
         control.tell()
         until = self._agent.loop.time() + HAND_OVER_S
-        while control.connected and self._agent.loop.time() < until and self._owns():  # noqa: ASYNC110 - maps come one by one
+        while control.connected and self._agent.loop.time() < until and self.owns_shards():  # noqa: ASYNC110 - maps come one by one
             await asyncio.sleep(0.02)
 
-    def _owns(self) -> bool:
+    def owns_shards(self) -> bool:
         for use in self._agent.path.shard_uses.values():
             shards = use.shards.table_shards() if use.owner else []
             if any(shard.mine and len(shard.owners) == 1 for shard in shards) and self._has_others(use.shards.name):

@@ -30,5 +30,8 @@ class SharedCacheFeature(Feature):
         self.cache.withdraw()
         return 0.0
 
+    def reinstate(self) -> None:
+        self.cache.reinstate()
+
     async def stop(self) -> None:
         await self.cache.stop()

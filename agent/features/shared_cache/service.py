@@ -119,6 +119,10 @@ class SharedCache:
         if self.fleet is not None:
             self.fleet.withdraw()
 
+    def reinstate(self) -> None:
+        if self.fleet is not None:
+            self.fleet.reinstate()
+
     async def stop(self) -> None:
         if self._warming is not None:
             await self._warming.stop()

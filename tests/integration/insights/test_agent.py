@@ -32,7 +32,7 @@ def test_every_source_feeds_signals_and_a_filling_pool_is_predicted(tmp_path):
             wait_until(lambda: any(event.get("signal") == "db_busy" for event in agent.events), "a prediction", 120)
             found = agent.get("/insights")
             jsonschema.validate(found, COMPONENTS["Insights"])
-            assert {"memory", "descriptors", "queue", "errors", f"disk:{tmp_path}"} < found["signals"].keys()
+            assert {"memory", "descriptors", "queue", "errors", "disk", f"disk:{tmp_path}"} < found["signals"].keys()
             assert found["problems"] == {"limits": "no source reports typo"}
             assert agent.metric("pilotfish_signal_usage_ratio", signal="pool") == 0.15
             assert b'pilotfish_predicted_failure_seconds{signal="db_busy"}' in agent.call("/metrics")[1]
@@ -78,6 +78,19 @@ def test_a_full_connection_pool_is_a_bottleneck():
             stack.enter_context(RawClient(agent.egress)).send(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n")
         found = wait_until(lambda: advice(agent, "bottleneck"), "advice")
         assert yaml.safe_load(found["apply"]) == {"services": {"db": {"limits": {"connections_max": 2}}}}
+
+
+def test_requests_waiting_in_the_application_are_its_queue():
+    release = threading.Event()
+    with ExitStack() as stack:
+        app = stack.enter_context(Upstream(lambda _: release.wait() and response()))
+        config = {"listen": {"ingress": "127.0.0.1:0"}, "application": {"endpoints": [app.address]}, "insights": {"interval": "50ms"}}
+        agent = stack.enter_context(AgentProcess(config))
+        stack.callback(release.set)
+        ingress = "127.0.0.1", int(agent.addresses["ingress"][0].rpartition(":")[2])
+        for _ in range(3):
+            stack.enter_context(RawClient(ingress)).send(b"GET / HTTP/1.1\r\nHost: app\r\n\r\n")
+        wait_until(lambda: agent.get("/insights")["signals"].get("queue") == {"value": 3, "limit": 1000}, "the queue")
 
 
 def test_ingress_errors_feed_the_error_signal():

@@ -53,7 +53,7 @@ def test_the_default_is_an_audited_dry_run():
         replica(stack, head, "b")
         failing = replica(stack, head, "a", pool=20)
         assert reaches(head, "dry_run")["agent"] == "a"
-        assert audited(head) == ["dry_run"] and not failing.event("draining")
+        assert audited(head) == ["dry_run"] and not failing.event("retiring")
 
 
 @pytest.mark.slow
@@ -73,10 +73,10 @@ def test_eviction_honours_the_pod_budget_and_survives_a_new_term(tmp_path):
         replica(stack, head, "b")
         failing = replica(stack, head, "a", pool=20)
         reaches(head, "blocked", "disruption budget")
-        assert not failing.event("draining")
+        assert not failing.event("retiring")
         allowed.set()
         reaches(head, "replacing")
-        assert failing.process.wait(60) == 0
+        assert failing.stop() == 0
         assert ask(head, "POST", "/v1/leader/resign", {})[0] < 300
         replica(stack, head, "c")
         reaches(head, "done")
@@ -132,6 +132,7 @@ def test_a_leaking_instance_is_replaced_without_a_failed_request(tmp_path):
         wait_until(lambda: {"memory", "link_loss"} <= mesh.agents["a"].get("/insights")["signals"].keys(), "signals")
         call = wait_until(lambda: hook.requests, "the webhook", 180)[0]
         leaking.kill()
+        mesh.agents["a"].stop()
         start("c")
         reaches(head, "done")
         stop.set()

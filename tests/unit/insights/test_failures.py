@@ -3,9 +3,10 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from agent.core.anomaly.observations import InsightsReport, Prediction
-from agent.core.failure.budget import Recovery, Replica, objection
+from agent.core.failure.budget import Recovery, Replica, RetirementReport, objection, quorum_objection, shortage
 from agent.core.failure.config import RecoveryConfig
 from agent.core.failure.retry_storm import StormDetector
 from agent.core.failure.trend import FAILURE_MODEL, LEAD, Predictor
@@ -112,6 +113,21 @@ PAIR = [replica("a"), replica("b")]
 def test_disruption_budget(replicas, history, expected):
     reason = objection(replicas[0], replicas, history, RecoveryConfig(), 10_000)
     assert expected in reason and bool(reason) == bool(expected)
+
+
+def test_one_voter_of_a_group_is_away_at_a_time():
+    voter = replica("a")._replace(retirement=RetirementReport(voter_of="g"))
+    assert not quorum_objection(voter, [past("draining"), replace(past("done"), voter_of="g")])
+    assert not quorum_objection(replica("a"), [past("draining")])
+    assert quorum_objection(voter, [replace(past("draining"), voter_of="g")])
+    assert quorum_objection(voter._replace(retirement=RetirementReport(voter_of="g", voter_down=True)), [])
+
+
+def test_a_lost_replica_or_more_load_is_a_shortage():
+    recovery = replace(past("draining"), load=0.9)
+    assert not shortage(recovery, PAIR, RecoveryConfig())
+    assert "utilization_max" in shortage(recovery, PAIR[:1], RecoveryConfig())
+    assert "utilization_max" in shortage(recovery, [replica(name, 0.9) for name in "ab"], RecoveryConfig())
 
 
 def test_only_futile_retries_are_a_storm():
