@@ -33,15 +33,15 @@ if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
 
 LOOK_S: Final = 0.1
-"""Who is there is looked at so often, where it changed."""
+"""Interval for checking membership changes."""
 RINGS_MAX: Final = 64
-"""Sets of members that a ring is kept for: agents share different services."""
+"""Cached hash rings, one per member set. Sets differ because agents share different services."""
 TASKS_MAX: Final = 4_096
-"""Words to homes that are on their way. What is not said costs others a lease's time at most."""
+"""In-flight background messages to owners. Dropping one delays other agents by at most the lease duration."""
 
 
 class PeerCache:
-    """Made where `cluster.peers` is configured. `spaces`: what is shared, filled before `start` or changed with `share`."""
+    """Created when `cluster.peers` is configured. Fill `spaces` before `start`, or change it with `share`."""
 
     def __init__(self, config: "ClusterPeers", node: "ClusterNode", own_place: Callable[[int], Place], random: Random) -> None:
         self.config = config
@@ -65,26 +65,26 @@ class PeerCache:
             node.tls,
         )
         self.places: dict[str, Place] = {}
-        """Agents of our region that share anything, without us."""
+        """Addresses of the other agents in this region that share their caches."""
         self._members: dict[str, frozenset[str]] = {}
-        """Space → agents of our region that share it, ourselves among them."""
+        """The agents in this region, including this one, that share each namespace."""
         self._rings: dict[frozenset[str], Ring] = {}
         self._seen = -1
         self._withdrawn = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._watching: asyncio.Task[None] | None = None
 
-    # -- life
+    # -- lifecycle
 
     async def start(self, place: Place) -> None:
-        """Raises OSError where the place is taken."""
+        """Listen and advertise. Raises OSError if the address is in use."""
         await self.channel.start(place)
-        self._tell()
-        self._look()
+        self._advertise()
+        self._refresh_members()
         self._watching = self._loop.create_task(self._watch())
 
     def withdraw(self) -> None:
-        """We are about to leave: others are home to everything."""
+        """Give up ownership of all keys before leaving."""
         self._set_withdrawn(True)
 
     def reinstate(self) -> None:
@@ -93,9 +93,9 @@ class PeerCache:
     def _set_withdrawn(self, withdrawn: bool) -> None:
         if self._withdrawn != withdrawn:
             self._withdrawn = withdrawn
-            self._tell()
+            self._advertise()
             self._seen = -1
-            self._look()
+            self._refresh_members()
 
     async def stop(self) -> None:
         if self._watching is not None:
@@ -108,18 +108,18 @@ class PeerCache:
         await self.channel.stop()
 
     def share(self, spaces: dict[str, CacheSpace]) -> None:
-        """These are shared from now on."""
+        """Replace the shared namespaces."""
         before = set(self.spaces)
         self.spaces.clear()
         self.spaces.update(spaces)
         if before != set(spaces) and self._watching is not None:
-            self._tell()
+            self._advertise()
             self._seen = -1
-            self._look()
+            self._refresh_members()
 
-    # -- who is there
+    # -- membership
 
-    def _tell(self) -> None:
+    def _advertise(self) -> None:
         host, port = self._own_place(self.channel.transport.place[1])
         names = () if self._withdrawn else tuple(sorted(self.spaces)[:64])
         self._node.publisher.tell_shares(encode(CacheSharing(host, port, names)))
@@ -127,9 +127,9 @@ class PeerCache:
     async def _watch(self) -> None:
         while True:
             await asyncio.sleep(LOOK_S)
-            self._look()
+            self._refresh_members()
 
-    def _look(self) -> None:
+    def _refresh_members(self) -> None:
         peers = self._node.peers
         if peers.version == self._seen:
             return
@@ -154,7 +154,7 @@ class PeerCache:
             self.home.moved()
 
     def ring(self, space: str) -> Ring | None:
-        """The ring of those who share this; None where we do not."""
+        """Return a namespace's hash ring, or None if this agent does not share it."""
         names = self._members.get(space)
         if names is None:
             return None
@@ -166,160 +166,168 @@ class PeerCache:
         return ring
 
     def others(self, space: str) -> list[str]:
-        """Peers of our region that share this."""
+        """Return the peers in this region that share the namespace."""
         return sorted(self._members.get(space, frozenset()) - {self.name})
 
     def owner(self, space: str, key: bytes) -> str:
-        """Who is home to a key; empty: nobody shares the space."""
+        """Return a key's owner, or an empty string if the namespace is not shared."""
         return self._owner_of(space, key)[0]
 
     def _owner_of(self, space: str, key: bytes) -> tuple[str, int]:
-        ring, known = self.ring(space), self.spaces.get(space)
-        return (ring.owner(known.home_key(key)), ring.view) if ring is not None and known is not None else ("", 0)
+        ring, cache = self.ring(space), self.spaces.get(space)
+        return (ring.owner(cache.home_key(key)), ring.view) if ring is not None and cache is not None else ("", 0)
 
     def _mine(self, space: str, key: bytes) -> bool:
         return self._owner_of(space, key)[0] == self.name
 
-    # -- wishes
+    # -- requests
 
     async def fill(self, space: str, key: bytes, wait_s: float) -> Outcome:
-        """Ask the key's home for it, or for leave to load it; wait there while another does. One question, or two where the home is
-        gone; never more. Raises nothing."""
-        ring, known = self.ring(space), self.spaces.get(space)
-        if ring is None or known is None or len(ring.members) < 2:
+        """Get the value or a fill lease from the key's owner, waiting while another agent loads it.
+
+        Sends one request, or two if the owner is unreachable. Never raises.
+        """
+        ring, cache = self.ring(space), self.spaces.get(space)
+        if ring is None or cache is None or len(ring.members) < 2:
             return Outcome(ALONE)
-        home = known.home_key(key)
-        owner = ring.owner(home)
+        routing_key = cache.home_key(key)
+        owner = ring.owner(routing_key)
         if owner == self.name:
-            return await self._fill_here(space, key, wait_s)
+            return await self._fill_local(space, key, wait_s)
         try:
-            return await self._fill_there(owner, space, key, wait_s, stand_in=False)
+            return await self._fill_remote(owner, space, key, wait_s, stand_in=False)
         except PeerRequestError as error:
             self.stats.asked(FILL, error.reason)
             if error.reason not in ("unreachable", "open"):
                 return Outcome(UNHEARD)
-        second = ring.second(home)
+        second = ring.second(routing_key)
         if second == self.name:
-            return await self._fill_here(space, key, wait_s)
+            return await self._fill_local(space, key, wait_s)
         try:
-            return await self._fill_there(second, space, key, wait_s, stand_in=True)
+            return await self._fill_remote(second, space, key, wait_s, stand_in=True)
         except PeerRequestError as error:
             self.stats.asked(FILL, error.reason)
             return Outcome(UNHEARD)
 
-    async def _fill_here(self, space: str, key: bytes, wait_s: float) -> Outcome:
-        here = self.spaces[space].look(key)
-        if here is not None:
-            return Outcome(FOUND, self.name, here)  # it has come since it was missed
-        answered: asyncio.Future[PeerResponse] = self._loop.create_future()
+    async def _fill_local(self, space: str, key: bytes, wait_s: float) -> Outcome:
+        cached = self.spaces[space].look(key)
+        if cached is not None:
+            return Outcome(FOUND, self.name, cached)  # it arrived after the miss
+        future: asyncio.Future[PeerResponse] = self._loop.create_future()
 
-        def reply(answer: PeerResponse) -> None:
-            if answer.outcome != WAIT and not answered.done():
-                answered.set_result(answer)
+        def reply(response: PeerResponse) -> None:
+            if response.outcome != WAIT and not future.done():
+                future.set_result(response)
 
         number = self.home.want(space, key, self.name, wait_s, reply)
         try:
             async with asyncio.timeout(wait_s + 1.0):
-                answer = await answered
+                response = await future
         except TimeoutError:
             return Outcome(UNHEARD)
         finally:
             self.home.leave(number)
-        return Outcome(answer.outcome, self.name, answer.body, 0.0, answer.token, answer.before)
+        return Outcome(response.outcome, self.name, response.body, 0.0, response.token, response.before)
 
-    async def _fill_there(self, peer: str, space: str, key: bytes, wait_s: float, *, stand_in: bool) -> Outcome:
-        ask = PeerRequest(0, FILL, space, key, wait_ms=int(wait_s * 1000), stand_in=stand_in)
-        asked_at, began = time.time(), time.monotonic()
-        answer = await self.channel.ask(peer, ask, self.config.timeout, wait_s + self.config.timeout)
-        self.stats.answered(FILL, answer, time.monotonic() - began)
-        return _outcome(peer, answer, asked_at)
+    async def _fill_remote(self, peer: str, space: str, key: bytes, wait_s: float, *, stand_in: bool) -> Outcome:
+        request = PeerRequest(0, FILL, space, key, wait_ms=int(wait_s * 1000), stand_in=stand_in)
+        requested_at, began = time.time(), time.monotonic()
+        response = await self.channel.ask(peer, request, self.config.timeout, wait_s + self.config.timeout)
+        self.stats.answered(FILL, response, time.monotonic() - began)
+        return _outcome(peer, response, requested_at)
 
     async def ask_home(self, space: str, key: bytes) -> Outcome:
-        """Whether the key's home has it. Raises nothing."""
+        """Look up a key at its owner. Never raises."""
         owner, _ = self._owner_of(space, key)
         if not owner or owner == self.name or not self.channel.may_ask(owner):
             return Outcome(ALONE)
         return await self.look(owner, space, key)
 
     async def look(self, peer: str, space: str, key: bytes) -> Outcome:
-        """Whether one certain peer has it. Raises nothing."""
-        asked_at, began = time.time(), time.monotonic()
+        """Look up a key at a specific peer. Never raises."""
+        requested_at, began = time.time(), time.monotonic()
         try:
-            answer = await self.channel.ask(peer, PeerRequest(0, LOOK, space, key), self.config.timeout)
+            response = await self.channel.ask(peer, PeerRequest(0, LOOK, space, key), self.config.timeout)
         except PeerRequestError as error:
             self.stats.asked(LOOK, error.reason)
             return Outcome(UNHEARD)
-        self.stats.answered(LOOK, answer, time.monotonic() - began)
-        return _outcome(peer, answer, asked_at)
+        self.stats.answered(LOOK, response, time.monotonic() - began)
+        return _outcome(peer, response, requested_at)
 
     async def hottest(self, peer: str, space: str, start: bytes) -> tuple[list[tuple[bytes, bytes]], bytes, float]:
-        """A page of what a peer is asked for most: things by key, where to go on (empty: that was all), and what to add to their times.
-        Raises AskError."""
-        asked_at, began = time.time(), time.monotonic()
-        answer = await self.channel.ask(peer, PeerRequest(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
-        self.stats.answered(HOTTEST, answer, time.monotonic() - began)
-        if answer.outcome != FOUND:
+        """Fetch a page of a peer's most requested entries.
+
+        Return the (key, value) pairs, the next cursor (empty at the end) and the clock offset for their timestamps. Raises
+        PeerRequestError.
+        """
+        requested_at, began = time.time(), time.monotonic()
+        response = await self.channel.ask(peer, PeerRequest(0, HOTTEST, space, start), max(self.config.timeout * 10.0, 1.0))
+        self.stats.answered(HOTTEST, response, time.monotonic() - began)
+        if response.outcome != FOUND:
             return [], b"", 0.0
         try:
-            return decode_page(answer.body), answer.key, _shift_s(answer, asked_at)
+            return decode_page(response.body), response.key, _shift_s(response, requested_at)
         except Unreadable:
             raise PeerRequestError("unreadable") from None
 
-    # -- what became of a lease
+    # -- completing leases
 
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
-        """What a lease was given for has been loaded. Does not wait."""
+        """Send the value loaded under a lease to its owner, in the background."""
         if outcome.peer == self.name:
             self.home.came(space, key, body)
         elif len(body) > BODY_BYTES_MAX:
             self.release(outcome, space, key, unshared=True)
         else:
-            self._later(outcome.peer, PeerRequest(0, OFFER, space, key, outcome.token, now=time.time(), body=body))
+            self._send_in_background(outcome.peer, PeerRequest(0, OFFER, space, key, outcome.token, now=time.time(), body=body))
 
     def tell_home(self, space: str, key: bytes, body: bytes) -> None:
-        """Something newer than the key's home may have has come here, without a lease. Does not wait."""
+        """Send the owner a possibly newer value obtained without a lease, in the background."""
         owner, _ = self._owner_of(space, key)
         if owner == self.name:
             self.home.came(space, key, body)
         elif owner and len(body) <= BODY_BYTES_MAX and self.channel.may_ask(owner):
-            self._later(owner, PeerRequest(0, OFFER, space, key, now=time.time(), body=body))
+            self._send_in_background(owner, PeerRequest(0, OFFER, space, key, now=time.time(), body=body))
 
     def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
-        """There is nothing to hand over: the load failed, or (unshared) what came is for us alone. Does not wait."""
+        """Release a lease in the background, because the load failed or its result is private (`unshared`)."""
         if outcome.peer == self.name:
             self.home.released(space, key, outcome.token, unshared=unshared)
         elif outcome.peer:
-            self._later(outcome.peer, PeerRequest(0, RELEASE, space, key, outcome.token, unshared=unshared))
+            self._send_in_background(outcome.peer, PeerRequest(0, RELEASE, space, key, outcome.token, unshared=unshared))
 
-    def _later(self, peer: str, ask: PeerRequest) -> None:
+    def _send_in_background(self, peer: str, request: PeerRequest) -> None:
         if len(self._tasks) >= TASKS_MAX:
-            self.stats.asked(ask.kind, "busy")
+            self.stats.asked(request.kind, "busy")
             return
-        task = self._loop.create_task(self._say(peer, ask))
+        task = self._loop.create_task(self._send_request(peer, request))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _say(self, peer: str, ask: PeerRequest) -> None:
+    async def _send_request(self, peer: str, request: PeerRequest) -> None:
         began = time.monotonic()
         try:
-            answer = await self.channel.ask(peer, ask, max(self.config.timeout, 1.0))
+            response = await self.channel.ask(peer, request, max(self.config.timeout, 1.0))
         except PeerRequestError as error:
-            self.stats.asked(ask.kind, error.reason)
+            self.stats.asked(request.kind, error.reason)
         else:
-            self.stats.answered(ask.kind, answer, time.monotonic() - began)
-            if answer.outcome == STORED:
-                self.stats.bytes_out += len(ask.body)
+            self.stats.answered(request.kind, response, time.monotonic() - began)
+            if response.outcome == STORED:
+                self.stats.bytes_out += len(request.body)
 
 
-def _shift_s(answer: PeerResponse, asked_at: float) -> float:
-    """What to add to times by the peer's clock. It may have answered as early as it got the question, so the way back counts as age
-    (RFC 9111 section 4.2.3: response_delay); how long it held the question does not."""
-    return asked_at + answer.held_ms / 1000.0 - answer.now if answer.now else 0.0
+def _shift_s(response: PeerResponse, requested_at: float) -> float:
+    """Return the offset that converts the peer's timestamps to our clock.
+
+    The peer may have responded immediately, so transit time counts as age (RFC 9111 section 4.2.3, response_delay). The time it held the
+    request does not.
+    """
+    return requested_at + response.held_ms / 1000.0 - response.now if response.now else 0.0
 
 
-def _outcome(peer: str, answer: PeerResponse, asked_at: float) -> Outcome:
-    if answer.outcome == FOUND:
-        return Outcome(FOUND, peer, answer.body, _shift_s(answer, asked_at))
-    if answer.outcome in (LEASED, PASS, NOT_MINE):
-        return Outcome(answer.outcome, peer, token=answer.token, before=answer.before)
-    return Outcome(answer.outcome, peer)
+def _outcome(peer: str, response: PeerResponse, requested_at: float) -> Outcome:
+    if response.outcome == FOUND:
+        return Outcome(FOUND, peer, response.body, _shift_s(response, requested_at))
+    if response.outcome in (LEASED, PASS, NOT_MINE):
+        return Outcome(response.outcome, peer, token=response.token, before=response.before)
+    return Outcome(response.outcome, peer)
