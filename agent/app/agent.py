@@ -151,7 +151,7 @@ class Agent(AgentContext):
                     self._stop_background(name)
         for name in list(path.counters):
             if name not in clusters and name != "passthrough":
-                del path.counters[name]  # the series of a service that is gone go with it
+                del path.counters[name]  # drop a removed service's metric series
         table = self.build_routes(services)
         path.install(table, clusters, self.shard_uses(settings, clusters))
         application = {"application": _catch_all(settings.application)} if settings.application is not None else {}
@@ -182,7 +182,7 @@ class Agent(AgentContext):
         old = path.access_log
         config = settings.log.access
         if old is not None and old.config != config:
-            threading.Thread(target=old.close, daemon=True).start()  # it may wait for its disk
+            threading.Thread(target=old.close, daemon=True).start()  # closing may block on disk I/O
             path.access_log = None
         if config.path and path.access_log is None:
             path.access_log = AccessLogger(config)
@@ -277,7 +277,7 @@ class Agent(AgentContext):
                 feature.reinstate()
 
     def _stop_advertising(self) -> float:
-        self.path.draining = True  # from here on every response says that it is its connection's last
+        self.path.draining = True  # every response now closes its connection
         return max((feature.withdraw() for feature in reversed(self.features)), default=0.0)
 
     async def hand_over(self) -> bool:

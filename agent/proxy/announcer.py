@@ -22,7 +22,7 @@ class _Watch:
 
 
 class Announcer:
-    """Health-checks each announcement. `changed` is called when the announced set changes. `share` returns a random number in [0, 1]."""
+    """Health-checks each announcement. `changed` is called when the announced set changes. `random` returns a number in [0, 1]."""
 
     def __init__(self, changed: Callable[[], None], random: Callable[[], float]) -> None:
         self._changed = changed

@@ -140,7 +140,7 @@ class Client:
     ) -> Reply:
         """Send one attempt to a node. `kept` is the key to track, if any.
 
-        `broken` accounts for connections that already failed during this call. A few are tolerated; a further one is a node failure.
+        A lost connection counts as a node failure only if `broken` is set, after others have already failed during this call.
         """
         breaker = node.writes if write else node.reads
         ticket = breaker.admit()

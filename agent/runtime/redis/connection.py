@@ -163,7 +163,7 @@ class Connection(asyncio.Protocol):
         self._timer = None
         late_s = now - self._timer_at
         if late_s > LATE_S and not self._extended:
-            self._extended = True  # only once until data arrives, or a constantly stalled machine would wait forever
+            self._extended = True  # not twice in a row without a reply, or a constantly stalled machine would wait forever
             grace_s = max(min(late_s, self.timeout_s), TICK_S)
             for call in self._calls:
                 call.began += late_s

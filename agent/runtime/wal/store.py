@@ -183,7 +183,7 @@ class Wal:
                 loop.call_soon_threadsafe(call)
 
     def _on_stored(self, number: int) -> None:
-        """Acknowledge batches up to `number`, and those directly after it that have nothing to wait for. 0 acknowledges only the latter."""
+        """Acknowledge batches up to `number`, and those directly after it that need no sync. 0 acknowledges only the latter."""
         pending, last = self._pending, 0
         while pending and (pending[0][0] <= number or not pending[0][1]):
             last = pending.popleft()[0]
