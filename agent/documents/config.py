@@ -75,5 +75,10 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         regions = self.policy(collection).regions
         return not regions or region in regions
 
+    def relays(self, one: str, other: str) -> frozenset[str] | None:
+        """The regions that may carry every collection that these two share. None: any."""
+        limits = [frozenset(policy.regions) for policy in self.collections.values() if {one, other} <= {*policy.regions}]
+        return frozenset.intersection(*limits) if limits else None
+
 
 _DEFAULT_POLICY: Final = DocumentCollection()

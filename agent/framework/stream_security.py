@@ -14,6 +14,8 @@ def secured(config: StreamSecurity, node: "ClusterNode | None") -> "tuple[Callab
     """Keys as they are at any time (of a cluster's, once it runs), and certificates. Raises OSError where files cannot be read."""
     tls = config.tls
     if tls is None and not config.keys and not config.plaintext and node is not None:
+        if node.tls is not None:
+            return tuple, node.tls  # the cluster reloads its files
         tls = node.config.tls
         if tls is None:
             return lambda: node.keys.ring.keys if node.keys.ring is not None else (), None

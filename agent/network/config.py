@@ -58,15 +58,19 @@ class NetworkTunnel(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Regions that may relay its traffic. Empty: only the direct path."""
     traffic_class: str = DEFAULT_CLASS
     """Applies in both directions."""
+    redirected: bool = False
+    """Serve agents' `redirects` instead of applications. Their collections' `regions` then narrow `via`."""
 
 
 class NetworkConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Routing and QoS between regions. Changes need a restart."""
+    """Routing and QoS between regions. Changes to `bind`, `keyring_file` and `tls` need a restart."""
 
     bind: str = ""
     """The `host:port` that other gateways connect to. Empty: this agent is not a gateway, and only uses `redirects`."""
     keys: tuple[str, ...] = ()
-    """Shared keys of 16, 24 or 32 bytes in base64, the preferred one first. Without `keys` or `tls`, those of `cluster` apply."""
+    """Shared keys of 16, 24 or 32 bytes in base64, the preferred one first. By default, the credentials of `cluster` apply."""
+    keyring_file: str = ""
+    """A JSON list of such keys, in place of `keys`. It is reloaded when it changes."""
     tls: PeerTls | None = None
     """mTLS in place of keys."""
     gateways: dict[str, RemoteGateway] = {}
@@ -76,4 +80,4 @@ class NetworkConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     classes: dict[str, TrafficClass] = {}
     """Adds to or replaces the classes `interactive`, `replication` and `bulk`."""
     redirects: dict[str, str] = {}
-    """Maps the advertised `ip:port` of a document or consensus replica to the tunnel to dial first."""
+    """Maps the advertised `ip:port` of a document or consensus replica to the `redirected` tunnel to dial first."""

@@ -9,10 +9,11 @@ from contextlib import suppress
 from time import monotonic
 from typing import Final
 
-from agent.core.network.paths import LinkEstimator, LinkQuality, TcpSample
-from agent.core.network.queuing import ClassQueue, FairQueue
+from agent.core.network.paths import ASSUMED_THROUGHPUT, LinkEstimator, LinkQuality, TcpSample
+from agent.core.network.queuing import ClassQueue, FairQueue, Pacer
+from agent.core.network.windows import SEGMENT_BYTES
 from agent.network.config import DEFAULT_CLASS, TrafficClass
-from agent.network.messages import PROTOCOL, SEGMENT_BYTES, Message, Probe, encode
+from agent.network.messages import PROTOCOL, Message, Probe, encode
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame
 
@@ -20,22 +21,41 @@ UNSENT_S: Final = 0.002
 UNSENT_BYTES_MAX: Final = 128 * 1024
 """Bytes handed to the socket can no longer be reordered, so it holds only `UNSENT_S` of traffic, and at most this much."""
 POLL_S: Final = 0.001
+REDIAL_AFTER_S: Final = 10.0
 _TCP_INFO: Final = struct.Struct("=100xI16xQ16xI8xI")
 """tcpi_total_retrans, tcpi_bytes_acked, tcpi_notsent_bytes and tcpi_data_segs_out of Linux's `struct tcp_info`."""
 
 
 class RegionLink:
-    def __init__(self, region: str, bandwidth: int, classes: Mapping[str, TrafficClass], transport: PeerTransport) -> None:
-        self.estimator = LinkEstimator(bandwidth)
+    def __init__(self, region: str, transport: PeerTransport) -> None:
+        self.estimator = LinkEstimator(0)
         self.quality: LinkQuality | None = None
         self.onward: dict[str, LinkQuality] = {}
-        self.queue = FairQueue({name: ClassQueue(one.weight, one.bandwidth) for name, one in classes.items()}, bandwidth)
-        self._paced = bandwidth > 0
+        self.queue = FairQueue({}, 0)
+        self._paced = False
+        self._responsive_at = monotonic()
         self._region = region
         self._transport = transport
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.Handle | None = None
         self._woken = False
+
+    def configure(self, bandwidth: int, classes: Mapping[str, TrafficClass]) -> None:
+        """Keeps the measurements, and the queued packets of the classes that remain."""
+        self.estimator.ceiling = bandwidth or ASSUMED_THROUGHPUT
+        self._paced = bandwidth > 0
+        self.queue.pacer = Pacer(bandwidth)
+        self.queue.classes = {name: self.queue.classes.get(name) or ClassQueue(1, 0) for name in classes}
+        for name, queue in self.queue.classes.items():
+            queue.weight, queue.pacer = classes[name].weight, Pacer(classes[name].bandwidth)
+        self.wake()
+
+    def needs_redial(self, now: float) -> bool:
+        """True once per `REDIAL_AFTER_S` of silence. TCP never times out while a load balancer in between acknowledges the probes."""
+        overdue = now - self._responsive_at > REDIAL_AFTER_S
+        if overdue or self.quality is not None or not self._transport.connected(self._region):
+            self._responsive_at = now
+        return overdue
 
     def probe(self, now: float) -> None:
         if self._paced:

@@ -6,10 +6,10 @@ import msgspec
 from msgspec import Meta, Struct
 
 from agent.core.network.paths import LinkQuality
+from agent.core.network.windows import SEGMENT_BYTES, WINDOW_MAX, WINDOW_MIN
 from agent.runtime.peers.wire import Frame, PeerError
 
 PROTOCOL: Final = "network.1"
-SEGMENT_BYTES: Final = 4096
 
 
 class Message(Struct, frozen=True, array_like=True, tag=True):
@@ -29,6 +29,7 @@ class ProbeReply(Message, frozen=True):
 class Open(Message, frozen=True):
     export: str
     via: frozenset[str]
+    redirected: bool = False
 
 
 class Accept(Message, frozen=True):
@@ -64,6 +65,8 @@ class Packet(Message, frozen=True):
     destination_id: int
     traffic_class: str
     body: Body
+    window: Annotated[int, Meta(ge=WINDOW_MIN, le=WINDOW_MAX)] = WINDOW_MIN
+    """Undelivered segments that the source accepts."""
 
 
 encode: Final = msgspec.msgpack.Encoder().encode

@@ -1,15 +1,17 @@
 """Delivers packets to other regions, directly or through one relay."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from random import Random
 from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 
 from agent.core.network.paths import PathSelector, path_cost
+from agent.core.network.windows import BufferBudget
 from agent.network.config import BUILT_IN_CLASSES, DEFAULT_CLASS, NetworkConfig
 from agent.network.link import RegionLink
 from agent.network.messages import Packet, Probe, ProbeReply, Reset, Segment, decode, encode
+from agent.runtime.discovery import parse_place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import Frame, PeerError
@@ -31,40 +33,51 @@ class Router:
         self.region = region
         self.on_packet: Callable[[str, Packet], None] = lambda hop, packet: None
         self.transport = PeerTransport("pilotfish.network", region, self.receive, lambda peer: None, log, Random(), keys, tls)
-        self._classes = BUILT_IN_CLASSES | config.classes
-        self.links = {
-            name: RegionLink(name, remote.bandwidth, self._classes, self.transport)
-            for name, remote in config.gateways.items()
-            if name != region
-        }
+        self.links: dict[str, RegionLink] = {}
+        self.budgets: defaultdict[tuple[str, str], tuple[BufferBudget, BufferBudget]] = defaultdict(
+            lambda: (BufferBudget(), BufferBudget())
+        )
+        """Send and receive buffers by region and class, so that a cut link or a bulk transfer shrinks no other windows."""
         self.relayed_bytes = 0
         self.path_changes: Counter[str] = Counter()
         self.drops: Counter[str] = Counter()
         self._log = log
         self._selectors: dict[Route, PathSelector] = {}
+        self.reconfigure(config)
+
+    def reconfigure(self, config: NetworkConfig) -> None:
+        self.classes = BUILT_IN_CLASSES | config.classes
+        self._addresses = {name: parse_place(remote.address, 0) for name, remote in config.gateways.items() if name != self.region}
+        for name in self.links.keys() - self._addresses.keys():
+            self.links[name].clear()
+        self.links = {name: self.links.get(name) or RegionLink(name, self.transport) for name in self._addresses}
+        for name, link in self.links.items():
+            link.configure(config.gateways[name].bandwidth, self.classes)
+        self._selectors = {route: one for route, one in self._selectors.items() if {route.region, *route.via} <= self.links.keys()}
 
     def route(self, region: str, traffic_class: str, via: frozenset[str]) -> Route:
-        return Route(region, traffic_class if traffic_class in self._classes else DEFAULT_CLASS, via.intersection(self.links))
+        return Route(region, traffic_class if traffic_class in self.classes else DEFAULT_CLASS, via.intersection(self.links))
 
     def next_hop(self, route: Route) -> str | None:
         if route not in self._selectors:
             self._selectors[route] = PathSelector(route.region)
-            self._selectors[route].update(self._costs(route), monotonic())
+            self._selectors[route].update(self.costs(route), monotonic())
         return self._selectors[route].next_hop
 
     def tick(self, now: float) -> None:
         self.transport.recheck()
+        self.transport.want({name: place for name, place in self._addresses.items() if not self.links[name].needs_redial(now)})
         for link in self.links.values():
             link.probe(now)
         for route, selector in self._selectors.items():
             previous = selector.next_hop
-            selector.update(self._costs(route), now)
+            selector.update(self.costs(route), now)
             if selector.next_hop != previous:
                 self.path_changes[route.region] += 1
                 self._log.info("network_path_changed", region=route.region, traffic_class=route.traffic_class, next_hop=selector.next_hop)
 
-    def _costs(self, route: Route) -> dict[str, float]:
-        size, costs = self._classes[route.traffic_class].transfer_size, {}
+    def costs(self, route: Route) -> dict[str, float]:
+        size, costs = self.classes.get(route.traffic_class, self.classes[DEFAULT_CLASS]).transfer_size, {}
         for hop, link in self.links.items():
             if link.quality is not None and hop == route.region:
                 costs[hop] = path_cost([link.quality], size)
@@ -73,7 +86,8 @@ class Router:
         return costs
 
     def send(self, hop: str, packet: Packet) -> None:
-        link = self.links[hop]
+        if (link := self.links.get(hop)) is None:  # removed by a reload
+            return
         queue = link.class_queue(packet.traffic_class)
         if isinstance(packet.body, Reset):
             queue.discard(packet.source_id)

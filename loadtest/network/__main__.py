@@ -9,11 +9,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic, sleep
 
 from agent.runtime.discovery import parse_place
-from loadtest.network.wire import Wire, open_device
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
 from tests.harness.net.namespace import own_network
 from tests.harness.net.tunnel_server import echo_server
+from tests.harness.net.wire import Wire, open_device
 from tests.harness.wait import wait_until
 
 HOSTS = {"us": "192.0.2.1", "ap": "192.0.2.2", "eu": "192.0.2.3"}

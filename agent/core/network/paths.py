@@ -37,7 +37,7 @@ class TcpSample(NamedTuple):
 
 class LinkEstimator:
     def __init__(self, bandwidth: int) -> None:
-        self._ceiling = bandwidth or ASSUMED_THROUGHPUT
+        self.ceiling = bandwidth or ASSUMED_THROUGHPUT
         self._rtts: deque[float] = deque(maxlen=RTT_SAMPLES)
         self._previous: TcpSample | None = None
         self._replied_at = self._sampled_at = self._saturated_at = -inf
@@ -65,7 +65,7 @@ class LinkEstimator:
         if now - self._replied_at > DOWN_AFTER_S:
             return None
         measured = self._throughput if now - self._saturated_at <= THROUGHPUT_TTL_S else inf
-        return LinkQuality(min(self._rtts), min(1.0, self._lost / max(1.0, self._sent)), max(1.0, min(measured, self._ceiling)))
+        return LinkQuality(min(self._rtts), min(1.0, self._lost / max(1.0, self._sent)), max(1.0, min(measured, self.ceiling)))
 
 
 def path_cost(links: Sequence[LinkQuality], transfer_size: int) -> float:

@@ -58,6 +58,7 @@ class Network:
         self.transport = PeerTransport(f"{cluster}.documents", name, self._on_frames, self._on_unreachable, log, self._random, keys, tls)
         self._connected: set[str] = set()
         self.transport.on_connected = self._connected.add
+        self.transport.relays = lambda peer: config.relays(region_of(name), region_of(peer))
         self._hubs: dict[str, list[tuple[str, Place]]] = {}
         self._passive: set[str] = set()
         self._recent: OrderedDict[int, None] = OrderedDict()

@@ -1,28 +1,58 @@
 """Runs the regional gateway, and points replication at its tunnels."""
 
-from agent.core.security import StreamSecurity
+import msgspec
+
+from agent.core.security import StreamSecurity, key_octets
 from agent.features.cluster.spec import CLUSTER
+from agent.features.control.spec import CONTROL
 from agent.features.network import metrics
+from agent.features.network.keyring import KeyringFile
+from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
 from agent.network.gateway import Gateway
 from agent.network.router import Router
+from agent.network.status import gateway_status
 from agent.runtime.discovery import parse_place
-from agent.runtime.peers.transport import REDIRECTS
+from agent.runtime.peers.redirects import REDIRECTS
 
 
 class NetworkFeature(Feature):
     _gateway: Gateway | None = None
+    _keys: tuple[bytes, ...] = ()
+
+    def reconfigure(self, settings: Settings) -> None:
+        config = settings.network
+        assert config is not None
+        # Changing to another kind of credentials needs a restart, so that a reload can never leave the gateway without any.
+        self._keys = tuple(key_octets(key) for key in config.keys) or self._keys
+        REDIRECTS.clear()
+        REDIRECTS.update({parse_place(replica, 0): parse_place(tunnel, 0) for replica, tunnel in config.redirects.items()})
+        if self._gateway is not None and config != self._gateway.config:
+            self._gateway.reconfigure(config)
 
     async def start(self) -> None:
         agent, config = self.agent, self.agent.settings.network
         assert config is not None
-        if config.bind:
-            security = secured(StreamSecurity(keys=config.keys, tls=config.tls), agent.get(CLUSTER))
-            self._gateway = Gateway(config, Router(config, agent.settings.agent.region, agent.log, *security), agent.log)
-            await self._gateway.start()
-        REDIRECTS.update({parse_place(replica, 0): parse_place(tunnel, 0) for replica, tunnel in config.redirects.items()})
+        if not config.bind:
+            return
+        keyring = KeyringFile(config.keyring_file) if config.keyring_file else None
+        inherited, tls = secured(StreamSecurity(keys=config.keys, tls=config.tls), None if keyring else agent.get(CLUSTER))
+        router = Router(config, agent.settings.agent.region, agent.log, lambda: keyring.keys if keyring else self._keys or inherited(), tls)
+        self._gateway = Gateway(config, router, agent.log)
+        await self._gateway.start()
+        if files := keyring or tls:
+            agent.tasks.append(agent.loop.create_task(files.watch(agent.log)))
+        if control := agent.get(CONTROL):
+            control.report("network", lambda: self.status()["network"])
+
+    def status(self) -> dict[str, object]:
+        return {"network": msgspec.to_builtins(gateway_status(self._gateway)) if self._gateway is not None else None}
+
+    async def drain(self, deadline: float) -> None:
+        if self._gateway is not None:
+            await self._gateway.drain(deadline)
 
     def collect(self, families: Families) -> None:
         if self._gateway is not None:

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
+from agent.core.network.windows import SEGMENT_BYTES
 from agent.framework.metrics import COUNTER, GAUGE, Families, MetricDefinitions
 
 if TYPE_CHECKING:
@@ -16,6 +17,7 @@ METRICS: Final[MetricDefinitions] = {
     "pilotfish_network_path_changes": (COUNTER, ("peer_region",), "Changes of a path to the region"),
     "pilotfish_network_sent_bytes": (COUNTER, ("peer_region", "traffic_class"), "Tunnel traffic sent on the link"),
     "pilotfish_network_queued_bytes": (GAUGE, ("peer_region", "traffic_class"), "Tunnel traffic waiting for the link"),
+    "pilotfish_network_buffered_bytes": (GAUGE, (), "Upper bound of the tunnel data awaiting an acknowledgement or a slow reader"),
     "pilotfish_network_relayed_bytes": (COUNTER, (), "Traffic relayed between two other regions"),
     "pilotfish_network_dropped_packets": (COUNTER, ("reason",), "Tunnel packets dropped: queue_full or unroutable"),
     "pilotfish_network_open_connections": (GAUGE, (), "Tunnelled connections that start or end here"),
@@ -35,11 +37,13 @@ def collect(families: Families, gateway: "Gateway") -> None:
         for name, queue in link.queue.classes.items():
             families.add("pilotfish_network_sent_bytes", (region, name), queue.sent_bytes)
             families.add("pilotfish_network_queued_bytes", (region, name), queue.queued_bytes)
-    for name, route in gateway.routes.items():
+    for name, route in gateway.routes().items():
         for hop in sorted({route.region, *route.via}):
             families.add("pilotfish_network_path", (name, hop), int(hop == router.next_hop(route)))
     for reason, count in router.drops.items():
         families.add("pilotfish_network_dropped_packets", (reason,), count)
+    segments = sum(budget.segments for pair in router.budgets.values() for budget in pair)
+    families.add("pilotfish_network_buffered_bytes", (), segments * SEGMENT_BYTES)
     families.add("pilotfish_network_relayed_bytes", (), router.relayed_bytes)
     families.add("pilotfish_network_open_connections", (), len(gateway.streams))
     families.add("pilotfish_network_failed_connections", (), gateway.failures)

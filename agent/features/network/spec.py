@@ -9,6 +9,11 @@ SPEC = FeatureSpec(
     stop_phase=StopPhase.CONNECTIONS,
     validate="agent.features.network.validation:validate",
     sections=("network",),
+    reloadable=tuple(f"network.{field}" for field in ("keys", "gateways", "exports", "tunnels", "classes", "redirects")),
+    status={"network": None},
+    openapi="agent.features.network.openapi",
+    coordinator_parts=("agent.features.network.console:NetworkPart",),
+    commands={"network": ("agent.cli.commands.network", "show a regional gateway's paths, links and traffic classes")},
     secrets=("network.keys.*",),
     metrics="agent.features.network.metrics:METRICS",
 )

@@ -1,6 +1,7 @@
 """Validates the `network` section."""
 
 from collections.abc import Iterator
+from ipaddress import ip_address
 from typing import Final
 
 from agent.core.security import StreamSecurity, security_problems
@@ -16,7 +17,7 @@ BANDWIDTH_MIN: Final = 16_000
 def validate(settings: Settings) -> list[tuple[str, str]]:
     config = settings.network
     assert config is not None
-    problems = [*_addresses(config)] or [*_residency(config, settings)]
+    problems = [*_addresses(config)] or [*_ports(config)]
     return [(f"network.{path}", text) for path, text in (*problems, *_gateway(config, settings), *_tunnels(config, settings))]
 
 
@@ -29,7 +30,7 @@ def _addresses(config: NetworkConfig) -> Problems:
         *(("redirects", address) for pair in config.redirects.items() for address in pair),
     ):
         try:
-            parse_place(address, 0)
+            parse_place(address, 0)[0].encode("idna")
         except ValueError:
             yield path, f"found {address!r}, expected host:port or [IPv6]:port"
 
@@ -37,8 +38,13 @@ def _addresses(config: NetworkConfig) -> Problems:
 def _gateway(config: NetworkConfig, settings: Settings) -> Problems:
     yield from security_problems(StreamSecurity(keys=config.keys, tls=config.tls), True)
     cluster = settings.cluster
-    if config.bind and not (config.keys or config.tls or (cluster and (cluster.keys or cluster.keyring_file or cluster.tls))):
-        yield "keys", "found none, expected `keys` or `tls` here or in `cluster`"
+    inherited = cluster and (cluster.keys or cluster.keyring_file or cluster.tls)
+    if config.bind and not (config.keys or config.keyring_file or config.tls or inherited):
+        yield "keys", "found none, expected `keys`, `keyring_file` or `tls` here or in `cluster`"
+    if config.keyring_file and (config.keys or config.tls):
+        yield "keyring_file", "found `keys` or `tls` too, expected only one of them"
+    if config.bind and settings.agent.region == Settings().agent.region and settings.agent.region not in config.gateways:
+        yield "bind", "found no `agent.region`, expected the name that other gateways list this one under"
     for name, remote in config.gateways.items():
         if 0 < remote.bandwidth < BANDWIDTH_MIN:
             yield f"gateways.{name}.bandwidth", f"found {remote.bandwidth}, expected 0 or at least {BANDWIDTH_MIN} bytes per second"
@@ -57,15 +63,21 @@ def _tunnels(config: NetworkConfig, settings: Settings) -> Problems:
                 yield f"tunnels.{name}.{field}", f"found {region!r}, expected another region in `network.gateways`"
 
 
-def _residency(config: NetworkConfig, settings: Settings) -> Problems:
-    """A replication tunnel carries every collection that both of its ends may hold."""
-    if (documents := settings.documents) is None:
-        return
-    ports = {parse_place(address, 0)[1] for address in config.redirects.values()}
+def _ports(config: NetworkConfig) -> Problems:
+    owners = {parse_place(config.bind, 0): "network.bind"} if config.bind else {}
+    targets = {parse_place(address, 0) for address in config.redirects.values()}
     for name, tunnel in config.tunnels.items():
-        if parse_place(tunnel.listen, 0)[1] not in ports:
-            continue
-        for collection, policy in documents.collections.items():
-            if {settings.agent.region, tunnel.region} <= {*policy.regions}:
-                for relay in sorted({*tunnel.via} - {*policy.regions}):
-                    yield f"tunnels.{name}.via", f"found {relay!r}, expected a region that may relay the collection {collection!r}"
+        place = parse_place(tunnel.listen, 0)
+        if place in owners:
+            yield f"tunnels.{name}.listen", f"found {tunnel.listen!r}, expected an address that {owners[place]} does not use"
+        if place in targets and not tunnel.redirected:
+            yield f"tunnels.{name}.redirected", "found false, expected true for a tunnel in `network.redirects`"
+        owners[place] = f"the tunnel {name!r}"
+    for name, export in config.exports.items():
+        if owner := owners.get(parse_place(export.address, 0)):
+            yield f"exports.{name}.address", f"found the address of {owner}, expected a server: chained tunnels can loop, so use `via`"
+    for replica in config.redirects:
+        try:
+            ip_address(parse_place(replica, 0)[0])
+        except ValueError:
+            yield "redirects", f"found {replica!r}, expected ip:port, because replicas advertise resolved addresses"

@@ -1,7 +1,6 @@
 """Manages an agent's outgoing and incoming peer connections."""
 
 import asyncio
-import contextlib
 import errno
 import socket
 from collections.abc import Callable, Mapping
@@ -12,6 +11,7 @@ from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.counters import PeerCounters
 from agent.runtime.peers.link import HANDSHAKE_S, Link
+from agent.runtime.peers.redirects import REDIRECTS, open_tunnel
 from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:
@@ -31,8 +31,7 @@ all others out."""
 CROWD: Final = 8
 BACKLOG: Final = 256
 ACCEPT_PAUSE_S: Final = 0.5
-REDIRECTS: Final[dict[Place, Place]] = {}
-"""Maps a peer's address to the tunnel that every transport of this process dials first (`network.redirects`)."""
+REDIRECT_RETRY_S: Final = 5.0
 
 
 def no_keys() -> tuple[bytes, ...]:
@@ -68,6 +67,8 @@ class PeerTransport:
         self.backlog = BACKLOG
         """Connections that wait in the kernel while so many are not proved."""
         self.on_connected: Callable[[str], None] = lambda name: None
+        self.relays: Callable[[str], frozenset[str] | None] = lambda name: None
+        """The regions that may relay a redirected connection to a peer. None: any."""
         self._receive = receive
         self._unreachable = unreachable
         self._random = random
@@ -240,35 +241,53 @@ class PeerTransport:
     async def _keep(self, name: str, place: Place) -> None:
         """Keep a connection to a peer, until cancelled."""
         wait_s = BACKOFF_FIRST_S
-        direct = False
         while True:
-            try:
-                link = await self._dial(name, place if direct else REDIRECTS.get(place, place))
-            except (OSError, TimeoutError):  # ssl.SSLError is an OSError
-                direct = not direct
-                self.counters.dial_failures += 1
-                if not self.connected(name):
-                    self._unreachable(name)
-            else:
-                direct = False
+            tunnel = REDIRECTS.get(place)
+            link = await self._try_dial(name, place, tunnel)
+            if link is None and tunnel is not None:
+                self.log.warning("network_redirect_failed", peer=name, tunnel=f"{tunnel[0]}:{tunnel[1]}")
+                tunnel = None
+                link = await self._try_dial(name, place, None)
+            if link is not None:
                 wait_s = BACKOFF_FIRST_S
-                age_s = AGE_S * (1.0 - 0.1 * self._random.random())
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(age_s):
-                        await asyncio.shield(link.ended)
-                if not link.ended.done():
-                    continue  # the new one takes its place
+                if await self._hold(link, place, tunnel):
+                    continue  # the next connection replaces it
             await asyncio.sleep(wait_s * (0.5 + 0.5 * self._random.random()))
             wait_s = min(wait_s * 2.0, BACKOFF_MAX_S)
 
-    async def _dial(self, name: str, place: Place) -> Link:
+    async def _hold(self, link: Link, place: Place, tunnel: Place | None) -> bool:
+        """Wait until the connection ends (False) or is due for renewal (True). Moves it to the configured tunnel once that works."""
+        renew_at = self._loop.time() + AGE_S * (1.0 - 0.1 * self._random.random())
+        while not link.ended.done() and self._loop.time() < renew_at:
+            await asyncio.wait((link.ended,), timeout=min(REDIRECT_RETRY_S, renew_at - self._loop.time()))
+            configured = REDIRECTS.get(place)
+            if configured != tunnel and not link.ended.done():
+                moved = await self._try_dial(link.name, place, configured)
+                if moved is not None:
+                    link, tunnel = moved, configured
+        return not link.ended.done()
+
+    async def _try_dial(self, name: str, place: Place, tunnel: Place | None) -> Link | None:
+        try:
+            return await self._dial(name, place, tunnel)
+        except OSError:  # includes TimeoutError and ssl.SSLError
+            self.counters.dial_failures += 1
+            if not self.connected(name):
+                self._unreachable(name)
+        return None
+
+    async def _dial(self, name: str, place: Place, tunnel: Place | None) -> Link:
         secured: dict[str, Any] = {}
         if self.tls is not None:
             secured = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": HANDSHAKE_S}
         link = self._made(name)
         try:
             async with asyncio.timeout(HANDSHAKE_S):
-                await self._loop.create_connection(lambda: link, place[0], place[1], **secured)
+                if tunnel is None:
+                    await self._loop.create_connection(lambda: link, place[0], place[1], **secured)
+                else:
+                    sock = await open_tunnel(tunnel, self.relays(name))
+                    await self._loop.create_connection(lambda: link, sock=sock, **secured)
                 await asyncio.shield(link.proved)
         except BaseException:
             link.abort("connection failed")

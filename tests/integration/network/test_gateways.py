@@ -1,72 +1,32 @@
-"""Three real gateways, with a link between eu and us that tests can break."""
+"""Tunnels between real gateways: rerouting, flow control, credentials, reloads and status."""
 
 import base64
+import json
 import random
+import signal
 import socket
+import struct
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
-from pilotfish import Update
+from agent.cli.main import main
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import KEY
-from tests.harness.documents.regions import REPLICATION_PORT, DocumentRegions
-from tests.harness.net.addresses import closed_address, loopback_address
+from tests.harness.net.addresses import loopback_address
 from tests.harness.net.certificate_authority import Authority
-from tests.harness.net.slow_link import SlowLink
-from tests.harness.net.tunnel_server import echo_server
+from tests.harness.net.gateways import PORT, TUNNELS, Gateways, echo, ping, reload
 from tests.harness.wait import wait_until
 
-PORT = 17970
-TUNNELS = {name: PORT + index for index, name in enumerate(("echo", "direct", "resident", "private", "missing", "down", "web"), 1)}
-
-
-class Gateways(ExitStack):
-    def start(self, **security):
-        self.security = security or {"keys": [KEY]}
-        self.hosts = {region: loopback_address() for region in ("eu", "us", "ap")}
-        self.links = {region: self.enter_context(SlowLink((self.hosts[region], PORT))) for region in ("eu", "us")}
-        echo = {"address": self.enter_context(echo_server())}
-        self.ap = self.agent("ap")
-        exports = {"echo": echo, "direct": echo, "resident": echo | {"regions": ["eu"]}, "private": echo | {"regions": ["ap"]}}
-        exports |= {"down": {"address": closed_address()}, "web": {"address": self.ap.addresses["admin"]}}
-        self.us = self.agent("us", exports=exports)
-        tunnels = {name: {"listen": f"{self.hosts['eu']}:{port}", "region": "us", "via": ["ap"]} for name, port in TUNNELS.items()}
-        tunnels["direct"]["via"] = []
-        self.eu = self.agent("eu", {"web": {"hosts": ["localhost"], "endpoints": [tunnels["web"]["listen"]]}}, tunnels=tunnels)
-        wait_until(lambda: all(one.metric("pilotfish_network_link_up") == 2 for one in (self.eu, self.us, self.ap)), "all links")
-        return self
-
-    def agent(self, region, services=None, **network):
-        gateways = {name: {"address": f"{host}:{PORT}"} for name, host in self.hosts.items()}
-        if region in self.links:
-            gateways |= {name: {"address": link.address} for name, link in self.links.items()}
-        network = {"bind": f"{self.hosts[region]}:{PORT}", "gateways": gateways, **self.security, **network}
-        return self.enter_context(AgentProcess({"agent": {"region": region}, "network": network, "services": services or {}}))
-
-    def connect(self, tunnel):
-        return socket.create_connection((self.hosts["eu"], TUNNELS[tunnel]), 60)
-
-    def wait_for_hop(self, hop):
-        wait_until(lambda: self.eu.metric("pilotfish_network_path", tunnel="echo", next_hop=hop), f"the path through {hop}")
+NEW_KEY = base64.b64encode(b"a replacement 16").decode()
 
 
 @pytest.fixture(scope="module")
 def gateways():
     with Gateways() as stack:
         yield stack.start()
-
-
-def echo(sock, data):
-    def send():
-        sock.sendall(data)
-        sock.shutdown(socket.SHUT_WR)
-
-    with ThreadPoolExecutor(1) as pool, sock.makefile("rb") as file:
-        pool.submit(send)
-        return file.read()
 
 
 def test_closed_and_reset_connections_are_released(gateways):
@@ -77,14 +37,16 @@ def test_closed_and_reset_connections_are_released(gateways):
     wait_until(lambda: not any(one.metric("pilotfish_network_open_connections") for one in (gateways.eu, gateways.us)), "the release")
 
 
-def test_proxied_request_crosses_the_tunnel(gateways):
-    with urllib.request.urlopen(
-        urllib.request.Request(f"{gateways.eu.url}/metrics", headers={"Host": "localhost"}), timeout=60
-    ) as response:
+def test_proxied_request_bypasses_a_cut_link(gateways):
+    with (
+        gateways.cut(),
+        urllib.request.urlopen(urllib.request.Request(f"{gateways.eu.url}/metrics", headers={"Host": "localhost"}), timeout=60) as response,
+    ):
         assert b'peer_region="eu"' in response.read()
 
 
 def test_cut_link_is_bypassed_only_through_permitted_regions(gateways):
+    wait_until(lambda: gateways.eu.metric("pilotfish_network_link_up") == gateways.us.metric("pilotfish_network_link_up") == 2, "the links")
     data = random.Random(1).randbytes(3_000_000)
     with gateways.connect("echo") as free, gateways.connect("direct") as direct, gateways.connect("resident") as resident:
         for sock in (free, direct, resident):
@@ -143,33 +105,155 @@ def test_keys_are_masked(gateways):
     assert KEY not in str(gateways.eu.get("/config"))
 
 
-class TunnelledRegions(DocumentRegions):
-    def config(self, name):
-        """Only a tunnel reaches a replica: nothing listens at its advertised address."""
-        config, host, other = super().config(name), self.hosts[name], "us" if name == "eu" else "eu"
-        config["documents"] |= {"bind": f"{host}:{REPLICATION_PORT}", "advertise": f"{host}:{PORT - 1}"}
-        config["network"] = {
-            "bind": f"{host}:{PORT}",
-            "gateways": {other: {"address": f"{self.hosts[other]}:{PORT}"}},
-            "exports": {"documents": {"address": f"{host}:{REPLICATION_PORT}"}},
-            "tunnels": {"documents": {"listen": f"{host}:{PORT + 1}", "region": other, "traffic_class": "replication"}},
-            "redirects": {f"{self.hosts[other]}:{PORT - 1}": f"{host}:{PORT + 1}"},
-        }
-        return config
+@pytest.fixture
+def server(gateways):
+    """A listening socket that a reload exports as `missing`."""
+    exports = gateways.us.config["network"]["exports"]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(60)
+        reload(gateways.us, exports=exports | {"missing": {"address": f"127.0.0.1:{listener.getsockname()[1]}"}})
+        yield listener
+        reload(gateways.us, exports=exports)
 
 
-class RegionsWithoutGateway(DocumentRegions):
-    def config(self, name):
-        config = super().config(name)
-        config["documents"]["bind"] = f"{self.hosts[name]}:{REPLICATION_PORT}"
-        return config | {"network": {"redirects": {f"{host}:{REPLICATION_PORT}": closed_address() for host in self.hosts.values()}}}
+def test_server_may_speak_and_half_close_first(gateways, server):
+    with gateways.connect("missing") as client, server.accept()[0] as accepted:
+        accepted.sendall(b"greeting")
+        accepted.shutdown(socket.SHUT_WR)
+        assert client.makefile("rb").read() == b"greeting"
+        client.sendall(b"late")
+        client.shutdown(socket.SHUT_WR)
+        assert accepted.makefile("rb").read() == b"late"
 
 
-@pytest.mark.parametrize("kind", [TunnelledRegions, RegionsWithoutGateway])
-def test_replication_uses_the_tunnel_or_falls_back(tmp_path, kind):
-    with kind(tmp_path, "eu", "us", relayed=False) as regions:
-        regions.client("eu").documents.document("scenes", "inn").update(Update().set("title", "Inn"))
-        assert wait_until(regions.client("us").documents.document("scenes", "inn").get, "the document").value == {"title": "Inn"}
-        assert bool(regions.agents["eu"].metric("pilotfish_network_sent_bytes_total", traffic_class="replication")) == (
-            kind is TunnelledRegions
-        )
+def test_reset_follows_the_data_before_it(gateways, server):
+    with gateways.connect("missing") as client:
+        client.sendall(b"a")
+        with server.accept()[0] as accepted:
+            accepted.recv(1)
+            accepted.sendall(b"b")
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        assert client.recv(1) == b"b"
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+
+
+@pytest.mark.slow
+def test_stalled_readers_take_bounded_memory_and_block_no_others(gateways, server):
+    def fill(sock):
+        sock.settimeout(2)
+        with suppress(TimeoutError):
+            while True:
+                sock.send(bytes(65536))
+
+    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 536)  # keeps the kernel's buffers small
+    with ExitStack() as stack, ThreadPoolExecutor(100) as pool:
+        clients = [stack.enter_context(gateways.connect("missing")) for _ in range(100)]
+        for _ in clients:
+            stack.enter_context(server.accept()[0])
+        list(pool.map(fill, clients))
+        wait_until(lambda: gateways.us.metric("pilotfish_network_buffered_bytes") >= 16 * 2**20, "the budget to fill")
+        with gateways.connect("echo") as sock:
+            assert echo(sock, bytes(200_000)) == bytes(200_000)
+        assert gateways.us.metric("pilotfish_network_buffered_bytes") < 50 * 2**20
+    wait_until(lambda: not any(one.metric("pilotfish_network_buffered_bytes") for one in (gateways.eu, gateways.us)), "the release")
+
+
+def test_reload_resets_only_connections_that_it_forbids(gateways):
+    exports = gateways.us.config["network"]["exports"]
+    with gateways.connect("echo") as restricted, gateways.connect("resident") as unaffected:
+        ping(restricted)
+        ping(unaffected)
+        reload(gateways.us, exports=exports | {"echo": exports["resident"]})
+        reload(gateways.us, exports=exports)
+        with pytest.raises(ConnectionResetError):
+            restricted.recv(1)
+        ping(unaffected)
+
+
+def test_added_tunnel_opens_once_its_port_is_free(gateways):
+    def problems():
+        return str(gateways.eu.get("/status")["network"]["problems"])
+
+    tunnels, address = gateways.eu.config["network"]["tunnels"], (loopback_address(), PORT)
+    added = {"listen": f"{address[0]}:{PORT}", "region": "us", "export": "echo", "traffic_class": "backup"}
+    with socket.create_server(address):
+        reload(gateways.eu, tunnels=tunnels | {"added": added}, classes={"backup": {"bandwidth": "1MB"}})
+        wait_until(lambda: "added cannot listen" in problems(), "the problem")
+    wait_until(lambda: "added cannot listen" not in problems(), "the listener")
+    with socket.create_connection(address, 60) as sock:
+        ping(sock)
+        assert gateways.eu.metric("pilotfish_network_sent_bytes_total", traffic_class="backup")
+        reload(gateways.eu, tunnels=tunnels, classes={})
+        with pytest.raises(ConnectionResetError):
+            sock.recv(1)
+
+
+def test_status_and_doctor_explain_a_cut(gateways, capsys):
+    def run(*words):
+        return main([*words, "--admin", gateways.eu.addresses["admin"]]), capsys.readouterr().out
+
+    with gateways.cut():
+        wait_until(lambda: not gateways.eu.metric("pilotfish_network_link_up", peer_region="us"), "the cut")
+        gateways.wait_for_hop("ap")
+        status = json.loads(run("network", "--json")[1])
+        hops = {path["tunnel"]: path["next_hop"] for path in status["paths"]}
+        assert (hops["echo"], hops["direct"]) == ("ap", None)
+        assert {link["region"]: link["up"] for link in status["links"]} == {"ap": True, "us": False}
+        for command in ("network", "doctor"):
+            code, text = run(command)
+            assert code == 1 and "tunnel direct has no permitted path to us" in text and "the link to us is down" in text
+    wait_until(lambda: run("network")[0] == 0, "the repair")
+
+
+def test_connections_survive_key_rotation(gateways):
+    with gateways.connect("echo") as sock:
+        for keys in ([KEY, NEW_KEY], [NEW_KEY, KEY], [NEW_KEY]):
+            for agent in (gateways.eu, gateways.us, gateways.ap):
+                reload(agent, keys=keys)
+            ping(sock)
+        gateways.ap.stop()
+        gateways.security = {"keys": [NEW_KEY]}
+        gateways.ap = gateways.agent("ap")
+        with gateways.cut():
+            ping(sock)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["tls", "keyring_file"])
+def test_replaced_credential_files_apply(tmp_path, kind):
+    def write(key):
+        (tmp_path / "keys").write_text(json.dumps([key]))
+        files = Authority().write(tmp_path / "tls", "spiffe://fish.test/gateway")
+        tls = {"certificate": files.certificate, "key": files.key, "authorities": files.authorities, "trust_domain": "fish.test"}
+        return {kind: tls if kind == "tls" else str(tmp_path / "keys")}
+
+    with Gateways() as stack, stack.start(**write(KEY)).connect("echo") as sock:
+        ping(sock)
+        write(NEW_KEY)
+        stack.ap.stop()
+        stack.agent("ap")
+        with stack.cut():
+            ping(sock)
+
+
+@pytest.mark.slow
+def test_stopping_gateway_finishes_requests_in_flight():
+    with Gateways() as stack, socket.create_server(("127.0.0.1", 0)) as listener:
+        stack.start({"drain": {"delay": "0s", "timeout": "30s"}})
+        reload(stack.us, exports={"echo": {"address": f"127.0.0.1:{listener.getsockname()[1]}"}})
+        with stack.connect("echo") as client, listener.accept()[0] as accepted:
+            client.sendall(b"a")
+            accepted.recv(1)
+            stack.eu.signal(signal.SIGTERM)
+
+            def refused():
+                with socket.socket() as sock:
+                    return sock.connect_ex((stack.hosts["eu"], TUNNELS["missing"])) != 0
+
+            wait_until(refused, "the ports to close")
+            accepted.sendall(b"b")
+            assert client.recv(1) == b"b"
+            with pytest.raises(ConnectionResetError):
+                client.recv(1)
+        assert stack.eu.process.wait(60) == 0

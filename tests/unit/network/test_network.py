@@ -1,8 +1,10 @@
 """Path choice, fair queuing, relay rules and configuration."""
 
 import asyncio
+import itertools
 import random
 from collections import Counter
+from contextlib import suppress
 
 import msgspec
 import pytest
@@ -10,12 +12,14 @@ import pytest
 from agent.core.network import queuing
 from agent.core.network.paths import LinkEstimator, LinkQuality, PathSelector, TcpSample, path_cost
 from agent.core.network.queuing import ClassQueue, FairQueue
+from agent.documents.config import DocumentsConfig
 from agent.features.network.validation import validate
 from agent.framework.config import Settings
 from agent.network.config import NetworkConfig
-from agent.network.messages import PROTOCOL, Packet, Segment, decode, encode
+from agent.network.messages import PROTOCOL, Accept, Ack, Open, Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.network.router import Router
 from agent.runtime.log import Logger
+from agent.runtime.peers.redirects import HEADER_PREFIX, parse_header
 from agent.runtime.peers.wire import SERVICE, Frame, PeerError
 from tests.harness.cluster.mesh import KEY
 
@@ -95,16 +99,37 @@ def test_a_packet_is_relayed_at_most_once():
         asyncio.run(relayed_from("unlisted"))
 
 
-def test_corrupt_messages_raise_only_peer_errors():
+@pytest.mark.parametrize(("other", "relays"), [("us", {"eu", "us", "sa"}), ("ap", {"eu", "us", "sa", "ap"}), ("af", None)])
+def test_a_relay_must_be_allowed_every_shared_collection(other, relays):
+    collections = {"a": {"regions": ["eu", "us", "sa"]}, "b": {"regions": ["eu", "us", "sa", "ap"]}, "c": {"regions": ["eu"]}, "d": {}}
+    assert msgspec.convert({"collections": collections}, DocumentsConfig).relays("eu", other) == relays
+
+
+def test_corrupt_redirect_headers_never_permit_every_relay():
+    header = HEADER_PREFIX + b'["eu","us"]'
+    assert parse_header(header) == {"eu", "us"}
+    for index, byte in itertools.product(range(len(header)), range(256)):
+        with suppress(ValueError):
+            assert parse_header(header[:index] + bytes([byte]) + header[index + 1 :]) is not None
+
+
+BODIES = [Segment(0, b"x"), Open("a", frozenset(["ap"])), Accept(frozenset()), Ack(1, 1), Reset("why")]
+
+
+@pytest.mark.parametrize(
+    "message",
+    [Probe(1.0), ProbeReply(1.0, {"ap": LinkQuality(0.1, 0.0, 1e6)}), *(Packet("us", "ap", 1, 2, "bulk", body) for body in BODIES)],
+)
+def test_corrupt_messages_raise_only_peer_errors(message):
     rng, outcomes = random.Random(1), set()
     for _ in range(2000):
-        payload = bytearray(encode(Packet("us", "ap", 1, 2, "bulk", Segment(0, b"x"))))
+        payload = bytearray(encode(message))
         payload[rng.randrange(len(payload))] = rng.randrange(256)
         try:
             outcomes.add(type(decode(frame(bytes(payload)))))
         except PeerError as error:
             outcomes.add(error.reason)
-    assert outcomes == {Packet, "malformed"}
+    assert outcomes == {type(message), "malformed"}
 
 
 @pytest.mark.parametrize(
@@ -116,10 +141,14 @@ def test_corrupt_messages_raise_only_peer_errors():
         ({"tunnels": {"a": TUNNEL | {"region": "eu"}}}, "tunnels.a.region"),
         ({"tunnels": {"a": TUNNEL | {"via": ["mars"]}}}, "tunnels.a.via"),
         ({"tunnels": {"a": TUNNEL | {"traffic_class": "gold"}}}, "tunnels.a.traffic_class"),
-        ({"tunnels": {"a": TUNNEL | {"via": ["ap", "sa"]}}, "redirects": {"127.0.0.1:4": TUNNEL["listen"]}}, "tunnels.a.via"),
+        ({"tunnels": {"a": TUNNEL}, "redirects": {"127.0.0.1:4": TUNNEL["listen"]}}, "tunnels.a.redirected"),
+        ({"tunnels": {"a": TUNNEL, "b": TUNNEL}}, "tunnels.b.listen"),
+        ({"tunnels": {"a": TUNNEL}, "exports": {"a": {"address": TUNNEL["listen"]}}}, "exports.a.address"),
+        ({"exports": {"a": {"address": "empty..label:80"}}}, "exports.a.address"),
+        ({"redirects": {"replica:4": "127.0.0.1:5"}}, "redirects"),
+        ({"keyring_file": "keys.json"}, "keyring_file"),
     ],
 )
 def test_bad_configuration_names_the_setting(change, path):
-    documents = {"collections": {"users": {"regions": ["eu", "us", "sa"]}}}
-    settings = msgspec.convert({"agent": {"region": "eu"}, "network": NETWORK | change, "documents": documents}, Settings)
+    settings = msgspec.convert({"agent": {"region": "eu"}, "network": NETWORK | change}, Settings)
     assert [found for found, _ in validate(settings)] == [f"network.{path}"]

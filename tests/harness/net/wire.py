@@ -26,25 +26,34 @@ def open_device(name: str, local: str, remote: str) -> int:
 
 
 class Wire:
-    """Carries IP packets between two TUN devices through a drop-tail bottleneck, until the process exits."""
+    """Carries IP packets between two TUN devices through a drop-tail bottleneck, until it is closed."""
 
     def __init__(self, one: int, other: int, delay_s: float, bits_per_s: float) -> None:
         self.delay_s = delay_s
         self.loss = 0.0
-        self._bits_per_s = bits_per_s
+        self.carried_bytes = 0
+        self.bits_per_s = bits_per_s
         self._opposite = {one: other, other: one}
-        threading.Thread(target=self._carry, daemon=True).start()
+        self._open = True
+        self._thread = threading.Thread(target=self._carry, daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        self._open = False
+        self._thread.join()
+        for device in self._opposite:
+            os.close(device)
 
     def _carry(self) -> None:
         in_flight: list[tuple[float, int, bytes]] = []
         busy_until = dict.fromkeys(self._opposite, 0.0)
         random = Random(1)
-        while True:
-            timeout_s = max(0.0, in_flight[0][0] - monotonic()) if in_flight else None
+        while self._open:
+            timeout_s = max(0.0, in_flight[0][0] - monotonic()) if in_flight else 0.1
             for device in select.select(list(self._opposite), [], [], timeout_s)[0]:
                 packet, now = os.read(device, 2048), monotonic()
                 if random.random() >= self.loss and busy_until[device] - now < BUFFER_S:
-                    busy_until[device] = max(now, busy_until[device]) + 8 * len(packet) / self._bits_per_s
+                    busy_until[device] = max(now, busy_until[device]) + 8 * len(packet) / self.bits_per_s
                     heappush(in_flight, (busy_until[device] + self.delay_s, self._opposite[device], packet))
             while in_flight and in_flight[0][0] <= monotonic():
-                os.write(*heappop(in_flight)[1:])
+                self.carried_bytes += os.write(*heappop(in_flight)[1:])

@@ -1,0 +1,109 @@
+"""A gateway's state, as `/status`, `pilotfish network`, `doctor` and the console show it."""
+
+from collections import Counter
+from collections.abc import Iterator
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+if TYPE_CHECKING:
+    from agent.network.gateway import Gateway
+
+LOSSY: Final = 0.05
+RECENT_S: Final = 60.0
+
+
+class LinkStatus(Struct, frozen=True):
+    region: str
+    address: str
+    up: bool
+    rtt_ms: float | None = None
+    loss: float | None = None
+    throughput: float | None = None
+    """Bytes per second; None if it is neither measured nor configured."""
+
+
+class PathStatus(Struct, frozen=True):
+    tunnel: str
+    listen: str
+    region: str
+    traffic_class: str
+    via: list[str]
+    next_hop: str | None
+    costs_ms: dict[str, float]
+    connections: int
+
+
+class ClassStatus(Struct, frozen=True):
+    name: str
+    weight: int
+    bandwidth: int
+    sent_bytes: int
+    queued_bytes: int
+
+
+class Problem(Struct, frozen=True):
+    severe: bool
+    text: str
+    advice: str
+
+
+class GatewayStatus(Struct, frozen=True):
+    region: str
+    connections: int
+    relayed_bytes: int
+    links: list[LinkStatus]
+    paths: list[PathStatus]
+    classes: list[ClassStatus]
+    problems: list[Problem]
+
+
+def gateway_status(gateway: "Gateway") -> GatewayStatus:
+    router, links, paths = gateway.router, list(_links(gateway)), list(_paths(gateway))
+    problems = list(_problems(gateway, links, paths))
+    return GatewayStatus(router.region, len(gateway.streams), router.relayed_bytes, links, paths, list(_classes(gateway)), problems)
+
+
+def _links(gateway: "Gateway") -> Iterator[LinkStatus]:
+    for region, link in sorted(gateway.router.links.items()):
+        remote, quality = gateway.config.gateways[region], link.quality
+        if quality is None:
+            yield LinkStatus(region, remote.address, False)
+        else:
+            throughput = round(quality.throughput) if remote.bandwidth or quality.throughput < link.estimator.ceiling else None
+            yield LinkStatus(region, remote.address, True, round(quality.rtt_s * 1000, 1), round(quality.loss, 4), throughput)
+
+
+def _paths(gateway: "Gateway") -> Iterator[PathStatus]:
+    router, counts = gateway.router, Counter(stream.tunnel for stream in gateway.streams.values())
+    for name, route in sorted(gateway.routes().items()):
+        costs = {hop: round(cost * 1000, 1) for hop, cost in router.costs(route).items()}
+        listen = gateway.config.tunnels[name].listen
+        yield PathStatus(name, listen, route.region, route.traffic_class, sorted(route.via), router.next_hop(route), costs, counts[name])
+
+
+def _classes(gateway: "Gateway") -> Iterator[ClassStatus]:
+    for name, one in gateway.router.classes.items():
+        queues = [link.class_queue(name) for link in gateway.router.links.values()]
+        sent, queued = sum(queue.sent_bytes for queue in queues), sum(queue.queued_bytes for queue in queues)
+        yield ClassStatus(name, one.weight, one.bandwidth, sent, queued)
+
+
+def _problems(gateway: "Gateway", links: list[LinkStatus], paths: list[PathStatus]) -> Iterator[Problem]:
+    for name, error in gateway.listen_errors.items():
+        yield Problem(True, f"tunnel {name} cannot listen: {error}", "free the port or change `listen`; the gateway keeps retrying")
+    for path in paths:
+        if path.next_hop is None:
+            advice = "restore the link, or permit a relay in the tunnel's `via` and the export's `regions`"
+            yield Problem(True, f"tunnel {path.tunnel} has no permitted path to {path.region}", advice)
+    for link in links:
+        if link.loss is None:
+            advice = f"check that {link.address} is reachable and lists this region; `peer_refused` in either log explains a rejection"
+            yield Problem(False, f"the link to {link.region} is down", advice)
+        elif link.loss > LOSSY:
+            advice = f"if the link is saturated, set network.gateways.{link.region}.bandwidth to about 85% of its capacity"
+            yield Problem(False, f"the link to {link.region} loses {link.loss:.0%} of its packets", advice)
+    if gateway.last_failure is not None and monotonic() - gateway.last_failure[0] < RECENT_S:
+        advice = "the log lists each one as `network_connection_failed`"
+        yield Problem(False, f"a connection failed in the last minute: {gateway.last_failure[1]}", advice)
