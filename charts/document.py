@@ -66,6 +66,14 @@ def copy_constraints(schema: dict[str, Any]) -> None:
         "anonymous": strip_metadata(definitions["AccessConfig"]["properties"]["anonymous"]),
     }
     schema["properties"]["access"].update(properties=access, additionalProperties=False)
+    gateway = schema["properties"]["gateway"]["properties"]
+    for name in ("gateways", "exports", "tunnels", "classes"):
+        reference = definitions["NetworkConfig"]["properties"][name]["additionalProperties"]["$ref"]
+        gateway[name]["additionalProperties"] = strip_metadata(definitions[reference.rpartition("/")[2]])
+    tunnel = gateway["tunnels"]["additionalProperties"]
+    del tunnel["properties"]["listen"]
+    tunnel["properties"]["port"] = {"type": "integer", "minimum": 1024, "maximum": 65535}
+    tunnel["required"] = ["port", "region"]
     for item in (injector["agentConfig"], coordinator["config"]):
         item.update(properties=dict.fromkeys(definitions["Settings"]["properties"], True), additionalProperties=False)
 

@@ -29,6 +29,7 @@ GROUPS = {
         "fleet": "agents",
         "cluster": "members",
         "consensus": "status",
+        "network": "--json",
         "rollout": "start web web-v2 --steps 10%,50%,100%",
         "scaling": "set web max_replicas=20",
         "shards": "show rooms",

@@ -121,6 +121,11 @@ def _machine(found: Found) -> Iterator[Finding]:
             yield Finding(True, text, "raise the limit (LimitNOFILE, ulimit -n), or lower http.connections_max")
 
 
+def _network(found: Found) -> Iterator[Finding]:
+    for problem in (found.get("/status", {}).get("network") or {}).get("problems", ()):
+        yield Finding(problem["severe"], problem["text"], problem["advice"])
+
+
 def _endpoints(found: Found) -> Iterator[Finding]:
     for cluster in found.get("/clusters", ()):
         rows = cluster["endpoints"]
@@ -279,6 +284,7 @@ RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
     identity_problems,
     _memory,
     _machine,
+    _network,
     _endpoints,
     _parts,
     _others,

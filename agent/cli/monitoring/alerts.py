@@ -61,6 +61,7 @@ def chapters(objective: Objective) -> tuple[AlertGroup, ...]:
         AlertGroup("failures", "Failures", _FAILURES),
         AlertGroup("capacity", "Capacity", _CAPACITY),
         AlertGroup("documents", "Documents", _DOCUMENTS),
+        AlertGroup("network", "Network between regions", _NETWORK),
         AlertGroup("security", "Security", _SECURITY),
         AlertGroup("anomalies", "Anomalies", _ANOMALIES),
     )
@@ -253,6 +254,45 @@ _CAPACITY: Final = (
         ("Run `pilotfish redis check` against the tier.", "Do not restart these agents until their queues have drained."),
     ),
 )
+_NETWORK: Final = (
+    Alert(
+        "PilotfishTunnelWithoutPath",
+        "max by (instance, tunnel) (pilotfish_network_path) == 0",
+        "{1m}",
+        "page",
+        "The tunnel {{ $labels.tunnel }} has no path to its region",
+        "The direct link is down and no permitted relay reaches the region, so connections are reset.",
+        ("Run `pilotfish network` on the gateway.", "Check the remote gateway, the tunnel's `via` and the export's `regions`."),
+    ),
+    Alert(
+        "PilotfishRegionLinkDown",
+        "avg_over_time(pilotfish_network_link_up[{5m}]) < 0.9",
+        "{5m}",
+        "ticket",
+        "The link from {{ $labels.instance }} to {{ $labels.peer_region }} is down or unstable",
+        "Tunnels take a slower path through a relay, if they have one.",
+        ("`pilotfish network` shows the paths in use.", "`peer_refused` in either gateway's log means mismatched credentials or names."),
+    ),
+    Alert(
+        "PilotfishRegionLinkLossy",
+        "avg_over_time(pilotfish_network_link_loss_ratio[{5m}]) > 0.05",
+        "{10m}",
+        "ticket",
+        "The link to {{ $labels.peer_region }} loses {{ $value | humanizePercentage }} of its packets",
+        "Each lost packet delays every traffic class on the link.",
+        ("If the link is saturated, set its `bandwidth` to about 85% of its capacity.",),
+    ),
+    Alert(
+        "PilotfishTunnelConnectionsFailing",
+        "rate(pilotfish_network_failed_connections_total[{5m}]) > 0.1",
+        "{10m}",
+        "ticket",
+        "Tunnelled connections are failing at {{ $labels.instance }}",
+        "An export is missing, forbidden or unreachable, or a gateway is at its connection limit.",
+        ("`pilotfish network` shows the latest reason.",),
+    ),
+)
+
 _DOCUMENTS: Final = (
     Alert(
         "PilotfishDocumentsStale",

@@ -35,21 +35,23 @@ spec:
       interval: {{ .interval }}
       {{- include "pilotfish.labelled" "agents" | nindent 6 }}
 {{- end }}
-{{- if $.Values.coordinator.enabled }}
+{{- range $part := list "coordinator" "gateway" }}
+{{- with and (index $.Values $part | default dict).enabled $.Values.monitoring }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ $name }}-coordinator
+  name: {{ $name }}-{{ $part }}
   namespace: {{ $.Release.Namespace }}
   labels: {{- merge (deepCopy (.labels | default dict)) (include "pilotfish.labels" $ | fromYaml) | toYaml | nindent 4 }}
 spec:
   selector:
-    matchLabels: {{- include "pilotfish.selector" (list $ "coordinator") | nindent 6 }}
+    matchLabels: {{- include "pilotfish.selector" (list $ $part) | nindent 6 }}
   endpoints:
     - port: health
       interval: {{ .interval }}
-      {{- include "pilotfish.labelled" "coordinator" | nindent 6 }}
+      {{- include "pilotfish.labelled" $part | nindent 6 }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if .rules }}

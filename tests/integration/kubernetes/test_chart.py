@@ -19,10 +19,21 @@ from tests.harness.kubernetes.validation import VERSIONS, problems
 
 TOKEN = {"name": "ops", "role": "admin", "sha256": "0" * 64}
 KEY = "A" * 43 + "="
+GATEWAY = {
+    "enabled": True,
+    "keysSecret": "gateway-keys",
+    "gateways": {"us": {"address": "us.example:7960", "bandwidth": 10_000_000}, "ap": {"address": "ap.example:7960", "bandwidth": "10MB"}},
+    "exports": {"chat": {"address": "chat.games.svc:80", "regions": ["us"]}},
+    "tunnels": {"chat": {"port": 7001, "region": "us", "via": ["ap"], "traffic_class": "backup"}},
+    "classes": {"backup": {"weight": 2}},
+}
 SETS: dict[str, dict[str, Any]] = {
     "as it is": {},
     "with a coordinator": {"coordinator": {"enabled": True, "tokens": [TOKEN]}, "fleet": {"namespaces": ["shop"]}, "region": "eu"},
+    "a gateway alone": {"injector": {"enabled": False}, "region": "eu", "gateway": GATEWAY},
     "everything": {
+        "region": "eu",
+        "gateway": GATEWAY,
         "coordinator": {
             "enabled": True,
             "store": {"kind": "etcd", "endpoints": ["http://etcd:2379"]},
@@ -195,6 +206,8 @@ def test_names_lead_somewhere(values: dict[str, Any]) -> None:
             chosen = [pod for pod in templates if selector.items() <= pod["metadata"]["labels"].items()]
             assert len(chosen) == 1, one["metadata"]["name"]
             ports = {port["name"]: port["containerPort"] for port in chosen[0]["spec"]["containers"][0]["ports"]}
+            if one["metadata"]["name"].endswith("-gateway"):
+                ports |= {tunnel["port"]: tunnel["port"] for tunnel in values["gateway"]["tunnels"].values()}
             if one["kind"] == "Service":
                 assert {port["targetPort"] for port in spec["ports"]} <= set(ports)
             if one["kind"] == "NetworkPolicy":
@@ -251,6 +264,11 @@ def test_a_key_without_a_value_is_as_none(section: str, key: str) -> None:
     ("values", "words"),
     [
         ({"injektor": {}}, "injektor"),
+        ({"gateway": GATEWAY}, "region: expected"),
+        ({"region": "us", "gateway": GATEWAY}, "expected another region"),
+        ({"region": "eu", "gateway": GATEWAY | {"keysSecret": ""}}, "gateway.keysSecret"),
+        ({"region": "eu", "gateway": GATEWAY | {"classes": {}}}, "traffic_class"),
+        ({"region": "eu", "gateway": GATEWAY | {"tunnels": {"a": {"port": 7960, "region": "us"}}}}, "tunnels.a.port"),
         ({"injector": None}, "missing property 'injector'"),
         ({"coordinator": {"persistence": None}}, "missing property 'persistence'"),
         ({"coordinator": {"enabled": True, "store": None}}, "missing property 'store'"),

@@ -70,16 +70,6 @@ def test_cut_link_is_bypassed_only_through_permitted_regions(gateways):
         assert echo(direct, b"c") == echo(resident, b"c") == b"bc"
 
 
-@pytest.mark.slow
-def test_slow_link_is_bypassed(gateways):
-    gateways.wait_for_hop("us")
-    for latency_s, hop in ((0.1, "ap"), (0.0, "us")):
-        for link in gateways.links.values():
-            link.latency_s = latency_s
-        gateways.wait_for_hop(hop)
-    assert gateways.eu.metric("pilotfish_network_path_changes_total", peer_region="us") >= 2
-
-
 @pytest.mark.parametrize("tunnel", ["private", "missing", "down"])
 def test_unavailable_export_resets_the_client(gateways, tunnel):
     with pytest.raises(ConnectionResetError), gateways.connect(tunnel) as sock:

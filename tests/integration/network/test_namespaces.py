@@ -3,6 +3,7 @@
 import ctypes
 import os
 import random
+import re
 import urllib.request
 from contextlib import ExitStack, closing
 from itertools import combinations, count
@@ -45,7 +46,13 @@ def config(region, directory):
         "api": {"listen": f"unix:{directory}/{region}.sock"},
         "services": {"web": {"hosts": ["localhost"], "endpoints": ["127.0.0.1:7001"]}},
         "documents": {"data": f"{directory}/{region}", "bind": f"{host}:7950"},
-        "consensus": {"bind": f"{host}:7948", "data": f"{directory}/{region}-log", "bootstrap": [region], "voters": 1, "hierarchy": hierarchy},
+        "consensus": {
+            "bind": f"{host}:7948",
+            "data": f"{directory}/{region}-log",
+            "bootstrap": [region],
+            "voters": 1,
+            "hierarchy": hierarchy,
+        },
     }
 
 
@@ -71,10 +78,14 @@ class Regions:
     def hops(self):
         return {path["tunnel"]: path["next_hop"] for path in self.eu.get("/status")["network"]["paths"]}
 
+    def fetch(self, path):
+        """From the health port of us, through eu's proxy."""
+        with urllib.request.urlopen(urllib.request.Request(self.eu.url + path, headers={"Host": "localhost"}), timeout=60) as response:
+            return response.read().decode()
+
     def exchange(self):
         """An HTTP request, then a strong write and read, which need both replication and global consensus."""
-        with urllib.request.urlopen(urllib.request.Request(f"{self.eu.url}/healthz", headers={"Host": "localhost"}), timeout=60) as response:
-            assert response.status == 200
+        assert 'peer_region="eu"' in self.fetch("/metrics")
         text = random.Random(next(self.serial)).randbytes(50_000).hex()
         writer, reader = (client.documents.document("scenes", "inn", consistency="strong") for client in self.clients)
 
@@ -115,10 +126,8 @@ def test_everything_bypasses_a_cut_link(regions):
     regions.direct.loss = 1.0
     regions.exchange()
     assert set(regions.hops().values()) == {"ap"}
-    import time #X
-    for i in range(8): #X
-        time.sleep(4); t=time.time(); regions.exchange(); print(time.time()-t, str(regions.eu.get("/cluster/wan"))[:100], [(m["name"],m["state"]) for m in regions.eu.get("/cluster/wan")["members"]]) #X
-    print(regions.eu.call("/cache/purge", {"tag":"x","wait":"3s"}, "POST")) #X
+    assert "us" in regions.eu.post("/cache/purge", {"tag": "a", "wait": "1s"})["unreachable"]  # acknowledgements are not relayed
+    wait_until(lambda: re.search(r"^pilotfish_mesh_invalidations_received_total.* 1", regions.fetch("/metrics"), re.M), "the purge")
 
 
 @pytest.mark.parametrize("fault", [{"loss": 0.15}, {"bits_per_s": 400e3}], ids=["lossy", "narrow"])

@@ -124,6 +124,17 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
         ["PilotfishDocumentsLagging"],
         {f'pilotfish_documents_replication_lag_seconds_bucket{{instance="a",le="{bound}"}}': "0+60x240" for bound in ("5.0", "+Inf")},
     ),
+    (["PilotfishTunnelWithoutPath"], {'pilotfish_network_path{tunnel="chat",next_hop="us",instance="a"}': "0x240"}),
+    (
+        ["PilotfishRegionLinkDown"],
+        {
+            'pilotfish_network_link_up{peer_region="us",instance="a"}': "0x240",
+            'pilotfish_network_path{tunnel="chat",next_hop="us",instance="a"}': "0x240",
+            'pilotfish_network_path{tunnel="chat",next_hop="ap",instance="a"}': "1x240",
+        },
+    ),
+    (["PilotfishRegionLinkLossy"], {'pilotfish_network_link_loss_ratio{peer_region="us",instance="a"}': "0.1x240"}),
+    (["PilotfishTunnelConnectionsFailing"], {'pilotfish_network_failed_connections_total{instance="a"}': "0+60x240"}),
     (["PilotfishTierDown"], {'pilotfish_tier_available{tier="l2",instance="a"}': "0x240"}),
     (["PilotfishAgentApart"], {'pilotfish_cluster_trouble{instance="a"}': "1x240"}),
     (

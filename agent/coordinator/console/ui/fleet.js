@@ -1,7 +1,7 @@
 // Services and agents.
 
 import { h, sparkline } from "./dom.js";
-import { ago, bytes, count, ms, percent } from "./format.js";
+import { ago, bytes, count, ms, percent, plural } from "./format.js";
 import { badge, bar, number, table } from "./parts.js";
 
 const KEPT = 60;
@@ -40,7 +40,7 @@ export function agents(view) {
   const found = view.agents.filter((row) => wanted.every((word) => words(row).includes(word)));
   const total = Object.entries(view.counts).reduce((sum, [name, number_of]) => (name === "not_ready" ? sum : sum + number_of), 0);
   const regions = Object.entries(view.regions).map(([region, zones]) => `${region}: ${Object.entries(zones).map(([zone, number_of]) => `${zone || "–"} ${count(number_of)}`).join(", ")}`);
-  const note = `${count(Math.min(found.length, ROWS))} of ${count(total)} agents${regions.length ? `. ${regions.join("; ")}` : ""}`;
+  const note = `${count(Math.min(found.length, ROWS))} of ${plural(total, "agent")}${regions.length ? `. ${regions.join("; ")}` : ""}`;
   if (!found.length) return [h("p", { class: "note" }, total ? "No agents match the filter." : "No agents are connected.")];
   const heads = ["agent", "status", "region", "zone", "agent CPU", "#agent memory", "#host CPU / memory", "#loop lag ms", "#egress/s", "#ingress/s", "#uptime", "version", "configuration"];
   return [h("p", { class: "note" }, `${note}. Agent CPU is relative to one core. Host usage is the container's if it has limits.`), h("article", { class: "card" }, table("Agents", heads, found.slice(0, ROWS).map((row) =>

@@ -1,7 +1,7 @@
 // What the coordinator decides: rollouts, scaling, shards.
 
 import { h } from "./dom.js";
-import { clock, count, percent } from "./format.js";
+import { clock, count, percent, plural } from "./format.js";
 import { badge, bar, number, table } from "./parts.js";
 
 const PHASES = { running: "plain", paused: "warn", done: "good", back: "bad" };
@@ -38,7 +38,7 @@ export function scaling(view) {
   return [h("div", { class: "cards" }, view.scaling.map((row) =>
     h("article", { class: "card", key: row.service },
       h("h3", {}, row.service,
-        row.current === row.replicas ? badge(`${row.current} replicas`, "good") : badge(`${row.current} → ${row.replicas} replicas`, "warn"),
+        row.current === row.replicas ? badge(plural(row.current, "replica"), "good") : badge(`${row.current} → ${plural(row.replicas, "replica")}`, "warn"),
         !row.apply && badge("dry run", "gone"),
         row.price_hour !== null && h("span", { class: "dim right" }, `${row.price_hour.toFixed(2)} per hour`)),
       row.load !== null && h("p", { class: "note" }, `load ${count(row.load)}${row.load_ahead !== null ? `, forecast ${count(row.load_ahead)}` : ""}`),
@@ -60,7 +60,7 @@ export function shards(view) {
     h("article", { class: "card", key: set.name },
       h("h3", {}, set.name, badge(set.mode, "plain"), set.moving > 0 && badge(`${set.moving} slices moving`, "warn"), set.pinned > 0 && badge(`${set.pinned} poison keys`, "bad"),
         h("span", { class: "dim right" }, `imbalance ${percent(set.imbalance)}, map version ${set.version}`)),
-      h("div", { class: "slots", role: "img", "aria-label": `${set.slices.length} slices of ${set.members.length} agents` }, set.slices.slice(0, 400).map((one) =>
+      h("div", { class: "slots", role: "img", "aria-label": `${plural(set.slices.length, "slice")} of ${plural(set.members.length, "agent")}` }, set.slices.slice(0, 400).map((one) =>
         h("span", { class: one.to.length > 0 && "moving", title: `${one.start} to ${one.end}: ${one.owners.join(", ") || "unassigned"}`, style: { ...hue(one.owners[0] ?? ""), "--part": String(one.end - one.start) } }))),
       table(`Owners of ${set.name}`, ["agent", "status", "keys", "#load", "#requests/s"], set.members.map((row) =>
         h("tr", { key: row.id },

@@ -1,7 +1,7 @@
 // Summary tiles and the list of problems.
 
 import { h, sparkline } from "./dom.js";
-import { count, ms, percent } from "./format.js";
+import { count, ms, percent, plural } from "./format.js";
 import { badge } from "./parts.js";
 
 const KEPT = 60;
@@ -58,9 +58,10 @@ export function troubles(view) {
     if (row.state === "dead" || row.state === "suspect") note(row.state === "dead" ? "bad" : "warn", row.state, `${row.id} has not reported for ${Math.round(row.silent_s)} s`);
     else if (row.state === "alive" && !row.ready) note("warn", "not ready", `${row.id}: ${row.why}`);
   }
+  for (const row of view.network) for (const problem of row.problems.slice(0, 3)) note(problem.severe ? "bad" : "warn", "network", `${row.region}: ${problem.text}`);
   for (const row of view.services) {
     if (row.requests_per_s && row.errors_per_s / row.requests_per_s > 0.01) note("bad", "errors", `${row.name}: ${percent(row.errors_per_s / row.requests_per_s)} of its requests`);
-    if (row.short) note("warn", "endpoints", `${row.name}: ${row.short} agents report unavailable endpoints`);
+    if (row.short) note("warn", "endpoints", `${row.name}: unavailable endpoints reported by ${plural(row.short, "agent")}`);
   }
   for (const row of view.rollouts) {
     if (row.phase === "paused") note("warn", "rollout", `${row.service} is paused: ${row.now}`);

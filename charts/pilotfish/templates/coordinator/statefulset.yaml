@@ -295,6 +295,10 @@ spec:
         - namespaceSelector: {}
           podSelector:
             matchLabels: { pilotfish.io/injected: "true" }
+        {{- if (.Values.gateway).enabled }}
+        - podSelector:
+            matchLabels: {{- include "pilotfish.selector" (list . "gateway") | nindent 14 }}
+        {{- end }}
       ports:
         - { port: 7950, protocol: TCP }
         - { port: 7946, protocol: TCP }
