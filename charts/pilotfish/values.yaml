@@ -185,6 +185,43 @@ fleet:
   keyring: []
   # Your own Secret with `keyring.json`. It must exist in the release namespace and in every agent namespace.
   existingSecret: ""
+# This region's [gateway](../../docs/guides/network.md), which routes and shapes traffic to other regions.
+gateway:
+  # Deploy the gateway. Requires `region` and `keysSecret`.
+  enabled: false
+  # A Secret with `keyring.json`, a JSON list of base64 keys that is the same in every region.
+  keysSecret: ""
+  # Gateways by region, such as `{us: {address: "us.example.com:7960", bandwidth: 10MB}}`.
+  gateways: {}
+  # Servers that other regions may reach, such as `{chat: {address: "chat.games.svc:80"}}`.
+  exports: {}
+  # Ports of the `…-gateway` Service that lead to other regions' exports, such as `{chat: {port: 7001, region: us, via:
+  # [ap]}}`.
+  tunnels: {}
+  # Additional traffic classes, such as `{backup: {weight: 1, bandwidth: 2MB}}`.
+  classes: {}
+  # NetworkPolicy `from` entries allowed to use the tunnels. Empty allows injected pods and coordinators.
+  tunnelsFrom: []
+  # The `…-gateway-link` Service, which other regions connect to on port 7960.
+  service:
+    # Service type.
+    type: "LoadBalancer"
+    # Service annotations, for example to request an internal load balancer.
+    annotations: {}
+    # CIDRs that may connect. Empty allows all.
+    loadBalancerSourceRanges: []
+  # Container resource requests and limits.
+  resources: {"requests": {"cpu": "250m", "memory": "192Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}
+  # Pod node selector.
+  nodeSelector: {}
+  # Pod tolerations.
+  tolerations: []
+  # Pod affinity rules.
+  affinity: {}
+  # Pod priority class.
+  priorityClassName: ""
+  # Additional pod annotations.
+  podAnnotations: {}
 # Scheduled [backups](../../docs/operations/backup.md) of the coordinator, and of applications' state and documents.
 backup:
   # Create the CronJobs.

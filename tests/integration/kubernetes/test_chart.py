@@ -314,7 +314,7 @@ def test_monitors_find_ports_and_prometheus_takes_the_rules(tmp_path: Path) -> N
     objects = rendered(SETS["everything"])
     services = [one for one in objects if one["kind"] == "Service"]
     monitors = [one for one in objects if one["kind"] == "ServiceMonitor"]
-    assert len(monitors) == 2
+    assert len(monitors) == 3
     for one in [*monitors, *(one for one in objects if one["kind"] == "PodMonitor")]:
         for endpoint in one["spec"].get("endpoints") or one["spec"]["podMetricsEndpoints"]:
             assert endpoint["honorLabels"] is True  # else `endpoint` and `namespace` of our metrics are renamed

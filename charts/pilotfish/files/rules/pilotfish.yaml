@@ -231,6 +231,40 @@ groups:
     annotations:
       summary: '{{ $value }} documents have unresolved conflicts'
       description: Fields hold concurrent values that neither the application nor a resolver has merged. `pilotfish documents list COLLECTION --conflicts` shows them. Write the fields again, or configure a resolver.
+- name: pilotfish-network
+  rules:
+  - alert: PilotfishTunnelWithoutPath
+    expr: max by (instance, tunnel) (pilotfish_network_path) == 0
+    for: 1m
+    labels:
+      severity: page
+    annotations:
+      summary: The tunnel {{ $labels.tunnel }} has no path to its region
+      description: The direct link is down and no permitted relay reaches the region, so connections are reset. Run `pilotfish network` on the gateway.
+  - alert: PilotfishRegionLinkDown
+    expr: avg_over_time(pilotfish_network_link_up[5m]) < 0.9
+    for: 5m
+    labels:
+      severity: ticket
+    annotations:
+      summary: The link from {{ $labels.instance }} to {{ $labels.peer_region }} is down or unstable
+      description: Tunnels take a slower path through a relay, if they have one. `pilotfish network` shows the paths in use.
+  - alert: PilotfishRegionLinkLossy
+    expr: avg_over_time(pilotfish_network_link_loss_ratio[5m]) > 0.05
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: The link to {{ $labels.peer_region }} loses {{ $value | humanizePercentage }} of its packets
+      description: Each lost packet delays every traffic class on the link. If the link is saturated, set its `bandwidth` to about 85% of its capacity.
+  - alert: PilotfishTunnelConnectionsFailing
+    expr: rate(pilotfish_network_failed_connections_total[5m]) > 0.1
+    for: 10m
+    labels:
+      severity: ticket
+    annotations:
+      summary: Tunnelled connections are failing at {{ $labels.instance }}
+      description: An export is missing, forbidden or unreachable, or a gateway is at its connection limit. `pilotfish network` shows the latest reason.
 - name: pilotfish-security
   rules:
   - alert: PilotfishPeersRefused
