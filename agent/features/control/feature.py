@@ -68,7 +68,8 @@ def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
     shuffle(named)  # not everybody at the first one
 
     def places() -> list[Place]:
-        return named or (directory.chairs() if directory is not None else [])
+        own = [parse_place(text, 1) for text in agent.addresses.get("agents", ())]  # gossip lists only other members' coordinators
+        return named or [*(directory.chairs() if directory is not None else ()), *own]
 
     def interval_s() -> float:
         return agent.settings.control.interval if agent.settings.control is not None else config.interval

@@ -95,7 +95,9 @@ async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: 
     """Where agents report, and the cluster's members told of it. Raises OSError."""
     node = agent.get(CLUSTER)
     keys, tls = secured(config.security, node)
-    stream = AgentStream(fleet, agent.agent_id, agent.log, keys, tls)
+    # The handshake refuses a peer with its own name, and this process may report to its own coordinator.
+    name = agent.agent_id if agent.settings.control is None else "(coordinator)"
+    stream = AgentStream(fleet, name, agent.log, keys, tls)
     host, _, port = config.bind.rpartition(":")
     try:
         await stream.start((host.strip("[]"), int(port)))
