@@ -1,0 +1,148 @@
+"""Recovery of agents that own shards or lead, and its undoing, under traffic."""
+
+import json
+from contextlib import ExitStack
+
+import pytest
+
+from tests.harness.cluster.mesh import Mesh
+from tests.harness.cluster.serf import PORT
+from tests.harness.consensus.group import TIMING, Client
+from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators, with_ports
+from tests.harness.coordinator.shards import SET, Owner, ShardFleet, Traffic, overlaps
+from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
+from tests.integration.insights.test_recovery import audited, reaches
+
+pytestmark = pytest.mark.slow
+SHARDS = {"set": SET, "key": ["path:/carts/{key}"]}
+CONTROL = {"interval": "200ms", "security": {"plaintext": True}}
+SERVICES = {SET: {"hosts": ["*"], "shards": SHARDS}, "announced": {"hosts": ["announced"], "discovered": True}}
+
+
+@pytest.fixture
+def stack():
+    with ExitStack() as stack:
+        yield stack
+
+
+def coordinator_section(hook, folder, **recovery):
+    (folder / "secret").write_text("0123456789abcdef")
+    return {
+        "insights": {"interval": "100ms"},
+        "recovery": {"mode": "webhook", "webhook": f"http://{hook.address}/", "shift_delay": "1s", **recovery},
+        "scaling": {"webhook_secret_file": str(folder / "secret")},
+    }
+
+
+def start_owner(stack, mesh, name, folder, control, **more):
+    app, ingress = Owner(name, folder), f"{mesh.hosts[name]}:{PORT + 100}"
+    stack.callback(app.kill)
+    config = {
+        "listen": {"ingress": ingress},
+        "application": {"endpoints": [app.address], "shards": SHARDS},
+        "announce": [{"service": "announced", "address": ingress}],
+        "control": {**control, "service": SET},
+        "insights": {"interval": "200ms", "cpu_limit": 8},
+    }
+    mesh.start_with(name, config | more)
+    return app
+
+
+def exhaust_pool(agent):
+    agent.post("/load", {"metrics": {"pool": 20, "pool_limit": 20}, "ttl": 300})
+
+
+def test_a_leader_hands_everything_over_before_its_own_restart(stack, tmp_path):
+    hook = stack.enter_context(Upstream())
+    section = coordinator_section(hook, tmp_path, per_hour_max=1)
+    timing = {**TIMING, "election": "1500ms", "replace_after": "5m"}
+    group = stack.push(Coordinators("a", "b", "c", section=section, consensus={"timing": timing}))
+
+    def start(name):
+        return start_owner(stack, group, name, tmp_path, CONTROL, consensus=group.section(name), api=group.api(name))
+
+    apps = {name: start(name) for name in "abc"}
+    shards = stack.enter_context(ShardFleet(list(group.agents.values()), "exclusive", interval="1s"))
+    shards.settled(*"abc")
+    shards.start("front")
+    victim = group.chief()
+    others = [name for name in "abc" if name != victim]
+    head = group.agents[others[0]]
+    wait_until(lambda: head.call("/consensus/transfer", {"agent": victim}) and group.leader() == victim, "the victim to lead consensus")
+    with Traffic([shards.agents["front"].egress], clients=2, takes_s=0.02) as traffic:
+        wait_until(lambda: any(name == victim for _, _, name in traffic.answered), "the victim to serve")
+        exhaust_pool(group.agents[victim])
+        wait_until(lambda: hook.requests, "the webhook", 120)
+        assert group.chief() != victim and group.leader() != victim
+        group.agents[victim].kill()  # no graceful shutdown makes up for a missed handover
+        apps[victim].kill()
+        assert Client(group, others[0]).put("key", "value") < 300
+        exhaust_pool(head)
+        reaches(head, "blocked", "per_hour_max")  # the new leader knows the old one's budget
+        start(victim)
+        assert reaches(head, "done")["voter_of"] == group.status(others[0])["group_id"]
+        shards.settled(*"abc")
+    assert not traffic.failed and not overlaps(apps.values())
+    assert {json.loads(call.body)["data"]["agent"] for call in hook.requests} == {victim}
+    assert audited(head) == ["draining", "restarting", "replacing", "done"]
+
+
+def test_a_recovery_outlives_the_leader_that_began_it(stack, tmp_path):
+    hook = stack.enter_context(Upstream())
+    group = stack.enter_context(Coordinators("x", "y", "z", section=coordinator_section(hook, tmp_path, shift_delay="3s")))
+    mesh, shards, front = start_fleet(stack, list(group.agents.values()), tmp_path)
+    leader = group.agents[group.chief()]
+    with Traffic([front.egress], clients=2, takes_s=0.02) as traffic:
+        exhaust_pool(mesh.agents["a"])
+        wait_until(lambda: mesh.agents["a"].event("retiring"), "the drain", 120)
+        leader.kill()
+        reaches(group.agents[group.chief()], "replacing")
+        mesh.agents["a"].kill()
+        shards.settled("b")
+        served = len(traffic.answered)
+        wait_until(lambda: len(traffic.answered) > served + 50, "more requests")
+    assert not traffic.failed and len({call.header("webhook-id") for call in hook.requests}) == 1
+
+
+def start_fleet(stack, heads, folder):
+    control = {**CONTROL, "coordinators": [head.addresses["agents"][0] for head in heads]}
+    mesh, shards = stack.push(Mesh("a", "b", "front")), stack.enter_context(ShardFleet(heads))
+    for name in "ab":
+        start_owner(stack, mesh, name, folder, control)
+    shards.settled("a", "b")
+    front = mesh.start_with("front", {"control": control, "services": SERVICES})
+    wait_until(lambda: in_service(mesh), "discovery")
+    return mesh, shards, front
+
+
+def in_service(mesh):
+    announced = mesh.agents["front"].metric("pilotfish_endpoint_usable", service="announced", endpoint=f"{mesh.hosts['a']}:{PORT + 100}")
+    return announced and mesh.agents["a"].call("/readyz")[0] == 200
+
+
+@pytest.mark.parametrize("cause", ["refused restart", "lost coordinator", "overload"])
+def test_a_failed_recovery_returns_the_instance_to_service(stack, tmp_path, cause):
+    hook = stack.enter_context(Upstream(response(status=403)))
+    head = stack.enter_context(CoordinatorProcess(coordinator_section(hook, tmp_path, timeout="5m" if cause == "overload" else "4s")))
+    mesh, shards, front = start_fleet(stack, [head], tmp_path)
+    victim = mesh.agents["a"]
+    with Traffic([front.egress], clients=2, takes_s=0.02) as traffic:
+        exhaust_pool(victim)
+        wait_until(lambda: victim.event("retiring"), "the drain", 120)
+        if cause == "overload":
+            shards.settled("b")
+            assert not in_service(mesh)
+            mesh.agents["b"].post("/load", {"ai": 1.0, "ttl": 300})
+        if cause == "lost coordinator":
+            head.kill()
+        else:
+            reaches(head, "failed", "utilization_max" if cause == "overload" else "timed out")
+            shards.settled("a", "b")
+        wait_until(lambda: victim.event("retirement undone") and in_service(mesh), "the instance to return")
+    assert not traffic.failed
+
+
+def test_an_agent_finds_the_coordinator_in_its_own_process():
+    with Mesh("a", coordinator=with_ports({}), control=CONTROL) as mesh:
+        assert wait_until(lambda: mesh.agents["a"].event("coordinator_found"), "the connection")["coordinator"] == "a"
