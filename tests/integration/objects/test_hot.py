@@ -91,16 +91,19 @@ def test_a_hot_object_is_renewed_though_its_time_is_long(mesh: Mesh) -> None:
 
 def test_people_see_what_is_hot_and_the_planner_of_slots_gets_what_redis_is_asked_for(mesh: Mesh) -> None:
     a = mesh.agents["a"]
-    done = pilotfish("objects", "hot", "--api", api(a))
-    assert "front" in done.stdout
-    assert "catalogue" in done.stdout
+    ask(a, "PUT", "/v1/objects/catalogue/front", b"3")
+
+    def listed():
+        read_often(a, "front", 200)
+        output = pilotfish("objects", "hot", "--api", api(a)).stdout
+        return "front" in output and "catalogue" in output and a.metric("pilotfish_object_hot") == 1
+
+    wait_until(listed, "the command and the metric to show the hot object")
     for _ in range(30):  # what is nowhere is asked of Redis each time
         with RawClient(place(a)) as client:
             assert client.send(b"GET /v1/objects/catalogue/nowhere HTTP/1.1\r\nHost: localhost\r\n\r\n").reply().status == 404
     keys = shown(a)["keys"]
     assert max(keys, key=keys.__getitem__) == "pf:o:catalogue:{nowhere}"
-    text = a.call("/metrics")[1]
-    assert b"pilotfish_object_hot 1.0" in (text if isinstance(text, bytes) else text.encode())
 
 
 @pytest.mark.slow
