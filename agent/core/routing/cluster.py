@@ -150,8 +150,12 @@ class Cluster(EndpointSet):
 
     # -- endpoint selection
 
-    def pick(self, now: float, hash_key: int = -1, avoid: Endpoint | None = None) -> Endpoint | None:
-        """Pick an endpoint, or return None if none is available. `avoid` is the endpoint of an attempt that just failed."""
+    def pick(self, now: float, hash_key: int = -1, avoid: Endpoint | None = None, failed: tuple[Endpoint, ...] = ()) -> Endpoint | None:
+        """Choose the endpoint for an attempt, or None if none is available.
+
+        `failed` lists the endpoints on which this request has failed. They are reused only if no other endpoint is usable, and
+        `avoid`, the endpoint of the previous attempt, is the last choice.
+        """
         self._look_if_due(now)
         chooser = self._all
         if chooser is None:
@@ -164,7 +168,7 @@ class Cluster(EndpointSet):
             if endpoint.breaker.state != CLOSED and not endpoint.breaker.could_allow(now):
                 continue
             best = endpoint
-            if endpoint is avoid:
+            if endpoint is avoid or (failed and endpoint in failed):
                 continue
             if endpoint.ramp < 1.0 and self._random.u32() > endpoint.ramp * 4_294_967_295.0:
                 rival = self._compared_with(endpoint, avoid, now)
@@ -172,6 +176,8 @@ class Cluster(EndpointSet):
                     continue
                 best = rival
             break
+        if failed and (best is None or best is avoid or best in failed):
+            best = self._usable_except(now, (*failed, avoid)) or best
         if best is None or best is avoid:
             best = self._any_usable(now, avoid) or best
         if best is None:
@@ -230,18 +236,22 @@ class Cluster(EndpointSet):
             return None
         return rival
 
-    def _any_usable(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
-        """Scan for any usable endpoint from a random offset, after several picks have failed.
-
-        The first candidate normally succeeds, unless its breaker opened since the last refresh.
-        """
+    def _usable_except(self, now: float, excluded: tuple[Endpoint | None, ...]) -> Endpoint | None:
+        """Scan from a random position. The scan is short: it skips only `excluded` and breakers that opened since the last refresh."""
         usable = self._usable
         count = len(usable)
         start = (self._random.u32() * count) >> 32
         for step in range(count):
             endpoint = usable[(start + step) % count]
-            if endpoint is not avoid and endpoint.breaker.could_allow(now):
+            if endpoint not in excluded and endpoint.breaker.could_allow(now):
                 return endpoint
+        return None
+
+    def _any_usable(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
+        """The fallback when `PICKS_MAX` choices found no endpoint."""
+        found = self._usable_except(now, (avoid,))
+        if found is not None:
+            return found
         if avoid is not None:
             for endpoint in self.endpoints:  # prefer an ejected endpoint to the one that just failed
                 if endpoint is not avoid and endpoint.healthy and endpoint.busy_until <= now and endpoint.breaker.could_allow(now):

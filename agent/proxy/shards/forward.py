@@ -60,10 +60,11 @@ class ShardForward(Forward):
 
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
         table = self.shards.table
+        failed = self.failed_endpoints
         if table is None and self.named:
             return self.use.endpoint(self.named)
         if table is None or self.hash_key < 0:
-            return self.cluster.pick(now, -1, avoid)
+            return self.cluster.pick(now, -1, avoid, failed)
         shard = table.of_slot[self.hash_key]
         if shard.leaving:
             return None
@@ -72,10 +73,10 @@ class ShardForward(Forward):
             endpoint = self.use.endpoint(address)
             if endpoint is None or (endpoint is avoid and len(shard.addresses) > 1):
                 continue
-            if best is None or endpoint.in_flight < best.in_flight:
+            if best is None or (endpoint.in_flight < best.in_flight if (endpoint in failed) == (best in failed) else best in failed):
                 best = endpoint
-        if self.shards.affinity and (best is None or best is avoid or not best.usable):
-            return self.cluster.pick(now, -1, avoid)
+        if self.shards.affinity and (best is None or best is avoid or best in failed or not best.usable):
+            return self.cluster.pick(now, -1, avoid, failed)
         return best
 
     # -- waiting

@@ -51,10 +51,11 @@ class Relay:
             raise OSError(reason_text(refusal)[1])
         retries = cluster.service.retries
         endpoint = None
+        failed: tuple[Endpoint, ...] = ()
         code, problem = outcome.LOCAL, f"service {cluster.name} has no healthy endpoint"
         try:
             for _ in range(1 + (retries.attempts if "connect-failure" in retries.on else 0)):
-                failed, endpoint = endpoint, cluster.pick(clock(), self._hash_key, endpoint)
+                previous, endpoint = endpoint, cluster.pick(clock(), self._hash_key, endpoint, failed)
                 if endpoint is None:
                     break
                 started = clock()
@@ -69,8 +70,9 @@ class Relay:
                 finally:
                     if self.server is None:
                         endpoint.finish(clock(), clock() - started, code)
-                if endpoint is failed or len(cluster.endpoints) == 1:
+                if endpoint is previous or len(cluster.endpoints) == 1:
                     break
+                failed += (endpoint,)
             raise OSError(problem)
         finally:
             if self.server is None:

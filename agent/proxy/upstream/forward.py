@@ -44,6 +44,7 @@ class Forward(AttemptOwner):
         self.attempt: Attempt | None = None
         self.hedge: Attempt | None = None
         self.tries = 0
+        self.failed_endpoints: tuple[Endpoint, ...] = ()
         self.refusals = 0
         self.retry_slots = 0
         """Retry budget slots held by this request."""
@@ -198,8 +199,10 @@ class Forward(AttemptOwner):
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
         predictive = self.policy.predictive
         if predictive is not None:
-            return predictive.pick_for(now, predictive.estimator.costs.classify_head(self.head), self.hash_key, avoid)
-        return self.cluster.pick(now, self.hash_key, avoid)
+            return predictive.pick_for(
+                now, predictive.estimator.costs.classify_head(self.head), self.hash_key, avoid, self.failed_endpoints
+            )
+        return self.cluster.pick(now, self.hash_key, avoid, self.failed_endpoints)
 
     def _predict(self, cluster: PredictiveCluster, attempt: Attempt, now: float) -> None:
         if self.is_tunnel or self.policy.shards is not None:
@@ -469,6 +472,7 @@ class Forward(AttemptOwner):
             delay_s = min(delay_s, self.deadline - now)
         self._note("retry", round(delay_s * 1000, 3))
         avoid = attempt.endpoint
+        self.failed_endpoints += (avoid,)
         self.timer = self.path.loop.call_later(delay_s, self._retry_now, avoid)
 
     def _retry_now(self, avoid: Endpoint) -> None:

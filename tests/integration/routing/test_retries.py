@@ -57,6 +57,14 @@ def test_by_default_only_a_service_retries_a_response_and_elsewhere(listener, ca
         assert sorted([len(one.requests), len(two.requests)]) == calls
 
 
+@pytest.mark.parametrize("policy", ["random", "ml_optimized"])
+def test_two_retries_reach_the_only_working_endpoint_of_three(policy):
+    with Upstream(lambda _: response("no", 503)) as failing, Upstream(lambda _: response("ok")) as good:
+        config = service(closed_address(), failing.address, good.address, balance={"policy": policy})
+        with AgentProcess(config) as agent, RawClient(agent.egress) as client:
+            assert [client.get("/").status for _ in range(30)] == [200] * 30
+
+
 def test_a_post_that_could_not_be_sent_goes_to_another_endpoint() -> None:
     with Upstream(lambda request: response(request.body)) as good:
         config = service(closed_address(), good.address)

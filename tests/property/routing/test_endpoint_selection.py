@@ -163,6 +163,14 @@ def test_a_retry_goes_elsewhere() -> None:
         assert all(cluster.pick(1.0, -1, first) is other for _ in range(50))
 
 
+@pytest.mark.parametrize("policy", [*POLICIES, "ring_hash"])
+def test_a_retry_prefers_untried_endpoints(policy):
+    cluster = cluster_of(3, balance=Balance(policy=policy))
+    a, b, c = cluster.endpoints
+    assert {cluster.pick(1.0, key << 56, b, (a, b)) for key in range(100)} == {c}
+    assert {cluster.pick(1.0, key << 56, c, (a, b, c)) for key in range(100)} <= {a, b}
+
+
 def test_a_choice_does_not_walk_over_a_thousand_endpoints() -> None:
     """Counted, not timed: how often all of them are looked at, when every answer asks for it."""
     cluster = cluster_of(1000, **OPEN_TO_ALL)

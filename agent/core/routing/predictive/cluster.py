@@ -53,12 +53,14 @@ class PredictiveCluster(Cluster):
         self._origin = ""
         self._required: dict[str, float] | None = None
 
-    def pick_for(self, now: float, request: RequestClass, hash_key: int, avoid: Endpoint | None) -> Endpoint | None:
+    def pick_for(
+        self, now: float, request: RequestClass, hash_key: int, avoid: Endpoint | None, failed: tuple[Endpoint, ...] = ()
+    ) -> Endpoint | None:
         """Pick for a proxied request, whose outcome the caller reports to a `Prediction`."""
         self.request = request
         self._cost = request.known()
         self._observed = True
-        endpoint = self.pick(now, hash_key, avoid)
+        endpoint = self.pick(now, hash_key, avoid, failed)
         self._observed = False
         return endpoint
 
