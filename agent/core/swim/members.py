@@ -84,7 +84,7 @@ class Members:
             member.place = place_of(node.address, node.port)
         if node.state != before.state:
             member.changed_at = now
-        moves = member is not self.own and (node.state <= SUSPECT) != (before.state <= SUSPECT)
+        moves = member is not self.own and node.state != before.state and max(node.state, before.state) >= DEAD
         if moves:
             self._remove_from_list(member)
         member.node = node
@@ -92,7 +92,7 @@ class Members:
             self._add_to_list(member)
             if node.state <= SUSPECT:
                 self.drop_recent(member)
-            elif member.recent_info < 0:
+            elif before.state <= SUSPECT and member.recent_info < 0:
                 member.recent_info = len(self.recent)
                 self.recent.append(member)
         self.revision += 1

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from agent.core.swim.members import Member, Members
@@ -26,6 +26,7 @@ def check(members: Members) -> None:
     assert len(members.view()) == len(known) + 1
 
 
+@example([("add", 1, DEAD), ("state", 1, LEFT)])
 @given(st.lists(st.tuples(st.sampled_from(["add", "state", "reap", "next", "quiet"]), st.integers(1, 12), st.sampled_from([0, 1, 2, 3]))))
 def test_seats_are_kept_under_any_history(history: list[tuple[str, int, int]]) -> None:
     members = Members(Member(node(0), 0.0), Random(1).random)
@@ -33,7 +34,7 @@ def test_seats_are_kept_under_any_history(history: list[tuple[str, int, int]]) -
         member = members.by_name.get(f"n{number}")
         if what == "add" and member is None:
             members.add(node(number, state), 0.0)
-        elif what == "state" and member is not None and not (member.node.state >= DEAD and state >= DEAD):
+        elif what == "state" and member is not None:
             members.set_state(member, state, 1, 1.0)
         elif what == "reap" and member is not None and member.node.state in (DEAD, LEFT):
             members.reap(member)
