@@ -62,6 +62,8 @@ def _hierarchy_problems(
     taken = {"consensus.bind": config.bind, "cluster.bind": cluster.bind if cluster is not None else ""}
     if cluster is not None and cluster.wan is not None:
         taken["cluster.wan.bind"] = cluster.wan.bind
+    if cluster is not None and cluster.peers is not None:
+        taken["cluster.peers.bind"] = cluster.peers.bind
     for name, bind in taken.items():
         if hierarchy.bind == bind and not bind.endswith(":0"):
             errors.append(("bind", f"found {bind}, which is {name}'s"))

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from agent.cluster.config import ClusterConfig, ClusterWan
+from agent.cluster.config import ClusterConfig, ClusterPeers, ClusterWan
 from agent.cluster.consensus.config import ConsensusConfig
 from agent.cluster.consensus.validate import problems
 from agent.cluster.hierarchy.config import HierarchyConfig, HierarchyTiming
@@ -40,3 +40,9 @@ def test_what_is_well() -> None:
 )
 def test_what_is_not_is_told_with_what_was_expected(said: dict[str, Any], told: str) -> None:
     assert told in found(**said)
+
+
+def test_the_peer_cache_port_is_refused():
+    cluster = ClusterConfig(plaintext=True, wan=ClusterWan(), peers=ClusterPeers())
+    config = ConsensusConfig(memory=True, hierarchy=HierarchyConfig())
+    assert problems(config, cluster, "a", "eu") == [("hierarchy.bind", "found 0.0.0.0:7949, which is cluster.peers.bind's")]
