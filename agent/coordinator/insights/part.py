@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.insights.reports import observation_of, service_of
+from agent.coordinator.insights.stored_incidents import StoredIncidents
 from agent.coordinator.part import Context, Part, Route
 from agent.coordinator.store.interfaces import StoreError, Term
 from agent.core.anomaly.incidents import Analyzer, Change
@@ -20,6 +21,7 @@ from agent.core.schema import Schema, fields, operation
 
 AGENTS_PER_TURN: Final = 200
 AUDIT_PAGE: Final = 200
+SAVE_S: Final = 2.0
 
 
 class InsightsPart(Part):
@@ -38,26 +40,37 @@ class InsightsPart(Part):
 
     async def lead(self, term: Term) -> None:
         context = self.context
+        stored = StoredIncidents(self._analyzer, context.store, context.log)
         try:
-            while True:
-                await asyncio.sleep(context.config.insights.interval)
-                self._note_agent_changes()
-                if self._analyzer.open:
-                    await self._note_audited_changes()
-                observations = []
-                for count, record in enumerate(list(context.fleet.agents.values()), 1):
-                    if record.state in ("alive", "suspect"):
-                        observations.append(observation_of(record))
-                    if count % AGENTS_PER_TURN == 0:
-                        await asyncio.sleep(0)
-                self._observations = observations
-                for incident in self._analyzer.step(context.wall(), observations):
-                    context.log.warning("incident opened", id=incident.id, causes=[cause.service for cause in incident.causes])
+            await stored.load(context.wall())
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(stored.keep_saving(term, min(context.config.insights.interval, SAVE_S)))
+                while True:
+                    await asyncio.sleep(context.config.insights.interval)
+                    await self._analyze()
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None  # the fault event shows only the outermost message
         finally:
             self._reset()
 
+    async def _analyze(self) -> None:
+        context = self.context
+        self._note_agent_changes()
+        if self._analyzer.open:
+            await self._note_audited_changes()
+        observations = []
+        for count, record in enumerate(list(context.fleet.agents.values()), 1):
+            if record.state in ("alive", "suspect"):
+                observations.append(observation_of(record))
+            if count % AGENTS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        self._observations = observations
+        for incident in self._analyzer.step(context.wall(), observations):
+            context.log.warning("incident opened", id=incident.id, causes=[cause.service for cause in incident.causes])
+
     def _note_agent_changes(self) -> None:
         previous, self._facts = self._facts, {}
+        changes = []
         for name, record in self.context.fleet.agents.items():
             if "config" not in record.sections:
                 continue
@@ -70,18 +83,21 @@ class InsightsPart(Part):
                 at, description = self.context.wall(), f"{name}: {state if before['state'] != state else 'configuration changed'}"
             else:
                 continue
-            self._analyzer.changes.append(Change(at, service_of(record) or name, description))
+            changes.append(Change(at, service_of(record) or name, description))
+        self._analyzer.note(changes)
 
     async def _note_audited_changes(self) -> None:
         """Rollouts, scaling, drains and recoveries. Detection continues without them while the store is unavailable."""
         with suppress(StoreError):
             head, _ = await self.context.audit.head()
             page = await self.context.audit.page(max(self._audit_position, head.number - AUDIT_PAGE), AUDIT_PAGE)
+            changes = []
             for record in page.records:
                 agent = self.context.fleet.agents.get(record.subject)
                 service = (service_of(agent) if agent is not None else "") or record.subject
-                self._analyzer.changes.append(Change(record.at, service, f"{record.action} of {record.subject} by {record.actor}"))
+                changes.append(Change(record.at, service, f"{record.action} of {record.subject} by {record.actor}"))
                 self._audit_position = record.number
+            self._analyzer.note(changes)
 
     def routes(self) -> Iterable[Route]:
         described = operation("The service map, incidents, predicted failures and advice", {200: "Insights"})

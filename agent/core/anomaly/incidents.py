@@ -1,6 +1,5 @@
 """Builds the service map from observed traffic and groups related symptoms into incidents. Runs for one agent or a whole fleet."""
 
-from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -17,12 +16,13 @@ SYMPTOMS_MAX: Final = 100
 IDLE_S: Final = 300.0
 """A symptom ends if its metric has no data for this long."""
 FORGET_S: Final = 86_400.0
+CHANGES_MAX: Final = 1_000
 CHANGES_S: Final = 900.0
 RANKINGS: Final = 30
 """Causes are ranked for this many intervals after an incident opens, while the history still shows its onset."""
 
 
-class Change(Struct, frozen=True):
+class Change(Struct, frozen=True, order=True):
     at: float
     service: str
     description: str
@@ -50,21 +50,39 @@ class Analyzer:
     def __init__(self) -> None:
         self.edges: dict[tuple[str, str], Edge] = {}
         self.incidents: list[Incident] = []
-        self.changes: deque[Change] = deque(maxlen=1_000)
+        self.changes: list[Change] = []
         self._meter = TrafficMeter()
         self._monitors: dict[tuple[str, str], Monitor] = {}
         self._rankings_left: dict[int, int] = {}
-        self._last_id = 0
+        self.last_id = 0
 
     @property
     def open(self) -> list[Incident]:
         return [incident for incident in self.incidents if incident.ended_at is None]
 
+    def note(self, changes: Sequence[Change]) -> None:
+        """Keep the latest changes. A new leader reports some of them a second time."""
+        if changes:
+            self.changes = sorted({*self.changes, *changes})[-CHANGES_MAX:]
+
+    def restore(self, at: float, incidents: Sequence[Incident], changes: Sequence[Change], last_id: int) -> None:
+        """Continue from another analyzer. Its open symptoms last until their metrics return to the values before the incident."""
+        self.incidents = sorted(incidents, key=lambda incident: incident.id)
+        self.last_id = max([last_id, *(incident.id for incident in incidents)])
+        self.note(changes)
+        for symptom in (symptom for incident in self.open for symptom in incident.symptoms if symptom.ended_at is None):
+            key = symptom.service, symptom.metric
+            if key in self._monitors:  # a merge of two incidents was only partly stored
+                symptom.ended_at = at
+            else:
+                self._monitors[key] = Monitor(*key)
+                self._monitors[key].resume(at, symptom)
+
     def step(self, at: float, observations: Sequence[Observation]) -> list[Incident]:
         """Analyze one interval and return the incidents that it opened."""
         services, edges = self._meter.read(observations)
         self._map(at, edges)
-        graph, known = Graph(self.edges), self._last_id
+        graph, known = Graph(self.edges), self.last_id
         for symptom in self._detect(at, services):
             self._attach(symptom, graph)
         for incident in self.open:
@@ -98,9 +116,9 @@ class Analyzer:
                 if (monitor := self._monitors.get((service, metric))) and (symptom := monitor.observe(at, value)):
                     symptoms.append(symptom)
         for key, monitor in list(self._monitors.items()):
-            if at - monitor.recent[-1][0] > IDLE_S:
+            if at - monitor.seen_at > IDLE_S:
                 monitor.close(at)
-            if at - monitor.recent[-1][0] > FORGET_S:
+            if at - monitor.seen_at > FORGET_S:
                 del self._monitors[key]
         return symptoms
 
@@ -108,8 +126,8 @@ class Analyzer:
         """A symptom joins, and so merges, the open incidents of its service's callers and dependencies."""
         related = [incident for incident in self.open if any(graph.related(symptom.service, one.service) for one in incident.symptoms)]
         if not related:
-            self._last_id += 1
-            related = [Incident(self._last_id, symptom.started_at)]
+            self.last_id += 1
+            related = [Incident(self.last_id, symptom.started_at)]
             self.incidents += related
         incident = related[0]
         for other in related[1:]:
@@ -133,5 +151,6 @@ class Analyzer:
             ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at)
             incident.causes = [cause for cause in ranking[:5] if cause.score >= 0.05]
         involved |= {caller for caller, callee in self.edges if callee in involved}
-        recent = (change for change in self.changes if change.service in involved and change.at > incident.started_at - CHANGES_S)
+        known = sorted({*incident.changes, *self.changes})
+        recent = (change for change in known if change.service in involved and change.at > incident.started_at - CHANGES_S)
         incident.changes = sorted(sorted(recent, key=lambda change: abs(change.at - incident.started_at))[:10], key=lambda one: one.at)

@@ -45,10 +45,17 @@ class Monitor:
         self._onset: Anomaly | None = None
         self._usual: deque[float] = deque(maxlen=60)
         self._bad = self._good = 0
+        self.seen_at = 0.0
+
+    def resume(self, at: float, symptom: Symptom) -> None:
+        """Track a symptom that another monitor confirmed."""
+        self.symptom, self.seen_at, self._bad = symptom, at, CONFIRMATIONS
+        self._onset = Anomaly(symptom.started_at, symptom.value, symptom.typical, 1.0, "value")
 
     def observe(self, at: float, value: float) -> Symptom | None:
         """Returns a symptom once, when it is confirmed."""
         self.recent.append((at, value))
+        self.seen_at = at
         if self._onset is None and (anomaly := self._detector.check(at, value)) is not None:
             self._onset = anomaly._replace(typical=median(self._usual))
         if self._onset is None and self._metric == "errors" and value > OUTAGE and len(self._usual) >= WARM_UP:
