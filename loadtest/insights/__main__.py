@@ -10,7 +10,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m loadtest.insights", description=__doc__)
     parser.add_argument("benchmark", choices=("nab", "petshop", "failures", "processes"))
     parser.add_argument("--data", type=Path, default=Path("../shared/data"), help="the folder with the public data sets")
-    parser.add_argument("--tuning-only", action="store_true", help="skip the held-out data; use this while changing a detector")
+    parser.add_argument("--tuning-only", action="store_true", help="failures: skip the held-out data; use this while changing a detector")
     args = parser.parse_args()
     if args.benchmark == "processes":
         processes.main()
@@ -19,7 +19,7 @@ def main() -> None:
     elif args.benchmark == "failures":
         failures.main(args.data, args.tuning_only)
     else:
-        (public_data.nab if args.benchmark == "nab" else public_data.petshop)(args.data, args.tuning_only)
+        (public_data.nab if args.benchmark == "nab" else public_data.petshop)(args.data)
 
 
 if __name__ == "__main__":

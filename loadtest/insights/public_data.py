@@ -6,12 +6,14 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from math import exp, sqrt
 from pathlib import Path
-from statistics import fmean, pstdev
+from random import Random
+from statistics import fmean
 
-from agent.core.anomaly.detector import QUIET, WARM_UP, alarms
+from agent.core.anomaly.detector import WARM_UP, alarms, quiet_period
 from agent.core.anomaly.root_cause import Graph, rank_causes
 from agent.core.timeseries.reader import Points, read_edges, read_series
 from agent.core.timeseries.times import parse_time
+from loadtest.insights.degraded import Case, variants
 
 
 def unpack(path: Path) -> dict[str, bytes]:
@@ -26,7 +28,7 @@ def z_score_alarms(points: Points) -> Iterator[float]:
     for index, (at, value) in enumerate(points):
         change = value - mean
         if index >= quiet_until and abs(change) > 4 * sqrt(squares / index):
-            quiet_until = index + QUIET
+            quiet_until = index + quiet_period(index)
             yield at
         mean += change / (index + 1)
         squares += change * (value - mean)
@@ -50,20 +52,17 @@ def nab_credit(raised: list[int], windows: list[tuple[int, int]], length: int) -
     return credit, len(detected), false
 
 
-def nab(folder: Path, tuning_only: bool) -> None:
-    """Every third series in name order is held out."""
+def nab(folder: Path) -> None:
     files = unpack(folder / "nab-half.tar.xz")
     results: dict[tuple[str, str], list[tuple[float, ...]]] = {}
-    for number, (name, labels) in enumerate(sorted(json.loads(files["windows.json"]).items())):
-        part = "held out" if number % 3 == 2 else "tuning"
-        if tuning_only and part != "tuning":
-            continue
+    for name, labels in sorted(json.loads(files["windows.json"]).items()):
+        part = "artificial" if name.startswith("artificial") else name.partition("/")[0]
         (points,) = read_series(files[Path(name).name], name).values()
         times = [at for at, _ in points]
         windows = [(bisect_left(times, parse_time(start)), bisect_right(times, parse_time(end)) - 1) for start, end in labels]
         for method, raised in (("Pilotfish", (alarm.time for alarm in alarms(points))), ("z-score", z_score_alarms(points))):
             row = (*nab_credit([bisect_left(times, at) for at in raised], windows, len(times)), len(windows))
-            for key in (part,) if tuning_only else (part, "all"):
+            for key in (part, "all"):
                 results.setdefault((key, method), []).append(row)
     print("| series | method | NAB score | windows detected | false alarms |\n|---|---|---|---|---|")
     for (part, method), rows in sorted(results.items()):
@@ -71,25 +70,28 @@ def nab(folder: Path, tuning_only: bool) -> None:
         print(f"| {part} ({len(rows)}) | {method} | {50 * credit / count:.1f} | {detected} of {count} | {false} |")
 
 
-def petshop(folder: Path, tuning_only: bool) -> None:
-    """The later half of the incidents is held out."""
+def by_z_score(case: Case) -> list[str]:
+    scores = {}
+    for key, points in case.series.items():
+        if key[1] == case.metric and (normal := [value for _, value in case.baseline.get(key, [])]):
+            mean = fmean(normal)
+            deviation = sqrt(fmean([(value - mean) ** 2 for value in normal])) or 1e-9
+            scores[key[0]] = max(abs(value - mean) for _, value in points) / deviation
+    return sorted(scores, key=scores.__getitem__, reverse=True)
+
+
+def petshop(folder: Path) -> None:
     files = unpack(folder / "petshop-low-traffic.tar.xz")
-    baseline, graph = read_series(files["baseline.csv"], "baseline.csv"), Graph(read_edges(files["graph.csv"], "graph.csv"))
-    usual = {key: (fmean(values := [value for _, value in points]), pstdev(values) or 1e-9) for key, points in baseline.items()}
-    incidents = sorted(json.loads(files["incidents.json"]), key=lambda incident: incident["at"])
-    half = len(incidents) // 2
-    results: dict[tuple[str, str], list[tuple[bool, bool]]] = {}
-    for number, incident in enumerate(incidents[:half] if tuning_only else incidents):
+    baseline, edges = read_series(files["baseline.csv"], "baseline.csv"), read_edges(files["graph.csv"], "graph.csv")
+    results: dict[str, list[list[bool]]] = {}
+    random = Random(1)
+    for incident in json.loads(files["incidents.json"]):
         series = read_series(files[incident["file"]], incident["file"])
-        ours = [cause.service for cause in rank_causes(series, baseline, graph, incident["service"], incident["metric"], incident["at"])]
-        z_scores = {
-            key[0]: max(abs(value - usual[key][0]) for _, value in points) / usual[key][1]
-            for key, points in series.items()
-            if key[1] == incident["metric"] and key in usual
-        }
-        for method, ranking in (("Pilotfish", ours), ("largest z-score", sorted(z_scores, key=z_scores.__getitem__, reverse=True))):
-            hits = incident["cause"] in ranking[:1], incident["cause"] in ranking[:3]
-            results.setdefault(("tuning" if number < half else "held out", method), []).append(hits)
-    print("| incidents | method | top-1 | top-3 |\n|---|---|---|---|")
-    for (part, method), rows in results.items():
-        print(f"| {part} ({len(rows)}) | {method} | {fmean(row[0] for row in rows):.2f} | {fmean(row[1] for row in rows):.2f} |")
+        recorded = Case(series, baseline, edges, incident["service"], incident["metric"], incident["at"], incident["cause"])
+        for name, case in variants(recorded, random):
+            causes = rank_causes(case.series, case.baseline, Graph(case.edges), case.service, case.metric, case.at)
+            rankings = [cause.service for cause in causes], by_z_score(case)
+            results.setdefault(name, []).append([case.cause in ranking[:top] for ranking in rankings for top in (1, 3)])
+    print("| incidents | top-1 | top-3 | largest z-score, top-1 | top-3 |\n|---|---|---|---|---|")
+    for name, rows in results.items():
+        print(f"| {name} ({len(rows)}) |", *(f"{fmean(column):.2f} |" for column in zip(*rows, strict=True)))

@@ -2,6 +2,7 @@
 
 import argparse
 import sys
+from collections import Counter
 from collections.abc import Collection
 from datetime import UTC, datetime
 from difflib import get_close_matches
@@ -13,8 +14,9 @@ import msgspec
 from agent.cli import cluster_text as text
 from agent.cli import series_options
 from agent.core.anomaly.detector import WARM_UP, Anomaly, alarms
-from agent.core.anomaly.root_cause import Graph, rank_causes
-from agent.core.timeseries.reader import Points, read_edges, read_series
+from agent.core.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
+from agent.core.timeseries.reader import Options, Points, read_edges, read_series
+from agent.core.timeseries.spelling import Spelling
 from agent.core.timeseries.table import BYTES_MAX
 from agent.core.timeseries.times import iso, parse_time
 
@@ -96,24 +98,48 @@ def _require(option: str, value: str, known: Collection[str]) -> None:
         raise ValueError(f"found {option} {value!r}, expected one in the file, such as {', '.join(get_close_matches(value, known, 5, 0))}")
 
 
+def _by_service(path: Path, options: Options) -> Metrics:
+    series = read_series(*_load(path), options)
+    if not any(service for service, _ in series):
+        raise ValueError(f"{path}: expected a header with the columns time, service, metric and value")
+    return series
+
+
+def _respelled(incident: Metrics, edges: set[tuple[str, str]], baseline: Metrics) -> tuple[Metrics, set[tuple[str, str]]]:
+    """The incident and the graph with the baseline's spelling of each name, unless both agree on another."""
+    counts = Counter({service for service, _ in incident} & {name for edge in edges for name in edge})
+    for key, points in baseline.items():
+        counts.update(dict.fromkeys(key, len(points)))
+    spelling = Spelling(counts)
+    merged: dict[tuple[str, str], Points] = {}
+    for (service, metric), points in incident.items():
+        merged.setdefault((spelling.of(service), spelling.of(metric)), []).extend(points)
+    edges = {(spelling.of(caller), spelling.of(callee)) for caller, callee in edges}
+    for typed, name in sorted(spelling.corrected.items())[:5]:
+        _note(f"warning: reading {typed!r} as {name!r}")
+    return {key: sorted(points) for key, points in merged.items()}, edges
+
+
 def _root_cause(args: argparse.Namespace) -> None:
     options = series_options.options(args)
     at = parse_time(args.at.strip(), options.date_order)
     if at is None:
         raise ValueError(f"found --at {args.at!r}, expected a time such as 2024-06-25T14:30:00Z, or Unix time")
-    incident = read_series(*_load(args.file), options)
-    if not any(service for service, _ in incident):
-        raise ValueError(f"{args.file}: expected a header with the columns time, service, metric and value")
+    incident, baseline = (_by_service(path, options) for path in (args.file, args.baseline))
+    incident, edges = _respelled(incident, read_edges(*_load(args.graph)), baseline)
     _require("--service", args.service, {service for service, _ in incident})
     _require("--metric", args.metric, {metric for service, metric in incident if service == args.service})
-    graph = Graph(read_edges(*_load(args.graph)))
-    baseline = read_series(*_load(args.baseline), options)
+    graph = Graph(edges)
     if (args.service, args.metric) not in baseline:
         raise ValueError(f"{args.baseline}: found no {args.metric} of {args.service}")
     if unknown := sorted({service for service, _ in incident} - {service for service, _ in baseline}):
         _note(f"warning: not in the baseline, so check the spelling: {', '.join(map(repr, unknown[:5]))}")
     if not graph.dependencies(args.service):
         _note(f"warning: {args.service} calls no service in {args.graph}")
+    elif isolated := sorted({service for service, _ in incident}.difference(*edges)):
+        _note(f"warning: not in {args.graph}, so ranked low: {', '.join(map(repr, isolated[:5]))}")
+    if not traffic_metric({**baseline, **incident}):
+        _note("warning: no metric is named requests or similar; the ranking is less reliable without traffic")
     try:
         ranking = rank_causes(incident, baseline, graph, args.service, args.metric, at)
     except ValueError as error:

@@ -1,7 +1,7 @@
 """Streaming anomaly detection in bounded memory, with one setting for all series.
 
-A point is anomalous if it is unlike everything in recent history in its value, its moving average, the combination of both,
-its volatility, or its distance from the same time on the previous seven days.
+Five scores measure how far a point is from everything in recent history: its value, its sustained offset from the median, its value
+given the moving average, its volatility, and its distance from the same time on the previous seven days. A sum above 1 is anomalous.
 No distribution is assumed, so bursty and multimodal series stay quiet.
 """
 
@@ -9,22 +9,27 @@ from array import array
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable, Iterator
-from math import log
+from math import copysign, log, sqrt
 from typing import Final, NamedTuple
 
 HISTORY: Final = 4_000
 WARM_UP: Final = 30
-QUIET: Final = 60
+QUIET_MIN: Final = 20
+QUIET_MAX: Final = 150
 """Points after an alarm that count as the same event, unless they score `ESCALATION` times higher."""
 ESCALATION: Final = 8.0
-VALUE_GAP: Final = 0.025
-LEVEL_GAP: Final = 0.25
-CONTEXT_GAP: Final = 0.15
-VOLATILITY_GAP: Final = 0.15
-"""Distances to the nearest remembered point that count as anomalous, as shares of the remembered range."""
+CALM: Final = 8
+"""An event also lasts until this many points in a row are normal, because the moving averages echo it."""
+YOUNG: Final = 400
+"""Scores are discounted until this many points are known."""
+VALUE_GAP: Final = 0.056
+LEVEL_GAP: Final = 0.17
+CONTEXT_GAP: Final = 0.21
+VOLATILITY_GAP: Final = 0.21
+"""Distances to the nearest remembered point that score 1, as shares of the remembered range."""
 EXEMPLARS_MAX: Final = 256
 LEVEL_WEIGHT: Final = 2.5
-SEASONAL_EXCESS: Final = 0.15
+SEASONAL_EXCESS: Final = 0.42
 DAY_S: Final = 86_400.0
 SEASONAL_STEP_S: Final = 240.0
 
@@ -36,6 +41,7 @@ class Anomaly(NamedTuple):
     score: float
     """Multiples of the alarm threshold."""
     kind: str
+    """The score that contributed most."""
 
 
 class _Memory:
@@ -51,6 +57,16 @@ class _Memory:
     def spread(self) -> float:
         return self.sorted[-1] - self.sorted[0] if self.sorted else 0.0
 
+    @property
+    def robust_spread(self) -> float:
+        """Between the full range and that of the central 98%, so that one old spike hides fewer later ones."""
+        tail = len(self.sorted) // 100
+        return sqrt(self.spread * max(self.sorted[-1 - tail] - self.sorted[tail], self.spread / 10))
+
+    @property
+    def median(self) -> float:
+        return self.sorted[len(self.sorted) // 2]
+
     def add(self, value: float) -> None:
         self._waiting.append(value)
         if len(self._waiting) == self._waiting.maxlen:
@@ -59,15 +75,14 @@ class _Memory:
         if len(self._arrivals) > self._size:
             del self.sorted[bisect_left(self.sorted, self._arrivals.pop(0))]
 
-    def novelty(self, value: float, threshold: float, young: float, spread_min: float = 0.0) -> float:
-        """The gap to the nearest value in multiples of the threshold, which is higher while fewer than `young` values are known."""
+    def novelty(self, value: float, spread: float) -> float:
+        """The gap to the nearest value as a share of `spread`."""
         known = self.sorted
         if len(known) < WARM_UP:
             return 0.0
         index = bisect_left(known, value)
         gap = min(abs(value - neighbour) for neighbour in known[max(index - 1, 0) : index + 1])
-        spread = max(self.spread, spread_min, 1e-6 * abs(value), 1e-3 * gap)
-        return gap / spread / (threshold * max(young / len(known), 1.0)) if spread else 0.0
+        return gap / max(spread, 1e-3 * gap) if gap else 0.0
 
 
 class _Contexts:
@@ -83,7 +98,7 @@ class _Contexts:
 
     def add(self, value: float, level: float, spread: float, count: int) -> None:
         self._waiting.append(complex(value, LEVEL_WEIGHT * level))
-        point, known, radius = self._waiting[0], self._matched_at, spread * CONTEXT_GAP / 5
+        point, known, radius = self._waiting[0], self._matched_at, spread * CONTEXT_GAP / 7
         point = next((other for other in reversed(known) if abs(point - other) <= radius), point)
         known.pop(point, None)
         known[point] = count
@@ -96,39 +111,48 @@ class Detector:
     """Call `check` on each point, then `learn` unless the point must not become part of normal behaviour."""
 
     def __init__(self) -> None:
-        self._values = _Memory(HISTORY, 8)
-        self._levels = _Memory(HISTORY, 32)
-        self._residuals = _Memory(HISTORY // 2, 24)
+        self._values = _Memory(2 * HISTORY, 8)
+        self._offsets = _Memory(HISTORY, 48)
+        self._residuals = _Memory(HISTORY, 24)
         self._volatilities = _Memory(HISTORY, 32)
         self._contexts = _Contexts()
-        self._last = self._volatility = 0.0
+        self._last = self._volatility = self._offset = 0.0
         self._count = 0
         self._level = self._smooth = self._residual = 0.0
         self._week_times = array("d")
         self._week_values = array("d")
 
     def check(self, at: float, value: float) -> Anomaly | None:
+        values, residuals = self._values, self._residuals.sorted
+        if len(values.sorted) < WARM_UP:
+            return None
         level, _, residual = self._advance(at, value)
-        score, kind = max((self._values.novelty(value, VALUE_GAP, 400), "value"), (self._levels.novelty(level, LEVEL_GAP, 200), "level"))
-        known, residuals = self._values.sorted, self._residuals.sorted
-        if len(known) >= WARM_UP and (spread := self._values.spread) > 1e-6 * abs(value):
-            context = self._contexts.gap(value, level) / spread / (CONTEXT_GAP * max(400 / len(known), 1.0))
-            volatility = self._volatilities.novelty(self._log_volatility(value), VOLATILITY_GAP, 400, spread_min=1.0)
-            score, kind = max((score, kind), (context, "context"), (volatility, "volatility"))
+        resolution = 1e-6 * abs(value)
+        scores = {"value": values.novelty(value, max(values.robust_spread, resolution)) / VALUE_GAP}
+        if values.spread > resolution:
+            offset_spread = max(self._offsets.spread, 0.05 * sqrt(values.robust_spread))  # a noiseless series may have none
+            scores["level"] = self._offsets.novelty(self._next_offset(value), offset_spread) / LEVEL_GAP
+            scores["context"] = self._contexts.gap(value, level) / values.spread / CONTEXT_GAP
+            volatility = self._volatilities.novelty(self._log_volatility(value), max(self._volatilities.spread, 1.0))
+            scores["volatility"] = volatility / VOLATILITY_GAP
+        if len(values.sorted) < YOUNG:
+            scores = {kind: score * len(values.sorted) / YOUNG for kind, score in scores.items()}
         if len(residuals) >= WARM_UP and at - self._week_times[0] > 2 * DAY_S:
-            usual = max(residuals[-1], 0.01 * self._values.spread, 1e-6 * abs(value))
-            score, kind = max((score, kind), ((residual / usual - 1) / SEASONAL_EXCESS if usual else 0.0, "seasonal"))
-        return Anomaly(at, value, known[len(known) // 2], score, kind) if score > 1 else None
+            usual = max(residuals[-1], 0.01 * values.spread, resolution)
+            scores["seasonal"] = max(residual / usual - 1, 0.0) / SEASONAL_EXCESS if usual else 0.0
+        total = sum(scores.values())
+        return Anomaly(at, value, values.median, total, max(scores, key=scores.__getitem__)) if total > 1 else None
 
     def learn(self, at: float, value: float) -> None:
         self._level, self._smooth, self._residual = self._advance(at, value)
         if self._count >= WARM_UP and self._values.spread:
             self._volatilities.add(self._log_volatility(value))
+            self._offset = self._next_offset(value)
+            self._offsets.add(self._offset)
         self._volatility, self._last = self._next_volatility(value), value
         self._contexts.add(value, self._level, self._values.spread, self._count)
         self._count += 1
         self._values.add(value)
-        self._levels.add(self._level)
         self._residuals.add(self._residual)
         times = self._week_times
         if not times or at - times[-1] >= SEASONAL_STEP_S:
@@ -143,6 +167,11 @@ class Detector:
         smooth = self._smooth + (value - self._smooth) / min(self._count + 1, 3)
         distance = min((abs(smooth - earlier) for earlier in self._earlier_days(at)), default=0.0)
         return level, smooth, self._residual + (distance - self._residual) / 8
+
+    def _next_offset(self, value: float) -> float:
+        """The square root makes a small lasting shift outweigh a tall spike."""
+        offset = value - self._values.median
+        return self._offset + (copysign(sqrt(abs(offset)), offset) - self._offset) / 24
 
     def _next_volatility(self, value: float) -> float:
         return self._volatility + (abs(value - self._last) - self._volatility) / min(self._count, 16) if self._count else 0.0
@@ -161,6 +190,11 @@ class Detector:
                 yield values[index - 1] + share * (values[index] - values[index - 1])
 
 
+def quiet_period(points_seen: int) -> int:
+    """Grows with the history, so that one alarm never mutes a large share of a short series."""
+    return min(max(points_seen // 30, QUIET_MIN), QUIET_MAX)
+
+
 def alarms(points: Iterable[tuple[float, float]]) -> Iterator[Anomaly]:
     """One anomaly per event, each decided from earlier points only."""
     detector = Detector()
@@ -170,6 +204,6 @@ def alarms(points: Iterable[tuple[float, float]]) -> Iterator[Anomaly]:
         detector.learn(at, value)
         if anomaly is not None:
             if index >= quiet_until or anomaly.score > ESCALATION * last_score:
-                quiet_until, last_score = index + QUIET, anomaly.score
+                quiet_until, last_score = index + quiet_period(index), anomaly.score
                 yield anomaly
-            last_score = max(last_score, anomaly.score)
+            quiet_until, last_score = max(quiet_until, index + CALM + 1), max(last_score, anomaly.score)

@@ -1,12 +1,14 @@
 """Ranks the services that may have caused a symptom.
 
 Delay and errors propagate from callee to caller. The likely cause is a service whose degradation is significant, is large enough to
-account for the symptom once weighted by traffic, and is not itself accounted for by one of its dependencies.
+account for the symptom once weighted by traffic, is shared by its callers, and is not accounted for by one of its dependencies.
 """
 
 import re
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from heapq import nlargest
 from math import sqrt
 from statistics import fmean, median
 from typing import Final, NamedTuple
@@ -16,7 +18,13 @@ from msgspec import Struct
 from agent.core.timeseries.reader import Points, sampling_interval
 
 WINDOW_S: Final = 900.0
+SUSPECTS_MAX: Final = 300
+"""Only this many of the most degraded services are compared in pairs. The others score 0."""
 TRAFFIC: Final = "requests"
+_TRAFFIC_NAME: Final = re.compile(
+    r"(http|grpc|num|total)?(requests?|reqs?|calls?|hits|invocations|rps|qps|rpm|throughput|traffic)(count|total|sum|rate|(per)?(s|sec|second|min|minute))?"
+)
+_STATISTIC: Final = re.compile(r"p\d+|median|max")
 Metrics = Mapping[tuple[str, str], Points]
 """Series by (service, metric)."""
 
@@ -29,7 +37,7 @@ class Cause(Struct, frozen=True):
 
 
 class Graph:
-    """Who calls whom. Cycles are allowed."""
+    """The call graph. Cycles are allowed."""
 
     def __init__(self, edges: Iterable[tuple[str, str]]) -> None:
         self._callees: dict[str, list[str]] = {}
@@ -57,6 +65,16 @@ class _Shift(NamedTuple):
     during: float
     impact: float
     significance: float
+    impacts: dict[float, float]
+    """The parts of `impact`, for the times that have data."""
+
+    def explained_by(self, dependency: "_Shift") -> float:
+        """The share of this shift that a dependency accounts for, at the times when both have data."""
+        shared = self.impacts.keys() & dependency.impacts.keys()
+        own, inherited = (sum(each.impacts[time] for time in shared) for each in (self, dependency))
+        if own < self.impact / 4:
+            own, inherited = self.impact, dependency.impact
+        return min(max(inherited, 0.0) * dependency.significance / (own * self.significance), 1.0)
 
 
 class _Symptom:
@@ -65,7 +83,7 @@ class _Symptom:
     def __init__(self, points: Points, baseline: Points, metric: str, at: float) -> None:
         self.step = sampling_interval(time for time, _ in points) or WINDOW_S
         usual = median(value for _, value in baseline or points[:1])
-        during = [(time, value - usual) for time, value in points if at - self.step < time <= at + max(WINDOW_S, 3 * self.step)]
+        during = [(time, value) for time, value in points if at - self.step < time <= at + max(WINDOW_S, 3 * self.step)]
         if not during:
             raise ValueError("the service has no data at that time")
         if re.search("latency|duration|error|fail|unavail", metric, re.IGNORECASE):
@@ -73,10 +91,13 @@ class _Symptom:
         elif re.search("availab|success", metric, re.IGNORECASE):
             self.sign = -1
         else:
-            self.sign = 1 if sum(change for _, change in during) >= 0 else -1
-        peak = max(self.sign * change for _, change in during)
-        self.weights = {time: 0.3 + (max(self.sign * change, 0) / peak if peak > 0 else 0) for time, change in during}
-        self.calm = [time for time, value in points if time <= at - self.step and self.sign * (value - usual) <= max(peak / 2, 0)][-30:]
+            self.sign = 1 if fmean(value for _, value in during) >= usual else -1
+        if earlier := sorted([self.sign * value for time, value in points if time <= at - self.step][-30:]):
+            usual = self.sign * earlier[len(earlier) // 4]  # the baseline may come from another level of load
+        changes = {time: max(self.sign * (value - usual), 0.0) for time, value in during}
+        peak = max(changes.values())
+        self.weights = {time: 0.3 + (change / peak if peak else 0.0) for time, change in changes.items()}
+        self.calm = [time for time, value in points if time <= at - self.step and self.sign * (value - usual) <= peak / 2][-30:]
 
     def _at(self, points: Points, time: float) -> float | None:
         index = bisect_left(points, (time - self.step / 2,))
@@ -89,37 +110,81 @@ class _Symptom:
         if not history or not during:
             return None
         usual = median(history)
-        before = self.sign * max(self.sign * usual, self.sign * median(calm or history))  # discounts drift since the baseline
         noise = sorted(abs(value - usual) for value in history)[int(0.8 * len(history))] + 1e-4 * abs(usual)
-        total = sum(self.weights.values())
-        excess = {time: self.sign * (value - before) * self.weights[time] / total for time, value in during.items()}
-        impact = sum(part * ((self._at(traffic, time) or 0.0) if traffic else usual_traffic) for time, part in excess.items())
-        size = sum(excess.values())
-        return _Shift(before, fmean(during.values()), max(impact, 0.0), size / (size + 2 * noise) if size > 0 else 0.0)
+        drift = self.sign * (median(calm or history) - usual)
+        before = usual + self.sign * (drift if drift > 0 else min(drift + 2 * noise, 0.0))
+        requests = {time: self._at(traffic, time) for time in self.weights}
+        # A time with neither a value nor requests was idle. One with requests alone is a gap in the data.
+        excess = {
+            time: self.sign * (during.get(time, before) - before) * weight
+            for time, weight in self.weights.items()
+            if time in during or not requests[time]
+        }
+        impacts = {time: part * (usual_traffic if (count := requests[time]) is None else count) for time, part in excess.items()}
+        total = sum(self.weights[time] for time in excess)
+        size, impact = sum(excess.values()) / total, max(sum(impacts.values()), 0.0) / total
+        return _Shift(before, fmean(during.values()), impact, size / (size + 2 * noise) if size > 0 else 0.0, impacts)
+
+
+def _normalized(metric: str) -> str:
+    return re.sub(r"[\W_]", "", metric.lower())
+
+
+def traffic_metric(metrics: Metrics) -> str:
+    """The name of the metric that counts requests, or an empty string."""
+    return min((name for name in sorted({name for _, name in metrics}) if _TRAFFIC_NAME.fullmatch(_normalized(name))), key=len, default="")
+
+
+def _mean_of(metric: str, names: list[str]) -> str:
+    """The mean that belongs to a percentile, if there is one. Means add up along a call chain, and percentiles do not."""
+    stem, found = _STATISTIC.subn("", _normalized(metric))
+    return next((name for name in names if found and re.sub("mean|average|avg", "", _normalized(name)) == stem), metric)
+
+
+def _shifts(incident: Metrics, baseline: Metrics, service: str, metric: str, at: float) -> dict[str, _Shift]:
+    symptom = _Symptom(incident[service, metric], baseline.get((service, metric), []), metric, at)
+    both = {**baseline, **incident}
+    counter = traffic_metric(both)
+    traffic = {name: points for (name, kind), points in both.items() if kind == counter != metric and points}
+    rates = {name: median(value for _, value in points) for name, points in traffic.items()}
+    default_rate = median(rates.values() or [1.0])
+    return {
+        name: shift
+        for (name, kind), points in incident.items()
+        if kind == metric
+        and (shift := symptom.shift(points, baseline.get((name, kind), []), traffic.get(name, []), rates.get(name, default_rate)))
+    }
 
 
 def rank_causes(incident: Metrics, baseline: Metrics, graph: Graph, service: str, metric: str, at: float) -> list[Cause]:
     """The most likely cause first. Raises ValueError if the service has no data at that time."""
-    symptom = _Symptom(incident[service, metric], baseline.get((service, metric), []), metric, at)
-    traffic = {name: points for (name, kind), points in incident.items() if kind == TRAFFIC != metric}
-    usual_traffic = median([value for points in traffic.values() for _, value in points] or [1.0])
-    shifts = {
-        name: shift
-        for (name, kind), points in incident.items()
-        if kind == metric and (shift := symptom.shift(points, baseline.get((name, kind), []), traffic.get(name, []), usual_traffic))
-    }
+    shifts = _shifts(incident, baseline, service, metric, at)
+    if (mean := _mean_of(metric, [kind for name, kind in incident if name == service])) != metric:
+        with suppress(ValueError):
+            if len(by_mean := _shifts(incident, baseline, service, mean, at)) >= len(shifts):
+                metric, shifts = mean, by_mean
     reachable = graph.dependencies(service) | {service}
     largest = max((shift.impact * shift.significance for name, shift in shifts.items() if name in reachable), default=0.0) or 1.0
+    if not traffic_metric({**baseline, **incident}) and service in shifts:  # a larger shift may be in a rarely called service
+        largest = shifts[service].impact or largest
+    strengths = {name: shift.significance * sqrt(min(shift.impact / largest, 1.0)) for name, shift in shifts.items()}
+    suspects = set(nlargest(SUSPECTS_MAX, filter(strengths.get, strengths), key=lambda name: (name in reachable, strengths[name], name)))
+    support = {name: strengths[name] for name in suspects}
+    explained: dict[str, tuple[float, str]] = {}
+    for name in sorted(suspects):
+        for other in graph.dependencies(name) & suspects:
+            if name not in graph.dependencies(other):
+                share = shifts[name].explained_by(shifts[other])
+                explained[name] = max(explained.get(name, (0.0, "")), (share, other))
+                support[other] += share * strengths[name]
+    best_support = max((support[name] for name in suspects & reachable), default=1.0)
     causes = []
     for name, shift in shifts.items():
-        score = shift.significance * sqrt(min(shift.impact / largest, 1.0))
+        share, source = explained.get(name, (0.0, ""))
+        score = strengths[name] * max(1 - share, 0.2) * sqrt(min(support.get(name, 0.0) / best_support, 1.0))
         evidence = f"{metric} went from {shift.before:.4g} to {shift.during:.4g}"
-        below = [other for other in graph.dependencies(name) if other in shifts and name not in graph.dependencies(other)]
-        inherited, source = max(((shifts[other].impact * shifts[other].significance, other) for other in below), default=(0.0, ""))
-        if score > 0:
-            explained = min(inherited / (shift.impact * shift.significance), 1.0)
-            score *= 1 - 0.8 * min(explained / 0.8, 1.0)
-            evidence += f"; {source} accounts for {explained:.0%} of that" if explained >= 0.2 else "; no dependency accounts for that"
+        if name in suspects:
+            evidence += f"; {source} accounts for {share:.0%} of that" if share >= 0.2 else "; no dependency accounts for that"
         if name not in reachable:
             score *= 0.1
             evidence += f"; {service} does not depend on it"

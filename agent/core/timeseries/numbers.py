@@ -7,7 +7,7 @@ from typing import Final
 
 MISSING: Final = frozenset(
     ("", "-", "--", "–", "—", "?", "n/a", "n.a.", "na", "nan", "null", "none", "undefined", "no data", "#n/a", "#div/0!", "#value!", "\\n")
-)
+) | {"inf", "+inf", "-inf"}  # Prometheus's result of a division by zero
 _UNITS: Final = {
     **dict.fromkeys(("", "%", "s", "B", "req", "ops", "rps", "$", "€", "£"), 1.0),
     "ns": 1e-9,
@@ -33,6 +33,10 @@ _DIGITS: Final = {
 
 def parse_number(text: str, decimal: str) -> float | None:
     """The value in base units (seconds, bytes), or None if the text is not a finite number with this decimal mark."""
+    if text.startswith("(") and text.endswith(")"):
+        text = "-" + text[1:-1]
+    elif text.endswith("-"):
+        text = "-" + text[:-1]
     match = _NUMBER.fullmatch(text)
     digits = _DIGITS[decimal].fullmatch(match[2]) if match else None
     if match is None or digits is None or match[4] not in _UNITS:

@@ -12,6 +12,8 @@ from agent.core.timeseries.table import SAMPLE_ROWS, SUMMARY, Row, Table, parse_
 from agent.core.timeseries.times import CLOCK, is_time, parse_time
 
 COLUMNS_MAX: Final = 1_000
+LABELS_MAX: Final = 20
+LABEL_GAIN: Final = 1.1
 _TIME_NAME: Final = re.compile(r"(_?time( ?stamp)?|date[ _]?(time)?|period|zeit|datum|ts)\b", re.IGNORECASE)
 _INDEX_NAMES: Final = ("", "#", "id", "index", "no", "no.", "nr", "row", "unnamed: 0")
 _EDGE_NAMES: Final = (("caller", "callee"), ("source", "target"), ("from", "to"), ("client", "server"), ("parent", "child"))
@@ -32,7 +34,9 @@ INFER: Final = Options()
 
 
 def read_series(data: bytes, name: str, options: Options = INFER, counts: bool = False) -> dict[tuple[str, str], Points]:
-    """Series by (service, metric). Without a `metric` column each numeric column is a metric; without `service` that name is empty.
+    """Series by (service, metric). Without a `metric` column each numeric column is a metric.
+
+    Other text columns, such as `pod`, join the service name if they tell rows of the same time apart. The name may be empty.
 
     counts: read only the first numeric column, and refuse negative values.
     """
@@ -41,19 +45,21 @@ def read_series(data: bytes, name: str, options: Options = INFER, counts: bool =
     times = sheet.times(options.date_order)
     service, metric = sheet.column("service", "series"), sheet.column("metric")
     columns = sheet.value_columns(options.column)
+    labels = sheet.label_columns(times, service, metric, columns)
+    names = [" ".join(row.cell(label) for label in labels).strip() for row in sheet.rows]
     series: dict[tuple[str, str], Points] = {}
     for column in columns[:1] if counts or metric is not None else columns:
         title = sheet.header.cell(column)
         if not title or sheet.header.cells.count(title) > 1:
             title = f"{title or 'column'} {column + 1}"
-        for row, at, value in zip(sheet.rows, times, sheet.values(column, options.decimal), strict=True):
+        for row, source, at, value in zip(sheet.rows, names, times, sheet.values(column, options.decimal), strict=True):
             if value is None:
                 continue
             if counts and value < 0:
                 raise table.error(row, f"{sheet.expected} of zero or more")
             if any(label is not None and not row.cell(label) for label in (service, metric)):
                 raise table.error(row, "the service and metric names in every row")
-            key = "" if service is None else row.cell(service), title if metric is None else row.cell(metric)
+            key = source, title if metric is None else row.cell(metric)
             series.setdefault(key, []).append((at, value))
     if not series:
         raise ValueError(f"{name}: no rows with a value")
@@ -140,6 +146,19 @@ class _Sheet:
         named = (column for column, cell in enumerate(self.header.cells) if _title(cell) in names)
         texts = (column for column in named if any(_is_text(row.cell(column)) for row in self.rows))
         return next(texts, None)
+
+    def label_columns(self, times: list[float], service: int | None, metric: int | None, values: list[int]) -> list[int]:
+        """The service column, and each text column that splits the rows into many more distinct samples."""
+        labels = [] if service is None else [service]
+        keys = [(at, *(row.cell(each) for each in (service, metric) if each is not None)) for at, row in zip(times, self.rows, strict=True)]
+        distinct = len(set(keys))
+        for column in [column for column, cell in enumerate(self.rows[0].cells) if _is_text(cell)][:LABELS_MAX]:
+            if len(keys) > LABEL_GAIN * distinct and column not in (self.time, service, metric, *values):
+                split = [(*key, row.cell(column)) for key, row in zip(keys, self.rows, strict=True)]
+                repeats = 2 * len({key[-1] for key in split}) <= len(split)  # unlike a request ID
+                if repeats and (count := len(set(split))) > LABEL_GAIN * distinct:
+                    labels, keys, distinct = [*labels, column], split, count
+        return labels
 
     def times(self, order: str) -> list[float]:
         cells = [row.cell(self.time) for row in self.rows]

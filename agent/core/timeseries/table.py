@@ -13,6 +13,9 @@ from typing import Final, NamedTuple
 BYTES_MAX: Final = 128 * 1024 * 1024
 SAMPLE_ROWS: Final = 200
 SUMMARY: Final = re.compile(r"(grand |sub)?(totals?|sum|summe|gesamt|average|avg|mean|median|min|max|count)\b", re.IGNORECASE)
+_COLOUR: Final = re.compile(r"\x1b\[[\d;]{0,20}m")
+_FULL_WIDTH: Final = re.compile(r"[\uff0d-\uff1a\uff21-\uff3a\uff41-\uff5a]")
+"""Letters, digits and the punctuation of numbers and times, but no delimiter or quote."""
 
 
 class Row(NamedTuple):
@@ -38,7 +41,7 @@ class Table(NamedTuple):
 
 def parse_table(data: bytes, name: str, is_data: Callable[[Row], bool]) -> Table:
     """Rows without blank and comment lines, split at the delimiter under which most satisfy `is_data`. Raises ValueError."""
-    text = _decode(data, name)
+    text = _FULL_WIDTH.sub(lambda match: chr(ord(match[0]) - 0xFEE0), _COLOUR.sub("", _decode(data, name)))
     declared = re.match(r'"?sep=([^\r\n" ])', text, re.IGNORECASE)
 
     def data_rows(delimiter: str) -> int:
@@ -57,7 +60,7 @@ def _rows(text: str, delimiter: str, name: str) -> Iterator[Row]:
     reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True)
     try:
         for raw in reader:
-            cells = [" ".join(cell.split()).removeprefix("=").strip("'\"\ufeff\u200b\x1a") for cell in raw]
+            cells = [" ".join(cell.split()).removeprefix("=").strip("'\"\ufeff\u200b\x1a\0") for cell in raw]
             if any(cells):
                 yield Row(reader.line_num, cells)
     except csv.Error as error:

@@ -40,7 +40,7 @@ def test_root_cause(tmp_path):
             f"{START + 60 * i},{name},latency,{1 + (i > 3 and name in slow)}\n" for i in range(8) for name in ("web", "api", "db", "mail")
         )
         (tmp_path / file).write_text("time,service,metric,value\n" + "".join(rows))
-    (tmp_path / "graph").write_text("caller,callee\nweb,api\napi,db\n")
+    (tmp_path / "graph").write_text("caller,callee\nWEB,api.\napi,db\n")
     files = str(tmp_path / "incident"), f"--baseline={tmp_path}/normal", f"--graph={tmp_path}/graph"
     command = "analyze", "root-cause", *files, "--service=web", "--metric=latency", "--at=2023-11-14T00:04:00Z"
     assert [one["service"] for one in json.loads(pilotfish(*command, "--json").stdout)["ranking"]] == ["api", "web", "mail", "db"]

@@ -9,6 +9,7 @@ from agent.core.anomaly.incidents import Analyzer, Change
 from agent.core.anomaly.monitor import Monitor
 from agent.core.anomaly.observations import InsightsReport, Observation, Sizing
 from agent.core.control.sections import ServiceReport
+from tests.harness.call_graph import Fleet
 
 
 def office_hours(days, closed=-1):
@@ -32,6 +33,12 @@ def test_a_frozen_series_is_anomalous():
     assert found[0].kind == "volatility"
 
 
+def test_old_spikes_do_not_hide_a_small_lasting_shift():
+    random = Random(1)
+    points = ((float(i), random.gauss(46 if i >= 1_000 else 50, 2) + 200 * (i % 200 == 100)) for i in range(1_050))
+    assert [alarm.kind for alarm in alarms(points) if alarm.time >= 1_000] == ["level"]
+
+
 def test_errors_at_start_up_do_not_hide_an_outage():
     monitor = Monitor("db", "errors")
     assert [at for at in range(110) if monitor.observe(at, float(at < 15 or at >= 100))] == [102]
@@ -39,31 +46,11 @@ def test_errors_at_start_up_do_not_hide_an_outage():
 
 def test_memory_is_bounded():
     detector, sizes = Detector(), []
-    for index, point in enumerate(office_hours(200)):
+    for index, point in enumerate(office_hours(260)):
         detector.learn(*point)
-        if index in (4_500, 9_000):
+        if index in (8_100, 12_000):
             sizes.append(len(pickle.dumps(detector)))
-    assert sizes[1] < 1.02 * sizes[0] < 300_000
-
-
-class Fleet:
-    """edge calls web, web calls api, and api calls db. Unrelated to them, cron calls mail."""
-
-    def __init__(self):
-        self.analyzer, self.random, self.steps = Analyzer(), Random(1), 0
-        self.durations = dict.fromkeys((("edge", "web"), ("web", "api"), ("api", "db"), ("cron", "mail")), 0.0)
-        self.run(60)
-
-    def run(self, steps, *slow):
-        for _ in range(steps):
-            self.steps += 1
-            observations = []
-            for caller, callee in self.durations:
-                self.durations[caller, callee] += self.random.uniform(2, 2.4) + 30 * (callee in slow)
-                report = ServiceReport(requests_per_s=10, requests=100 * self.steps, duration_s=self.durations[caller, callee])
-                observations.append(Observation(f"{caller}-1", 1, caller, {callee: report}, InsightsReport()))
-            self.analyzer.step(10.0 * self.steps, observations)
-        return [(one.causes[0].service, sorted(symptom.service for symptom in one.symptoms)) for one in self.analyzer.open]
+    assert sizes[1] < 1.02 * sizes[0] < 400_000
 
 
 def test_related_symptoms_form_one_incident():

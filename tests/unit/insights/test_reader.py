@@ -23,6 +23,8 @@ EXPORTS = [
     CLEAN.replace("20295", '"20,295"'),
     CLEAN.replace(",", ",,"),
     CLEAN + "1998-06-25 14:02:00,n/a\n",
+    CLEAN + "1998-06-25 14:02:00,+Inf\n",
+    CLEAN.replace("20295", "２０２９５．０").replace(",7", ",\x1b[32m7\x1b[0m\0"),
     CLEAN + CLEAN,
     "Zeit;Zahl\n25.06.1998 14:00;20.295,0\n25.06.1998 14:01;7,0\n",
     "Date,Time,Count\n6/25/1998,2:01 PM,7 req/s\n6/25/1998,2:00 PM,20.295K req/s\n",
@@ -63,6 +65,17 @@ def test_options_settle_ambiguity():
 
 def test_midnight_settles_the_date_order():
     assert iso(points("time,n\n01/02/2024 23:59,1\n01/03/2024 00:00,1\n")[1][0]) == "2024-01-03T00:00:00+00:00"
+
+
+@pytest.mark.parametrize("text", ["(7)", "7-"])
+def test_accounting_negatives(text):
+    assert points(CLEAN.replace(",7", f",{text}"))[1][1] == -7
+
+
+def test_a_label_column_separates_series():
+    rows = [f"{at:.0f},id-{pod}{at},{pod},eu,{value}" for at, value in POINTS for pod in "ab"]
+    found = read_series("\n".join(["time,trace,pod,region,cpu", *rows]).encode(), "a.csv")
+    assert found == {("a", "cpu"): POINTS, ("b", "cpu"): POINTS}
 
 
 def test_graph_columns_are_found_by_name():
