@@ -22,6 +22,7 @@ def train(job: TrainingJob) -> Forest:
         "alpha": spec.quantile,
         "num_leaves": spec.leaves,
         "min_data_in_leaf": spec.leaf_samples_min,
+        "extra_trees": spec.random_splits,
         "learning_rate": spec.learning_rate,
         "num_threads": 1,
         "deterministic": True,

@@ -54,6 +54,8 @@ class ModelSpec(Struct, frozen=True, kw_only=True):
     trees: int = 60
     leaves: int = 15
     leaf_samples_min: int = 20
+    random_splits: bool = False
+    """Draw split thresholds at random (extremely randomized trees), which overfits less when samples are strongly correlated."""
     learning_rate: float = 0.1
     samples_min: int = 1_000
     samples_max: int = 20_000

@@ -11,11 +11,15 @@ from agent.core.scaling.forecast import CHANGE_MAX, DAY, OFFSET, SMOOTH, Seasona
 from agent.core.scaling.regression import Margin
 
 MODEL_PREFIX: Final = "forecast."
+LAGS: Final = range(30, 136, 15)
+"""The shape of the last two hours tells how far a recurring surge has progressed."""
 FEATURES: Final = (
     *("above_3m", "above_15m", "above_1h", "daily_change", "yesterday_change"),
     *("slope_1m", "slope_3m", "slope_6m", "slope_10m", "earlier_slope_15m", "earlier_slope_30m"),
     *("above_3h", "above_1d", "above_yesterday", "below_peak", "above_trough", "level"),
     *("minute_of_day", "minute_of_hour", "minute_of_half_hour"),
+    *(f"slope_{lag}m_ago" for lag in LAGS),
+    *("peak_age", "trough_age", "yesterday_step", "slope_above_yesterday"),
 )
 
 
@@ -29,8 +33,9 @@ def forecast_model(service: str, horizon: int, quantile: float) -> ModelSpec:
         quantile=quantile,
         trees=160,
         leaves=40,  # the stored model stays below the store's limit of 512 KiB
-        leaf_samples_min=150,  # smaller leaves memorize one-off spikes and predict them again
-        learning_rate=0.06,
+        leaf_samples_min=min(round(30 / (1 - quantile)), 600),  # with fewer above the quantile, a leaf memorizes one-off spikes
+        random_splits=True,
+        learning_rate=0.1,
         samples_min=2 * DAY,
         trial=DAY // 2,
         margin=0.0,
@@ -114,4 +119,14 @@ class LearnedForecast:
             now - min(recent),
             series.at(0),
             *(series.last % period for period in (DAY, 60, 30)),
+            *(self._change(lag, 15, 15) for lag in LAGS),
+            len(recent) - recent.index(max(recent)),
+            len(recent) - recent.index(min(recent)),
+            self._change(DAY - self.rule.horizon - 1, self.rule.horizon, 3),
+            self._change(0, 10, 10) - self._change(DAY, 10, 10),
         )
+
+    def _change(self, back: int, over: int, width: int) -> float:
+        """The change of the `width`-minute mean in the `over` minutes until `back` minutes ago, or 0 if the history is shorter."""
+        series = self.rule.series
+        return series.mean(back, width) - series.mean(back + over, width) if len(series) > back + over else 0.0

@@ -47,7 +47,7 @@ class Rules(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     reversal_tolerance: Share = 0.0
     """After scaling the other way, a change smaller than this share of the replicas must persist for `reversal_window`."""
     reversal_window: Duration = 0.0
-    """At most an hour."""
+    """At most an hour. In `scale_down`, a surplus of a single replica must also last this long, up to 10 minutes."""
 
 
 class Behavior(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

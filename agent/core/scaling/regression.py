@@ -59,6 +59,8 @@ class Margin:
 
     STEP: Final = 0.05
     FADE: Final = 0.02
+    OUTLIER: Final = 6.0
+    """Errors are capped at this multiple of the usual one, or a single spike would widen the margin for an hour."""
 
     def __init__(self, quantile: float, usual: float = 0.1, start: float | None = None) -> None:
         """usual: an error, to begin with. start: the initial margin, in multiples of that error."""
@@ -73,4 +75,4 @@ class Margin:
     def learn(self, error: float, margin: float) -> None:
         """margin: what was added then."""
         self._times += self.STEP * (self.quantile - (error <= margin))
-        self._usual += self.FADE * (abs(error) - self._usual)
+        self._usual += self.FADE * (min(abs(error), self.OUTLIER * self._usual + 0.01) - self._usual)

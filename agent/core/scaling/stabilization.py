@@ -8,6 +8,7 @@ from agent.core.scaling.policy import Behavior, Rules
 
 KEPT_MAX: Final = 4_096
 """Recommendations and changes that are remembered: an hour at one a second."""
+SINGLE_REMOVAL_S: Final = 600.0
 
 
 class Stabilizer:
@@ -18,6 +19,7 @@ class Stabilizer:
         self._changes: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
         """What was added, or taken away (below 0)."""
         self._reversing_since: float | None = None
+        self._surplus_since: float | None = None
 
     def steady(self, now: float, current: int, wanted: int, behavior: Behavior) -> int:
         """What of a recommendation counts, given those of the windows."""
@@ -43,6 +45,18 @@ class Stabilizer:
             self._reversing_since = now
         rules = behavior.scale_up if asked > current else behavior.scale_down
         return abs(size) < rules.reversal_tolerance * current and now - self._reversing_since < rules.reversal_window
+
+    def holds_single_removal(self, now: float, current: int, asked: int, rules: Rules) -> bool:
+        """Whether a surplus of one replica is too recent to act on: noise alone crosses a rounding boundary.
+
+        Call it for every recommendation.
+        """
+        if asked >= current:
+            self._surplus_since = None
+            return False
+        if self._surplus_since is None:
+            self._surplus_since = now
+        return now - self._surplus_since < min(rules.reversal_window, SINGLE_REMOVAL_S)
 
     def remember(self, now: float, wanted: int) -> None:
         """A recommendation of whoever decided before."""

@@ -222,8 +222,9 @@ def test_a_service_that_nobody_asks_for_has_no_replica_until_somebody_does(stage
         wait_until(lambda: ask_once() and stage.kube.replicas[BATCH] == 1, "a request to wake it", WAIT_S)
         told = wait_until(lambda: ask(stage.head, "GET", "/v1/scaling/batch")[1]["history"][1:], "both to be remembered", WAIT_S)
         assert told[0]["reasons"][0].startswith("woken: ")
+        wait_until(lambda: stage.head.metric("pilotfish_scaling_decisions_total", service="batch") >= 2, "both to be counted", WAIT_S)
     assert stage.command("remove", "batch").returncode == 0
-    assert stage.head.metric("pilotfish_scaling_decisions_total", service="web") >= 1
+    stage.kube.replicas[BATCH] = 1
 
 
 def test_a_stock_hpa_reads_the_recommendation(stage: Stage) -> None:

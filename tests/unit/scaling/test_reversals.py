@@ -4,6 +4,7 @@ import pytest
 
 from agent.core.scaling.engine import Engine, Seen
 from agent.core.scaling.policy import Ahead, Policy, Target
+from agent.core.scaling.regression import Margin
 from agent.core.scaling.targets import Reading
 
 METRICS = (Target(metric="in_flight", value=1.0), Target(metric="p99_s", value=1.0))
@@ -27,3 +28,17 @@ def test_delay_before_scaling(previous, load, latency, least, delay):
     engine.pace.changed(0.0, previous)
     seen = Seen(20, (Reading(True, {"in_flight": load, "p99_s": latency}),) * 20, least=least)
     assert next(now for now in range(0, 7200, 60) if engine.decide(now, now, seen).replicas != 20) == delay
+
+
+@pytest.mark.parametrize(("load", "delay"), [(0.75, 600), (0.5, 0)])
+def test_a_surplus_of_one_replica_must_persist(load, delay):
+    engine = Engine(Policy(max_replicas=50, metrics=METRICS[:1], forecast=Ahead(enabled=False)))
+    seen = Seen(4, (Reading(True, {"in_flight": load}),) * 4)
+    assert next(now for now in range(0, 7200, 60) if engine.decide(now, now, seen).replicas != 4) == delay
+
+
+def test_one_spike_barely_widens_the_forecast_margin():
+    margin = Margin(0.9, usual=0.02)
+    before = margin.value
+    margin.learn(1.6, before)
+    assert before < margin.value < 1.2 * before
