@@ -13,8 +13,8 @@ import aiohttp
 import psycopg
 
 from loadtest.harness.processes import memory
+from loadtest.roleplay.busy_periods import longest_busy_period
 from loadtest.roleplay.rig import TOKEN
-from loadtest.roleplay.stalls import longest_stall
 from loadtest.roleplay.workload import SENTENCE, Activity, Users
 from pilotfish import OCTETS
 from tests.harness.postgres.server import PASSWORD, USER
@@ -79,7 +79,7 @@ async def soak(users: Users, seconds: float) -> bool:
     pid, activities = users.rig.agents["eu"].pid, users.activities() + await _fillers(users)
     print(f"cache.size: {users.rig.agents['eu'].get('/config')['cache']['size'] >> 20} MiB")
     observers = users.enter_context(ProcessPoolExecutor(2, get_context("spawn")))
-    stalls = {name: observers.submit(longest_stall, one, seconds) for name, one in (("agent", pid), ("load generator", os.getpid()))}
+    periods = {name: observers.submit(longest_busy_period, one, seconds) for name, one in (("agent", pid), ("load generator", os.getpid()))}
     load = asyncio.gather(*(activity.run(seconds) for activity in activities))
     for sample in range(SAMPLES):
         print(f"{sample * seconds / SAMPLES:4.0f} s: {memory(pid).rss >> 10} MiB", flush=True)
@@ -87,8 +87,8 @@ async def soak(users: Users, seconds: float) -> bool:
     await load
     peak = _peak_mib(pid)
     print(f"peak {peak:.0f} MiB, limit {LIMIT_MIB} MiB", *activities, sep="\n  ")
-    for name, stall in stalls.items():
-        print(f"longest stall of the {name}: {await asyncio.wrap_future(stall)}")
+    for name, period in periods.items():
+        print(f"longest busy period of the {name}: {await asyncio.wrap_future(period)}")
     return peak <= LIMIT_MIB and not any(activity.errors for activity in activities)
 
 

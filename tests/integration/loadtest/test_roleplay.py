@@ -23,3 +23,9 @@ def test_both_sizes_complete_and_replicate(capsys):
     output = capsys.readouterr().out
     assert "cached reads: 50 at" in output and "cached reads: 500 at" in output
     assert output.count("both regions agree") == 2
+
+
+@pytest.mark.slow
+def test_every_feature_works_together(capsys):
+    main(["--soak", "--users", "5", "--seconds", "2", "--build", str(build_directory())])
+    assert [line.partition("errors: ")[2] for line in capsys.readouterr().out.splitlines() if "errors: " in line] == ["0"] * 13

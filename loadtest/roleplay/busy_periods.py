@@ -1,4 +1,4 @@
-"""Explains tail latency: finds an event loop's longest stall, and splits it into CPU time, waiting for a CPU, and blocking."""
+"""Explains tail latency: finds an event loop's longest busy period, and splits it into CPU time, waiting for a CPU, and blocking."""
 
 import time
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 INTERVAL_S = 0.005
 
 
-def longest_stall(pid: int, seconds: float) -> str:
+def longest_busy_period(pid: int, seconds: float) -> str:
     """Sample the main thread for the longest time in which it was never seen idle. Run it outside the observed process."""
     process, end = Path(f"/proc/{pid}"), time.monotonic() + seconds
     longest, last_idle = [0.0, 0.0, 0.0], None
