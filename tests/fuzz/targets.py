@@ -255,7 +255,7 @@ def client(data: bytes) -> None:
         assert [message.status < 300 for message in other.messages] == [message.status < 300 for message in reader.messages]
 
 
-class Told(AttemptHandler, ConnectionHome):
+class RecordingHandler(AttemptHandler, ConnectionHome):
     """What a connection to an upstream tells its user."""
 
     def __init__(self) -> None:
@@ -289,8 +289,8 @@ class Told(AttemptHandler, ConnectionHome):
         """The pool's business."""
 
 
-def tell(data: bytes, pieces: list[bytes], method: bytes) -> Told:
-    told = Told()
+def tell(data: bytes, pieces: list[bytes], method: bytes) -> RecordingHandler:
+    told = RecordingHandler()
     connection = UpstreamConnection(told, 4096, 32)
     transport = RecordingTransport()
     connection.connection_made(transport)

@@ -8,7 +8,7 @@ from agent.core.routing import endpoint as outcome
 from agent.core.routing.endpoint import Endpoint
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
-from agent.proxy.shards.shard_set import FIELD, WAITING_MAX, ShardUse, Told
+from agent.proxy.shards.shard_set import FIELD, WAITING_MAX, ShardHeader, ShardUse
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream import timeouts
 from agent.proxy.upstream.attempt import Attempt
@@ -159,7 +159,7 @@ class ShardForward(Forward):
             super().on_head(attempt, head)
             return
         now = self.path.clock()
-        said = Told(head.get(b"x-pilotfish-shard") or b"")
+        said = ShardHeader(head.get(b"x-pilotfish-shard") or b"")
         attempt.head_latency_s = now - attempt.started
         self._discard(attempt, now, 421)
         if said.owner:

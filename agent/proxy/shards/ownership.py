@@ -6,7 +6,7 @@ from agent.core.http import fields as f
 from agent.proxy import flags
 from agent.proxy.callers import caller_of
 from agent.proxy.exchange import Exchange
-from agent.proxy.shards.shard_set import FIELD, ShardSet, ShardUse, Told, told
+from agent.proxy.shards.shard_set import FIELD, ShardHeader, ShardSet, ShardUse, told
 from agent.proxy.sink import Failure
 
 _PLAIN: Final = (b"Content-Type", b"text/plain; charset=utf-8")
@@ -61,4 +61,4 @@ def _sender_has_newer_map(exchange: Exchange, generation: int) -> bool:
     """Return whether the sender's map has a newer generation of the slice."""
     if not exchange.head.flags & f.SHARD:
         return False
-    return Told(exchange.head.get(b"x-pilotfish-shard") or b"").generation > generation
+    return ShardHeader(exchange.head.get(b"x-pilotfish-shard") or b"").generation > generation

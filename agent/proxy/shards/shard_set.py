@@ -134,7 +134,7 @@ class ShardUse:
             return slot_of(key)
         if not self.by_client:
             return -1
-        header = Told(head.get(b"x-pilotfish-shard") or b"") if self.owner and head.flags & f.SHARD else None
+        header = ShardHeader(head.get(b"x-pilotfish-shard") or b"") if self.owner and head.flags & f.SHARD else None
         if header is not None and header.name == self.shards.name and 0 <= header.slot < SLOTS:
             return header.slot
         return slot_of(client)
@@ -147,7 +147,7 @@ class ShardUse:
         return self._known.get(address)
 
 
-class Told:
+class ShardHeader:
     """A parsed X-Pilotfish-Shard value. Missing or invalid numbers are -1."""
 
     def __init__(self, value: bytes) -> None:

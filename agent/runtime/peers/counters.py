@@ -7,7 +7,6 @@ class PeerCounters:
     def __init__(self) -> None:
         self.bytes_in = 0
         self.bytes_out = 0
-        self.records_in = 0
         self.writes = 0
         """Socket writes. All frames for a peer in one event-loop iteration share a write."""
         self.frames_in = 0
@@ -15,7 +14,6 @@ class PeerCounters:
         self.opened = 0
         """Authenticated connections, incoming and outgoing."""
         self.dial_failures = 0
-        self.accept_errors = 0
         self.queue_drops = 0
         """Frames dropped because a peer was not reading."""
         self.unsent = 0

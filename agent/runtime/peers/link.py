@@ -109,7 +109,6 @@ class Link(asyncio.Protocol):
         try:
             body = self._reader.one(data)
             while body is not None:
-                self._owner.counters.records_in += 1
                 if self.open:
                     self._on_record(body)
                 else:

@@ -302,7 +302,6 @@ class PeerTransport:
             try:
                 accepted, _ = await self._loop.sock_accept(listener)
             except OSError as error:
-                self.counters.accept_errors += 1
                 if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                     await asyncio.sleep(ACCEPT_PAUSE_S)
                 else:

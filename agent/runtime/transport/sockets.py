@@ -111,7 +111,6 @@ class SocketTransport:
         self._listener: socket.socket | None = None
         self._accepting: asyncio.Task[None] | None = None
         self.send_errors = 0
-        self.accept_errors = 0
 
     @property
     def place(self) -> Place:
@@ -131,7 +130,6 @@ class SocketTransport:
             try:
                 accepted, address = await loop.sock_accept(listener)
             except OSError:
-                self.accept_errors += 1
                 await asyncio.sleep(ACCEPT_PAUSE_S)
                 continue
             accepted.setblocking(False)

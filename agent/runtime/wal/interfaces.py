@@ -35,11 +35,9 @@ class WalStats:
         """Durable writes by `SYNC_BUCKETS_S` latency bucket, plus an overflow bucket."""
         self.full = 0
         """How often the disk became full."""
-        self.torn_tails = 0
         self.bad_snapshots = 0
         self.segments = 0
         self.log_bytes = 0
-        self.snapshots_taken = 0
         self.snapshots_failed = 0
         self.snapshot_bytes = 0
         """Size of the newest snapshot."""

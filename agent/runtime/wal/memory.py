@@ -68,7 +68,6 @@ class MemoryWal:
     def keep(self, meta: SnapshotMeta, data: bytes) -> None:
         """Retain a snapshot as the newest."""
         self._kept[meta] = data
-        self.stats.snapshots_taken += 1
         self.stats.snapshot_bytes = meta.size
         for old in sorted(self._kept, key=lambda other: other.index)[:-SNAPSHOTS_KEPT]:
             del self._kept[old]

@@ -151,7 +151,6 @@ class FileSink:
             owner.log.warning("snapshot_failed", index=meta.index, error=self._error)
             owner.tell(partial(done, self._meta, False))
             return
-        owner.stats.snapshots_taken += 1
         owner.stats.snapshot_bytes = meta.size
         kept, ops = plan_purge([*(other for other in owner.kept if other.index != meta.index), meta], owner.config)
         owner.kept = tuple(kept)

@@ -96,7 +96,6 @@ class Wal:
             self.stats.bad_snapshots += 1
             self._log.warning("snapshot_damaged", folder=str(self._path), file=verdict.name, why=verdict.why)
         if found.cut_bytes:
-            self.stats.torn_tails += 1
             self._log.warning("wal_torn_tail", folder=str(self._path), segment=found.sequence, offset=found.end, octets=found.cut_bytes)
         recovered = found.recovered
         last = opened.log.last

@@ -312,7 +312,7 @@ def test_keda_reads_it_too(stage: Stage, tmp_path: Path, monkeypatch: pytest.Mon
         assert client.GetMetricSpec(messages.ScaledObjectRef(name="nobody"), timeout=30).metricSpecs[0] == spec
 
 
-class Told(ThreadingHTTPServer):
+class RecordingWebhook(ThreadingHTTPServer):
     """A webhook. `got`: headers and body of each call; the first `refusals` are answered with 503."""
 
     def __init__(self, refusals: int = 0) -> None:
@@ -340,7 +340,7 @@ class Told(ThreadingHTTPServer):
 
 
 def test_a_webhook_is_told_once_signed_and_tried_again(stage: Stage) -> None:
-    with Told(refusals=1) as hook:
+    with RecordingWebhook(refusals=1) as hook:
         policy = {"max_replicas": 9, "metrics": [{"metric": "in_flight", "value": 0.5}], "webhook": hook.url, "apply": True}
         assert ask(stage.head, "PUT", "/v1/scaling/web", policy)[0] == 200
         wait_until(lambda: len(hook.got) >= 2, "the webhook to be tried again", WAIT_S)
@@ -361,7 +361,7 @@ def test_a_webhook_hears_what_was_a_dry_run_and_that_a_load_went_before_its_repl
 
     say(0.9)
     metrics, behavior = [{"metric": "gpu", "value": 0.3}], {"scale_down": {"stabilization_window": 0}}
-    with Told() as hook:
+    with RecordingWebhook() as hook:
         policy = {"max_replicas": 50, "metrics": metrics, "behavior": behavior, "webhook": hook.url}
         assert ask(stage.head, "PUT", "/v1/scaling/web", policy)[0] == 200
         stage.recommended("web", 6)

@@ -90,7 +90,7 @@ class Store:
         """Nothing is kept."""
 
 
-class Told(Job):
+class RecordingCallback(Job):
     __slots__ = ("told",)
 
     def __init__(self) -> None:
@@ -131,7 +131,7 @@ def run(work: Callable[[Rig], Awaitable[None]]) -> None:
 
 def test_what_one_turn_brings_is_one_proposal_one_write_and_one_flush_and_is_answered_when_it_is_applied() -> None:
     async def work(rig: Rig) -> None:
-        jobs = [Told() for _ in range(50)]
+        jobs = [RecordingCallback() for _ in range(50)]
         for job in jobs:
             rig.host.submit(job)
         await rig.turn()
@@ -151,7 +151,7 @@ def test_what_one_turn_brings_is_one_proposal_one_write_and_one_flush_and_is_ans
 
 def test_a_command_whose_place_another_term_has_was_lost() -> None:
     async def work(rig: Rig) -> None:
-        job = Told()
+        job = RecordingCallback()
         rig.host.submit(job)
         await rig.turn()
         other = Entry(2, 1, 0, rig.core.waiting[0][0].data)
@@ -166,7 +166,7 @@ def test_a_command_whose_place_another_term_has_was_lost() -> None:
 def test_a_refusal_is_told_and_never_within_the_call() -> None:
     async def work(rig: Rig) -> None:
         rig.core.before = lambda event: (Refused(event.items[0][0], "not_leader", 3),) if isinstance(event, Propose) else None
-        job = Told()
+        job = RecordingCallback()
         rig.host.submit(job)
         assert job.told == []
         await rig.turn()
@@ -179,7 +179,7 @@ def test_more_than_the_bound_is_refused(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(host_module, "TICKETS_MAX", 2)
 
     async def work(rig: Rig) -> None:
-        jobs = [Told() for _ in range(3)]
+        jobs = [RecordingCallback() for _ in range(3)]
         for job in jobs:
             rig.host.submit(job)
         await rig.turn()
@@ -229,7 +229,7 @@ def test_reads_do_not_wait_for_an_answer_that_does_not_come() -> None:
 
 def test_reads_of_one_turn_share_one_question_and_wait_until_the_state_has_come_so_far() -> None:
     async def work(rig: Rig) -> None:
-        rig.host.submit(Told())
+        rig.host.submit(RecordingCallback())
         await rig.turn()
         heard: list[tuple[str, int]] = []
         for _ in range(10):
@@ -252,7 +252,7 @@ def test_much_is_applied_in_slices_with_turns_of_the_loop_between(monkeypatch: p
     async def work(rig: Rig) -> None:
         slices: list[int] = []
         rig.host.applier.watchers.append(slices.append)
-        jobs = [Told() for _ in range(100)]
+        jobs = [RecordingCallback() for _ in range(100)]
         for job in jobs:
             rig.host.submit(job)
         await rig.turn()
@@ -267,7 +267,7 @@ def test_much_is_applied_in_slices_with_turns_of_the_loop_between(monkeypatch: p
 
 def test_a_command_of_a_later_build_stops_the_member_with_a_line_that_says_what_to_do() -> None:
     async def work(rig: Rig) -> None:
-        job = Told()
+        job = RecordingCallback()
         job.command = msgspec.msgpack.encode(["later.thing", 1])
         rig.host.submit(job)
         await rig.turn()
@@ -280,7 +280,7 @@ def test_a_command_of_a_later_build_stops_the_member_with_a_line_that_says_what_
 
 def test_a_core_that_raises_is_stopped_and_everybody_hears_so() -> None:
     async def work(rig: Rig) -> None:
-        jobs = [Told(), Told()]
+        jobs = [RecordingCallback(), RecordingCallback()]
         heard: list[str] = []
         rig.host.submit(jobs[0])
         await rig.turn()
@@ -295,7 +295,7 @@ def test_a_core_that_raises_is_stopped_and_everybody_hears_so() -> None:
         assert "cannot be" in rig.host.broken
         assert jobs[0].told == ["unknown"], "it has its place, and may yet be committed"
         assert jobs[1].told in (["stopped"], ["unknown"]) and heard == ["stopped"]
-        late = Told()
+        late = RecordingCallback()
         rig.host.submit(late)
         await rig.turn()
         assert late.told == ["stopped"]
@@ -304,7 +304,7 @@ def test_a_core_that_raises_is_stopped_and_everybody_hears_so() -> None:
 
 
 def test_who_is_told_and_raises_is_counted_and_harms_nobody_else() -> None:
-    class Raises(Told):
+    class Raises(RecordingCallback):
         def finish(self, outcome: Outcome) -> None:
             raise ValueError("not well")
 
@@ -312,7 +312,7 @@ def test_who_is_told_and_raises_is_counted_and_harms_nobody_else() -> None:
         raise ValueError("not well")
 
     async def work(rig: Rig) -> None:
-        good = Told()
+        good = RecordingCallback()
         rig.host.applier.watchers.append(raises)
         rig.host.submit(Raises())
         rig.host.submit(good)
@@ -334,7 +334,7 @@ def test_machine_time_goes_on_from_where_it_was_when_this_replica_began_to_lead(
         await rig.turn()
         assert rig.host.leads
         assert 5_000 <= rig.host.machine_ms() < 6_000
-        rig.host.submit(Told())
+        rig.host.submit(RecordingCallback())
         await rig.turn()
         assert 5_000 <= unseal(rig.core.waiting[0][0].data).time_ms < 6_000
 
@@ -372,7 +372,7 @@ def test_only_a_session_that_is_known_to_live_takes_the_fast_path_whatever_the_s
         host.fast, host.members = True, Members(voters=(1, 2, 3))
         opened = rig.machine.apply(Entry(1, 1, 0, seal(1, 0, 0, 0, encode_command(SessionOpen(60_000, 2_048)))))
         assert opened is not None and isinstance(opened.value, int)
-        job = Told()
+        job = RecordingCallback()
         job.session, job.request = opened.value, 1
         assert not host.submit_fast(job)
         now = time.monotonic()

@@ -29,7 +29,7 @@ class Group:
         self.marks[number]("", Outcome("", 1, index))
 
 
-class Told(list[tuple[str, int]]):
+class RecordingCallback(list[tuple[str, int]]):
     def __call__(self, reason: str, index: int) -> None:
         self.append((reason, index))
 
@@ -49,7 +49,7 @@ async def turn() -> None:
 
 def test_a_linearizable_read_waits_for_a_mark_that_was_asked_after_it_and_for_the_copy_to_come_to_it() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
-        first, second, third = Told(), Told(), Told()
+        first, second, third = RecordingCallback(), RecordingCallback(), RecordingCallback()
         reader.read("linearizable", first, 5.0)
         reader.read("lease", second, 5.0)
         await turn()
@@ -71,7 +71,7 @@ def test_a_linearizable_read_waits_for_a_mark_that_was_asked_after_it_and_for_th
 
 def test_no_more_marks_than_a_few_are_under_way() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
-        told = [Told() for _ in range(MARKS_MAX + 3)]
+        told = [RecordingCallback() for _ in range(MARKS_MAX + 3)]
         for one in told:
             reader.read("linearizable", one, 5.0)
             await turn()
@@ -89,7 +89,7 @@ def test_no_more_marks_than_a_few_are_under_way() -> None:
 
 def test_what_is_not_decided_is_told_and_no_read_waits_longer_than_it_wants() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
-        refused, late = Told(), Told()
+        refused, late = RecordingCallback(), RecordingCallback()
         reader.read("linearizable", refused, 5.0)
         await turn()
         group.marks[0]("not_leader", None)
@@ -111,7 +111,7 @@ def test_what_is_not_decided_is_told_and_no_read_waits_longer_than_it_wants() ->
 
 def test_a_copy_that_is_too_old_is_made_fresh_or_it_is_told() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
-        good, bad = Told(), Told()
+        good, bad = RecordingCallback(), RecordingCallback()
         reader.read("stale", good, 5.0, 1.0)
         await turn()
         group.decide(0, 5)
@@ -126,8 +126,8 @@ def test_a_copy_that_is_too_old_is_made_fresh_or_it_is_told() -> None:
 
 def test_a_copy_is_as_fresh_as_the_last_mark_that_it_has_was_asked() -> None:
     async def test(group: Group, reader: GlobalReader) -> None:
-        def stale(bound_s: float) -> Told:
-            told = Told()
+        def stale(bound_s: float) -> RecordingCallback:
+            told = RecordingCallback()
             reader.read("stale", told, 5.0, bound_s)
             return told
 

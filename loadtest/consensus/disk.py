@@ -1,6 +1,6 @@
 """What a durable write costs on a disk, by how the file was made ready for it.
 
-    python -m loadtest.disk FOLDER [--writes 1000] [--rounds 3]
+    python -m loadtest.consensus.disk FOLDER [--writes 1000] [--rounds 3]
 
 The ways take turns, so that what else the machine does falls on all of them.
 """
