@@ -119,6 +119,8 @@ def test_leases_are_void_once_a_key_has_another_home():
             assert (await wish).kind == NOT_MINE
             assert len(fleets.fleets["a"].home.leases) == 0
             assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == ALONE
+            fleets.fleets["a"].reinstate()
+            assert (await fleets.fleets["a"].fill(SPACE, key, 5.0)).kind == LEASED
 
     run(scene())
 

@@ -23,7 +23,7 @@ class InsightsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The value at which a signal fails, by name: any gauge from `metrics_url` or `POST /load`, or a built-in signal. The defaults are
     ``queue: 1000``, ``errors: 0.25``, ``cpu_throttling: 0.5`` and ``link_loss: 0.3``."""
     disks: tuple[str, ...] = ()
-    """Paths whose file systems are watched, as mounted in the agent's container."""
+    """Paths whose file systems are watched, as mounted in the agent's container, besides the application's working directory."""
     memory_limit: Size = 0
     """If 0, the limit of the application's cgroup, or else the machine's available memory."""
     cpu_limit: Amount = 0.0

@@ -60,6 +60,11 @@ class ConsensusFeature(Feature):
             await self.hierarchy.hand_over()
         await self.consensus.hand_over()
 
+    def handed_over(self) -> bool:
+        """A recovery waits only for Raft, where a failed transfer can be repeated."""
+        host = self.consensus.host()
+        return host is None or not host.leads or len(host.members.voters) < 2 or self.consensus.status()["mode"] != "ordered"
+
     async def stop(self) -> None:
         if self.hierarchy is not None:
             await self.hierarchy.stop()

@@ -44,7 +44,7 @@ class Predictions:
                 signal, minutes = self.signals[name], predictor.window * self._interval_s / 60
                 limit = (
                     f"{signal.limit / 2**20:,.0f} MiB"
-                    if name.startswith(("memory", "disk:")) and signal.limit > 2**20
+                    if name.startswith(("memory", "disk")) and signal.limit > 2**20
                     else f"{signal.limit:g}"
                 )
                 change = f"{predictor.values[-predictor.window]:.0%} to {predictor.values[-1]:.0%}"

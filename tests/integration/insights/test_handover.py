@@ -12,7 +12,7 @@ from tests.harness.coordinator.processes import CoordinatorProcess, Coordinators
 from tests.harness.coordinator.shards import SET, Owner, ShardFleet, Traffic, overlaps
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
-from tests.integration.insights.test_recovery import audited, reaches
+from tests.integration.insights.test_recovery import FAST, audited, reaches, replica
 
 pytestmark = pytest.mark.slow
 SHARDS = {"set": SET, "key": ["path:/carts/{key}"]}
@@ -141,6 +141,18 @@ def test_a_failed_recovery_returns_the_instance_to_service(stack, tmp_path, caus
             shards.settled("a", "b")
         wait_until(lambda: victim.event("retirement undone") and in_service(mesh), "the instance to return")
     assert not traffic.failed
+
+
+def test_a_failed_recovery_does_not_cancel_a_shutdown(stack, tmp_path):
+    hook = stack.enter_context(Upstream(response(status=403)))
+    head = stack.enter_context(CoordinatorProcess(coordinator_section(hook, tmp_path) | FAST))
+    other, victim = replica(stack, head, "b"), replica(stack, head, "a", pool=20)
+    wait_until(lambda: victim.event("retiring"), "the drain", 120)
+    victim.post("/withdraw")
+    other.kill()
+    reaches(head, "failed", "no other replica")
+    wait_until(lambda: victim.event("retirement undone"), "the command")
+    assert victim.call("/readyz")[0] == 503
 
 
 def test_an_agent_finds_the_coordinator_in_its_own_process():
