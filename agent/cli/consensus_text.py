@@ -8,6 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from agent.cli.cluster_text import columns, plain
+from agent.core.text import plural
 
 ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "client": "bright_black", "absent": "yellow"}
 
@@ -110,7 +111,9 @@ def mode(found: dict[str, Any]) -> RenderableType:
         lines.append(("without key", ", ".join(sorted(keyless))))
     consent = found["consent"]
     if consent is not None:
-        lines.append(("requested here", f"{consent['mode']}; requested by {consent['voters']} voters, {consent['needed']} required"))
+        lines.append(
+            ("requested here", f"{consent['mode']}; requested by {plural(consent['voters'], 'voter')}, {consent['needed']} required")
+        )
     if found["suspicions"]:
         lines.append(("suspicions", ", ".join(f"{kind} {count}" for kind, count in sorted(found["suspicions"].items()))))
     lines += _rules(found["rules"])
@@ -144,7 +147,8 @@ def ordered_mode(found: dict[str, Any]) -> str:
     consent = found["consent"]
     if consent is not None:
         return (
-            f"{consent['mode']} is requested by {consent['voters']} voters, {consent['needed']} required: repeat the command on the "
+            f"{consent['mode']} is requested by {plural(consent['voters'], 'voter')}, {consent['needed']} required: "
+            "repeat the command on the "
             "other voters"
         )
     return f"{found['mode']}: started; run `pilotfish consensus mode` to see progress"

@@ -41,7 +41,8 @@ class AgentStream:
         self._log = log
         self._loop = asyncio.get_running_loop()
         rng = Random(SystemRandom().getrandbits(64))
-        self.transport = PeerTransport(LABEL, name, self._on_frames, fleet.on_gone, log, rng, keys, tls)
+        # The handshake refuses a peer with its own name, and the agent in this process may report here too.
+        self.transport = PeerTransport(LABEL, f"{name[:48]}/coordinator", self._on_frames, fleet.on_gone, log, rng, keys, tls)
         self.transport.incoming_max = fleet.agents_max
         self.transport.unproved_max = UNPROVED_MAX
         self.transport.backlog = BACKLOG

@@ -93,7 +93,12 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
     files = open_files()
     agent.path.limiter.clients_max = files // 2  # a client's request may take a connection to an upstream
     if agent.path.limiter.clients_max < settings.http.connections_max:
-        log.warning("few open files", files_max=files, clients_max=agent.path.limiter.clients_max, wanted=settings.http.connections_max)
+        clients, wanted = agent.path.limiter.clients_max, settings.http.connections_max
+        text = (
+            f"the open file limit of {files} allows {clients} client connections, fewer than http.connections_max ({wanted}); "
+            f"if you need more, raise the hard limit (ulimit -Hn, LimitNOFILE) to {2 * wanted}"
+        )
+        log.warning("few open files", text=text, files_max=files, clients_max=clients, wanted=wanted)
     reloader = Reloader(path, agent, log)
     admin = AdminServer(agent, agent.features, reloader.reload)
     probe_server = ProbeServer(probes) if probes is not None else None

@@ -13,6 +13,7 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.core.text import plural
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -81,7 +82,7 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
                 Text(text.plain(row["addresses"].get("admin", "-"))),
                 Text(text.plain(row["version"])),
             )
-        return Group(table, Text(f"{len(rows)} agents"))
+        return Group(table, Text(plural(len(rows), "agent")))
 
     text.tell(args.json, rows, shown)
     return 0

@@ -11,6 +11,7 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.core.text import plural
 
 ACTIONS = {
     "pause": "hold the current traffic split",
@@ -154,7 +155,7 @@ def _restart(coordinator: Coordinator, args: argparse.Namespace) -> int:
         found = coordinator.post(f"/v1/restart/{args.do}")
 
     def shown() -> RenderableType:
-        lines = [f"{found['phase']}: {found['done']} of {found['of']} agents restarted", found["why"]]
+        lines = [f"{found['phase']}: {found['done']} of {plural(found['of'], 'agent')} restarted", found["why"]]
         lines += [
             f"restarting: {', '.join(found['away'])}" if found["away"] else "",
             f"lost: {', '.join(found['lost'])}" if found["lost"] else "",

@@ -15,6 +15,7 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.core.text import plural
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -77,7 +78,8 @@ def _one(row: dict[str, Any]) -> RenderableType:
     trouble = f"error: {text.plain(row['trouble'])}" if row["trouble"] else ""
     if not row["at"]:
         return Text(trouble or f"{text.plain(row['service'])}: no decision yet")
-    lines = [f"{row['service']}: {row['current']} replicas, {row['replicas']} recommended ({'enabled' if row['apply'] else 'dry run'})"]
+    mode = "enabled" if row["apply"] else "dry run"
+    lines = [f"{row['service']}: {plural(row['current'], 'replica')}, {row['replicas']} recommended ({mode})"]
     lines += [f"  {reason}" for reason in row["reasons"]]
     if row["pools"]:
         lines.append(

@@ -69,13 +69,19 @@ def as_text(found: dict[str, Any]) -> str:
         )
         lines.append(f"{at}  {step['step']}: {rest}")
         for row in step.get("compared", []):
-            more = ", ".join(f"{key}={_short(row[key])}" for key in ("ewma_ms", "in_flight", "breaker", "healthy") if key in row)
-            lines.append(f"{'':15}{row['address']} cost {row['cost']:g}{' (' + more + ')' if more else ''}")
+            lines.append(f"{'':15}{_candidate(row)}")
     configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
     if configured:
         lines.append("settings (all others are defaults; --json lists them):")
         lines.extend(f"  {path} = {json.dumps(row['value'])}  from {row['source']}" for path, row in configured.items())
     return "\n".join(lines)
+
+
+def _candidate(row: dict[str, Any]) -> str:
+    details = [f"{key}={_short(row[key])}" for key in ("in_flight", "breaker", "healthy") if key in row]
+    if "ewma_ms" in row:
+        details.insert(0, f"ewma_ms={row['ewma_ms']}" if row.get("measured", True) else "latency not measured yet")
+    return f"{row['address']} cost {row['cost']:g}" + (f" ({', '.join(details)})" if details else "")
 
 
 def _short(value: Any) -> str:

@@ -20,6 +20,7 @@ from collections.abc import Mapping
 from typing import Final, Literal
 
 from agent.core.gossip.facts import MemberInfo
+from agent.core.text import plural
 
 PROMISE_S: Final = 30.0
 NUMBERS_PER_S: Final = 10_000
@@ -92,7 +93,7 @@ class Bootstrap:
         if ballot != self.ballot:
             self.voters, self.floor, self.ballot, self._since = voters, floor, ballot, now
         if now - self._since < self._settle_s:
-            self.why = f"found {len(voters)} agents; waiting for membership to stabilize"
+            self.why = f"found {plural(len(voters), 'agent')}; waiting for membership to stabilize"
             return "wait"
         missing = [name for name, _ in voters if name != self._name and others[name].ballot != ballot]
         if missing:

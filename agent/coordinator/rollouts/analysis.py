@@ -8,6 +8,7 @@ from agent.coordinator.rollouts.model import Rollout
 from agent.core.rollout.counts import Meter, Window, not_sent, slow_bucket, totals
 from agent.core.rollout.evidence import Evidence, at_most
 from agent.core.rollout.steps import StepObservation, bar
+from agent.core.text import plural
 
 BEGIN_REQUESTS: Final = 100
 """Of the old version, before what is slow is fixed by what they took."""
@@ -136,7 +137,7 @@ def hindrance(rollout: Rollout, fleet: Fleet) -> str:
         if record.state == "alive" and _figures(record, rollout.service) and not _figures(record, rollout.plan.to).get("endpoints_up")
     )
     named = ", ".join(without[:NAMED_MAX]) + (", …" if len(without) > NAMED_MAX else "")
-    return f"{len(without)} agents have no usable endpoint of {rollout.plan.to}: {named}" if without else ""
+    return f"{plural(len(without), 'agent')} with no usable endpoint of {rollout.plan.to}: {named}" if without else ""
 
 
 def _figures(record: AgentRecord, service: str) -> dict[str, Any]:

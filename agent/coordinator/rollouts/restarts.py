@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from agent.coordinator.record import AgentRecord
 from agent.coordinator.rollouts.model import Restart, RestartPlan
+from agent.core.text import plural
 
 Agents = Mapping[str, AgentRecord]
 AGAIN_S = 5.0
@@ -83,7 +84,7 @@ def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: fl
     again = [name for name in away if watch.unheard(name, agents.get(name), of[name], now)]
     left = [name for name in of if name not in {*done, *away, *lost}]
     if not left and not away:
-        return replace(restart, phase="done", why=f"{len(done)} agents are back"), []
+        return replace(restart, phase="done", why=f"{plural(len(done), 'agent')} restarted"), []
     if restart.phase != "running":
         return restart, again
     # Who is missing by itself counts too: a restart must not make a bad hour worse.
@@ -92,7 +93,7 @@ def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: fl
     room = max(int(plan.at_once * len(of)), 1) - len(away) - missing
     ready = sorted((name for name in left if name in here), key=lambda name: (agents[name].region, agents[name].zone, name))
     following = ready[: max(room, 0)]  # a zone at a time, as far as it goes
-    why = f"{missing} agents are not ready for other reasons: waiting for them" if missing and not away and not following else ""
+    why = f"waiting for {plural(missing, 'agent')} not ready for other reasons" if missing and not away and not following else ""
     for name in following:
         of[name] = agents[name].instance
         watch.told(name, now)

@@ -14,6 +14,7 @@ from agent.core.scaling.policy import Policy
 from agent.core.scaling.pools import Mix, mix
 from agent.core.scaling.stabilization import Stabilizer
 from agent.core.scaling.targets import Reading, Want, tolerated, want, whole
+from agent.core.text import plural
 
 REPORTED_S: Final = 30.0
 """Until a report of the load is in a decision: what is added to the start-up when looking ahead."""
@@ -93,7 +94,7 @@ class Engine:
             reasons.append("no scale-down while a metric is missing")
         if seen.silent and asked < current:
             asked = current
-            reasons.append(f"no scale-down while {seen.silent} replicas are not reporting")
+            reasons.append(f"no scale-down with {plural(seen.silent, 'replica')} not reporting")
         ahead = self._ahead(seen, wants, reasons) if policy.forecast.enabled else None
         if ahead is not None:
             asked = max(asked, ahead[0])

@@ -80,9 +80,14 @@ class RequestRecord:
 _NOTHING: list[tuple[Any, ...]] = []
 
 
+def _in_order(record: RequestRecord, cached_time: float) -> float:
+    """Callers reuse the request's start time to save a clock read, which would sort this step before those already noted."""
+    return perf_counter() if record.more else cached_time
+
+
 def note_look(record: RequestRecord, at: float, verdict: str, section: str, age_s: float = 0.0, fresh_for_s: float = 0.0) -> None:
     """Record the result of the cache lookup."""
-    record.looked_at = at
+    record.looked_at = _in_order(record, at)
     record.looked = verdict
     record.section = section
     record.age_s = age_s
@@ -95,7 +100,7 @@ def note_admission(record: RequestRecord, cluster: Cluster, now: float) -> None:
         state = cluster.state(now) if record.in_full else None
         record.note("admission", cluster.name, cluster.breaker.state, cluster.in_flight, cluster.limit.limit, cluster.budget.spent, state)
         return
-    record.admitted_at = now
+    record.admitted_at = _in_order(record, now)
     record.admitted_to = cluster.name
     record.breaker = cluster.breaker.state
     record.in_flight = cluster.in_flight
@@ -109,7 +114,7 @@ def note_try(record: RequestRecord, cluster: Cluster, endpoint: Endpoint, number
         compared: object = cluster.explain(now) if record.in_full else cluster.compared()
         record.note("try", number, endpoint.address, hedge, compared)
         return
-    record.tried_at = now
+    record.tried_at = _in_order(record, now)
     record.tried = endpoint.address
     chooser = cluster.chose
     if chooser is not None and chooser.first is not None and chooser.second is not None:

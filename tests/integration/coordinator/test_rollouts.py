@@ -255,7 +255,7 @@ def test_a_service_that_an_agent_does_not_have_stops_it_before_the_first_request
         two.write({**two.config, "services": services})
         assert two.post("/reload")["result"] == "ok"
         begin(head, QUICK)
-        found = wait_until(lambda: (row := stands(head))["now"].startswith("1 agents") and row, "why it waits")
+        found = wait_until(lambda: (row := stands(head))["now"].startswith("1 agent with no") and row, "why it waits")
         assert found["share"] == 0.0 and "no usable endpoint of web-2: b" in found["now"]
         assert not new.requests
 

@@ -301,6 +301,9 @@ def on_request(self, request):
             assert (step["plugin"], step["did"]) == ("probe", "answered 403: not today")
             told = json.loads(client.get("/yes", "test", "X-Pilotfish-Why: 1").body)
             assert [step["did"] for step in told["steps"] if step["step"] == "plugin"] == ["changed the request"]
+            client.get("/other", "test")
+            for found in (told, agent.get("/why?target=/other")):
+                assert [step["step"] for step in found["steps"] if "at_ms" in step][:4] == ["plugin", "lookup", "admission", "try"]
 
 
 def test_a_change_of_plugins_needs_a_restart_and_a_reload_says_so(tmp_path: Path) -> None:

@@ -113,6 +113,7 @@ def test_few_open_files_leave_room_for_clients_and_their_upstreams() -> None:
         with AgentProcess(config, wrapper=("sh", "-c", 'ulimit -Sn 40; ulimit -Hn 100; exec "$@"', "sh")) as agent, ExitStack() as held:
             event = agent.event("few open files")
             assert event is not None and (event["files_max"], event["clients_max"]) == (100, 50)  # raised to what it may have
+            assert "limit of 100 allows 50 client connections" in event["text"]
             for _ in range(50):
                 assert held.enter_context(RawClient(agent.egress)).get().status == 200
             wait_until(lambda: status_for_another(agent) == 200, "room for another")

@@ -1,11 +1,13 @@
 """The `ml_optimized` policy in running agents."""
 
+import json
 import time
 from contextlib import ExitStack
 from itertools import count
 
 import pytest
 
+from agent.cli.commands.why import as_text
 from agent.ml.needed import missing
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.apps import Fleet
@@ -43,6 +45,17 @@ def test_why_and_route_predict_the_first_token_of_a_stream():
         decision = agent.post("/route", {"request_type": "chat", "complexity": 0.7})
         assert decision["unused"] == [] and decision["policy"] == "ml_optimized"
         assert {"cpu": 0.25} in reported(agent)
+
+
+def test_why_shows_no_latency_for_an_untried_endpoint():
+    with (
+        Upstream(response()) as upstream,
+        AgentProcess(config(upstream) | {"why": {"header": True}}) as agent,
+        RawClient(agent.egress) as client,
+    ):
+        first, second = (as_text(json.loads(client.get("/", "llm", "X-Pilotfish-Why: 1").body)) for _ in range(2))
+    assert "latency not measured yet" in first and "ewma_ms" not in first
+    assert "ewma_ms=" in second and "confidence=" in second
 
 
 def test_conversation_stays_on_the_endpoint_that_route_names():

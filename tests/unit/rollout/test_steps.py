@@ -129,7 +129,7 @@ def test_nobody_is_sent_away_while_others_are_missing_and_those_that_left_are_fo
     restart = Restart(plan=RestartPlan(), of=chosen(RestartPlan(), fleet.agents))
     fleet.agents["a2"].state = "dead"
     restart, told = fleet.advance(restart)
-    assert told == [] and "1 agents are not ready" in restart.why
+    assert told == [] and "1 agent not ready" in restart.why
     fleet.agents["a2"].state = "left"
     restart, told = fleet.advance(restart)
     assert told == ["a1"] and "a2" not in restart.of
