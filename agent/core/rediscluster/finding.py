@@ -12,9 +12,10 @@ RANK: Final = {CRITICAL: 0, WARNING: 1, INFO: 2}
 
 
 class Finding(Struct, frozen=True):
-    """`severity`: critical (requests fail, data are lost or are about to be), warning (the next trouble does so), info (worth knowing).
-    `code`: stable, for rules and dashboards. `where`: a node's address, a slot, or ``cluster``. What was found and what is expected there,
-    and what to do."""
+    """Critical means failing requests or imminent data loss, and warning that one more fault would cause them.
+
+    `code` is stable, for rules and dashboards. `where` is a node's address, a slot or ``cluster``.
+    """
 
     severity: str
     code: str
@@ -25,26 +26,26 @@ class Finding(Struct, frozen=True):
 
 
 def ordered(findings: Iterable[Finding]) -> list[Finding]:
-    """The worst first, and always in the same order."""
+    """Sort deterministically, most severe first."""
     return sorted(findings, key=lambda one: (RANK[one.severity], one.code, one.where, one.found))
 
 
 def worst(findings: Iterable[Finding]) -> str:
-    """The severity of the worst; empty where there is none."""
+    """The highest severity, or an empty string without findings."""
     return min((one.severity for one in findings), key=RANK.__getitem__, default="")
 
 
-class Bounds(Struct, frozen=True):
-    """From where on something is a finding."""
+class Thresholds(Struct, frozen=True):
+    """The limits at which findings are reported."""
 
     memory_share: float = 0.9
-    """Of `maxmemory`."""
+    """A fraction of `maxmemory`."""
     fragmentation_ratio: float = 1.5
     fragmentation_bytes: int = 128 * 1024 * 1024
-    """Both: a small server is always fragmented."""
+    """Must be exceeded as well as the ratio, which is always high on a small server."""
     clients_share: float = 0.8
     cpu_share: float = 0.85
-    """Of the one core that executes commands."""
+    """A fraction of the core that executes commands."""
     ping_ms: float = 20.0
     lag_bytes: int = 16 * 1024 * 1024
     lag_s: float = 10.0
@@ -55,8 +56,12 @@ class Bounds(Struct, frozen=True):
     big_key_bytes: int = 8 * 1024 * 1024
     big_key_elements: int = 100_000
     expiring_share: float = 0.1
-    """Of the keys, at least so many with a time to live where only such are evicted."""
+    """The minimum fraction of keys with a TTL under a ``volatile-*`` eviction policy."""
     hot_slot_share: float = 0.1
-    """Of the operations of the whole cluster."""
+    """A fraction of the cluster's operations."""
     imbalance: float = 0.2
     """How far a primary's load is over the mean."""
+
+
+# Aliases for names that earlier releases exported.
+Bounds = Thresholds

@@ -4,15 +4,15 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from agent.core.rediscluster.finding import INFO, WARNING, Bounds, Finding
+from agent.core.rediscluster.finding import INFO, WARNING, Finding, Thresholds
 from agent.core.rediscluster.slots import SLOTS
 
 EVEN_SHARE = 0.1
-"""Of the weight, spread evenly over all slots: what is empty today fills as the hash has it, and a node without keys still gets slots."""
+"""The fraction of the weight that is spread evenly over all slots, since empty slots will fill and empty nodes need slots."""
 
 
 class SlotLoad(Struct, frozen=True):
-    """What was measured of a slot. Bytes and operations a second are estimates from samples; 0 where they were not taken."""
+    """`bytes` and `ops` (per second) are estimated from samples, and 0 if not sampled."""
 
     keys: int = 0
     bytes: int = 0
@@ -20,7 +20,7 @@ class SlotLoad(Struct, frozen=True):
 
 
 class Measures(Struct, frozen=True):
-    """How much each figure counts in a slot's weight; one that nothing was measured of counts nothing."""
+    """Each measure's factor in a slot's weight. A measure without data is ignored."""
 
     keys: float = 1.0
     bytes: float = 1.0
@@ -33,12 +33,12 @@ EMPTY = SlotLoad()
 def weights(loads: Mapping[int, SlotLoad], measures: Measures | None = None) -> list[float]:
     """The share of the cluster's load by slot; the sum is 1."""
     chosen = measures or Measures()
-    figures: list[tuple[float, list[int] | list[float]]] = [
+    series: list[tuple[float, list[int] | list[float]]] = [
         (chosen.keys, [loads.get(slot, EMPTY).keys for slot in range(SLOTS)]),
         (chosen.bytes, [loads.get(slot, EMPTY).bytes for slot in range(SLOTS)]),
         (chosen.ops, [loads.get(slot, EMPTY).ops for slot in range(SLOTS)]),
     ]
-    counted = [(factor, values, total) for factor, values in figures if factor > 0 and (total := sum(values)) > 0]
+    counted = [(factor, values, total) for factor, values in series if factor > 0 and (total := sum(values)) > 0]
     factors = sum(factor for factor, _, _ in counted)
     if not factors:
         return [1.0 / SLOTS] * SLOTS
@@ -59,14 +59,14 @@ def carried(owners: Sequence[str], weight: Sequence[float]) -> dict[str, float]:
 
 
 def of_load(
-    owners: Sequence[str], loads: Mapping[int, SlotLoad], names: Mapping[str, str], bounds: Bounds, measures: Measures | None = None
+    owners: Sequence[str], loads: Mapping[int, SlotLoad], names: Mapping[str, str], bounds: Thresholds, measures: Measures | None = None
 ) -> list[Finding]:
-    """Hot slots, and primaries that carry too much. names: address by id of the primaries that take slots."""
+    """Find hot slots and overloaded primaries. `names` maps the serving primaries' IDs to addresses."""
     found: list[Finding] = []
     ops = sum(load.ops for load in loads.values())
     for slot, load in sorted(loads.items()):
         if ops > 0 and load.ops / ops >= bounds.hot_slot_share:
-            told = f"{load.ops / ops:.0%} of all operations ({load.ops:.0f} per second)"
+            message = f"{load.ops / ops:.0%} of all operations ({load.ops:.0f} per second)"
             fair = 1.0 / max(len(names), 1)
             advice = (
                 "the slot exceeds a node's fair share, so moving it cannot help; split or replicate its hottest key"
@@ -74,12 +74,12 @@ def of_load(
                 else "`pilotfish redis plan` shows whether moving it or others helps"
             )
             where = f"slot {slot} on {names.get(owners[slot], 'nobody')}"
-            found.append(Finding(WARNING, "hot_slot", where, told, f"below {bounds.hot_slot_share:.0%}", advice))
+            found.append(Finding(WARNING, "hot_slot", where, message, f"below {bounds.hot_slot_share:.0%}", advice))
     load_of = carried(owners, weights(loads, measures))
     for id_, name in sorted(names.items(), key=lambda pair: pair[1]):
         over = load_of.get(id_, 0.0) * len(names) - 1.0
         if over > bounds.imbalance:
-            told = f"{over:+.0%} over the mean of the primaries (keys, memory and operations together)"
+            message = f"{over:+.0%} over the mean of the primaries (keys, memory and operations together)"
             expected = f"within {bounds.imbalance:.0%}"
-            found.append(Finding(INFO, "imbalance", name, told, expected, "`pilotfish redis plan` shows what to move"))
+            found.append(Finding(INFO, "imbalance", name, message, expected, "`pilotfish redis plan` shows what to move"))
     return found

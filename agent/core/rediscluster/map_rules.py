@@ -11,7 +11,7 @@ FIX = "`pilotfish redis check --fix`"
 
 
 def of_map(topology: Topology, samples: Mapping[str, Sample]) -> Iterator[Finding]:
-    """samples: by node id; one with an error for each member that could not be asked."""
+    """`samples` is keyed by node ID, and includes unreachable members."""
     yield from _slots(topology)
     yield from _open(topology)
     yield from _epochs(topology)
@@ -35,12 +35,12 @@ def _slots(topology: Topology) -> Iterator[Finding]:
     down = {id_ for id_, member in topology.members.items() if member.failed}
     lost = [slot for slot in range(SLOTS) if topology.owners[slot] in down]
     if lost:
-        whose = sorted({topology.name(topology.owners[slot]) for slot in lost})
+        owners = sorted({topology.name(topology.owners[slot]) for slot in lost})
         yield Finding(
             CRITICAL,
             "slots_down",
             f"slots {text(lost)}",
-            f"{len(lost)} slots whose owner failed and was not replaced: {', '.join(whose)}",
+            f"{len(lost)} slots whose owner failed and was not replaced: {', '.join(owners)}",
             "every slot served by a reachable node",
             "restart the node or promote one of its replicas (CLUSTER FAILOVER TAKEOVER); no other node has its data",
         )
@@ -124,8 +124,8 @@ def _replicas(topology: Topology) -> Iterator[Finding]:
         found, expected = f"{len(served)} primaries with slots", "at least 3, to form a failover quorum"
         yield Finding(WARNING, "primaries_few", "cluster", found, expected, "add primaries")
     for member in topology.primaries:
-        well = [other for other in topology.replicas(member.id) if not other.failed]
-        if member.slots and not member.failed and not well:
+        healthy = [other for other in topology.replicas(member.id) if not other.failed]
+        if member.slots and not member.failed and not healthy:
             advice = "add a replica (CLUSTER REPLICATE), or its slots become unavailable when it fails"
             yield Finding(WARNING, "replica_missing", member.address, "a primary without a live replica", "at least one replica", advice)
         if not member.slots and not member.failed and member.placed:
@@ -163,7 +163,7 @@ def _versions(samples: Mapping[str, Sample]) -> Iterator[Finding]:
         if sample.version:
             found.setdefault(sample.version, []).append(sample.address)
     if len(found) > 1:
-        told = "; ".join(f"{version}: {len(addresses)}" for version, addresses in sorted(found.items()))
+        summary = "; ".join(f"{version}: {len(addresses)}" for version, addresses in sorted(found.items()))
         expected = "one version, except during an upgrade"
         advice = "finish the upgrade, replicas first: keys do not move from a newer to an older server"
-        yield Finding(WARNING, "versions_mixed", "cluster", told, expected, advice)
+        yield Finding(WARNING, "versions_mixed", "cluster", summary, expected, advice)

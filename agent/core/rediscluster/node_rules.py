@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 
-from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Bounds, Finding
+from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Finding, Thresholds
 from agent.core.rediscluster.sample import Sample
 from agent.core.rediscluster.units import clock, size
 
 
-def of_node(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
-    """What stands in a node's figures. One that could not be asked has none."""
+def of_node(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
+    """The findings in a node's statistics. An unreachable node has none."""
     if sample.error or not sample.info:
         return
     yield from _memory(sample, bounds)
@@ -21,7 +21,7 @@ def of_node(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
         yield Finding(INFO, "not_told", sample.address, f"{command}: {why}", "a response", advice)
 
 
-def _memory(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
+def _memory(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
     policy = sample.info.get("maxmemory_policy", "")
     keeps = policy == "noeviction"
     share = sample.memory / sample.memory_max if sample.memory_max else 0.0
@@ -53,7 +53,7 @@ def _memory(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
     yield from _fragmentation(sample, bounds)
 
 
-def _fragmentation(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
+def _fragmentation(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
     ratio = sample.number("mem_fragmentation_ratio")
     wasted = int(sample.number("mem_fragmentation_bytes"))
     if ratio > bounds.fragmentation_ratio and wasted > bounds.fragmentation_bytes:
@@ -65,7 +65,7 @@ def _fragmentation(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
         yield Finding(WARNING, "swapped", sample.address, f"resident {ratio:.2f} of what is used", "more than is used", advice)
 
 
-def _persistence(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
+def _persistence(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
     if sample.number("loading"):
         left = clock(sample.number("loading_eta_seconds"))
         yield Finding(
@@ -90,7 +90,7 @@ def _persistence(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
             yield Finding(WARNING, "aof_rewrite_failed", sample.address, "the last AOF rewrite failed", "ok", advice)
 
 
-def _replication(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
+def _replication(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
     if sample.role == "replica":
         if sample.info.get("master_link_status") != "up":
             if sample.number("master_sync_in_progress"):
@@ -106,23 +106,23 @@ def _replication(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
             expected, advice = f"within {clock(bounds.lag_s)}", "check whether the primary is stalled"
             yield Finding(WARNING, "replica_silent", sample.address, found, expected, advice)
     end = sample.number("master_repl_offset")
-    for name, told in sample.info.items():
+    for name, line in sample.info.items():
         if sample.role == "primary" and name.startswith("slave") and name[5:].isdigit():
-            of = dict(part.partition("=")[::2] for part in told.split(","))
-            behind = end - float(of.get("offset") or 0)
-            who = f"{of.get('ip')}:{of.get('port')}"
-            if of.get("state") == "online" and behind > bounds.lag_bytes:
-                found, expected = f"{who} is {size(int(behind))} behind", f"within {size(bounds.lag_bytes)}"
+            fields = dict(part.partition("=")[::2] for part in line.split(","))
+            behind = end - float(fields.get("offset") or 0)
+            replica = f"{fields.get('ip')}:{fields.get('port')}"
+            if fields.get("state") == "online" and behind > bounds.lag_bytes:
+                found, expected = f"{replica} is {size(int(behind))} behind", f"within {size(bounds.lag_bytes)}"
                 yield Finding(WARNING, "replica_lags", sample.address, found, expected, "check the replication link and the replica's CPU")
 
 
-def _load(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
-    most = sample.number("maxclients") or sample.setting("maxclients")
+def _load(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
+    limit = sample.number("maxclients") or sample.setting("maxclients")
     clients = sample.number("connected_clients")
-    if most and clients / most >= bounds.clients_share:
+    if limit and clients / limit >= bounds.clients_share:
         advice = "raise maxclients, or find the client leaking connections (CLIENT LIST)"
         yield Finding(
-            WARNING, "clients_near_max", sample.address, f"{clients:.0f} of {most:.0f}", f"below {bounds.clients_share:.0%}", advice
+            WARNING, "clients_near_max", sample.address, f"{clients:.0f} of {limit:.0f}", f"below {bounds.clients_share:.0%}", advice
         )
     if sample.rate("rejected_connections"):
         advice = "raise maxclients, or find the client leaking connections (CLIENT LIST)"
@@ -142,7 +142,7 @@ def _load(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
         yield Finding(WARNING, "slow_commands", sample.address, found, f"none above {bounds.slow_ms:g} ms", advice)
 
 
-def _keys(sample: Sample, bounds: Bounds) -> Iterator[Finding]:
+def _keys(sample: Sample, bounds: Thresholds) -> Iterator[Finding]:
     for key in sample.big:
         if key.bytes >= bounds.big_key_bytes or (key.kind != "string" and key.elements >= bounds.big_key_elements):
             found = f"{key.key}: {key.kind}, {size(key.bytes)}" + (f", {key.elements} elements" if key.kind != "string" else "")

@@ -15,21 +15,20 @@ from agent.core.rediscluster.load import EMPTY, Measures, SlotLoad, weights
 from agent.core.rediscluster.slots import SLOTS
 from agent.core.rediscluster.units import size
 
-LOOK: Final = 24
-"""Slots of a node that are weighed against each other for one move."""
+CANDIDATES: Final = 24
+"""Candidate slots compared for one move."""
 PAIRS_MAX: Final = 32
-"""Pairs of nodes that are tried for one move: beyond, whatever a pair further down would even out is small."""
+"""Node pairs tried for one move. Later pairs would gain little."""
 OVERSHOOT: Final = 1.5
-"""Of what evens two nodes out, what a slot may weigh: at twice that they would only change places."""
+"""A slot's maximum weight, relative to the weight that balances two nodes. At 2, they would only swap loads."""
 SLOT_BYTES: Final = 1024
-"""What moving an empty slot costs, in bytes moved: it is some round trips, and a write of every node's map."""
+"""The fixed cost of a move, in bytes: a few round trips, and a write of every node's slot map."""
 ROOM_SHARE: Final = 0.9
-"""Of a target's room that a plan fills."""
+"""The fraction of a target's free memory that a plan may use."""
 
 
 class Target(Struct, frozen=True):
-    """A primary that takes part. `capacity`: its part of the load beside the others'; 0 drains it. `room`: bytes that it has left,
-    None where it has no bound."""
+    """A primary. `capacity` is its relative weight, and 0 drains it. `room` is its free memory in bytes, or None if unlimited."""
 
     id: str
     name: str
@@ -47,7 +46,7 @@ class Rules(Struct, frozen=True):
 
 
 class Move(Struct, frozen=True):
-    """A slot, from the node with this id to that, and what it carries. `share`: of the cluster's load."""
+    """A slot migration between two node IDs. `share` is the slot's fraction of the cluster's load."""
 
     slot: int
     source: str
@@ -59,7 +58,7 @@ class Move(Struct, frozen=True):
 
 
 class NodeLoad(Struct, frozen=True):
-    """A node before or after. `fair`: the share of the load that it should carry; `over`: how far `share` is over that, as a part of it."""
+    """A node's load before or after a plan. `fair` is its target share, and `over` its relative deviation from that."""
 
     id: str
     name: str
@@ -76,7 +75,7 @@ class NodeLoad(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """`reasons`: why it is as it is, a line each. `imbalance`: how far the furthest node is from its fair share."""
+    """`reasons` explains the plan. The imbalance is the largest deviation of a node from its fair share."""
 
     moves: tuple[Move, ...]
     before: tuple[NodeLoad, ...]
@@ -107,10 +106,10 @@ def plan(
     rules: Rules | None = None,
     pinned: frozenset[int] = frozenset(),
 ) -> Plan:
-    """owners: id by slot. pinned: slots that stay where they are (open, disputed, or holding a key that is too big to move).
+    """Plan deterministically, given each slot's owner ID. Raises ValueError if no target has capacity.
 
-    The same arguments give the same plan. Slots of nodes that are not among the targets stay. Raises ValueError where no target has a
-    capacity."""
+    `pinned` slots (open, disputed or with an oversized key) stay in place, as do those of nodes outside `targets`.
+    """
     if not any(target.capacity > 0 for target in targets):
         raise ValueError("no node is left to take slots")
     return _Planner(owners, loads, targets, rules or Rules(), pinned).run()
@@ -136,12 +135,12 @@ class _Planner:
         total = sum(self.load.values())
         capacity = sum(target.capacity for target in self.targets.values())
         self.fair = {id_: total * target.capacity / capacity for id_, target in self.targets.items()}
-        # What each may give, lightest first.
-        self.gives: dict[str, list[tuple[float, int]]] = {id_: [] for id_ in self.targets}
+        # Each node's movable slots, lightest first.
+        self.movable: dict[str, list[tuple[float, int]]] = {id_: [] for id_ in self.targets}
         for slot, owner in enumerate(self.owners):
-            if owner in self.gives and slot not in pinned:
-                self.gives[owner].append((self.weight[slot], slot))
-        for given in self.gives.values():
+            if owner in self.movable and slot not in pinned:
+                self.movable[owner].append((self.weight[slot], slot))
+        for given in self.movable.values():
             given.sort()
 
     def run(self) -> Plan:
@@ -155,12 +154,12 @@ class _Planner:
         for id_, target in self.targets.items():
             if target.capacity > 0:
                 continue
-            # The heaviest first to whoever has most left: what is left at the end is small enough to even things out.
-            for _, slot in reversed(list(self.gives[id_])):
-                takers = [other for other, one in self.targets.items() if one.capacity > 0 and self._fits(slot, other)]
-                if not takers or not self._affords(slot):
+            # Heaviest first, to the least loaded node, so the light slots at the end can even out the rest.
+            for _, slot in reversed(list(self.movable[id_])):
+                receivers = [other for other, one in self.targets.items() if one.capacity > 0 and self._fits(slot, other)]
+                if not receivers or not self._affords(slot):
                     break
-                self._move(slot, id_, min(takers, key=lambda other: (self._over(other), self.targets[other].name)))
+                self._move(slot, id_, min(receivers, key=lambda other: (self._over(other), self.targets[other].name)))
             left = sum(1 for owner in self.owners if owner == id_)
             if left:
                 self.reasons.append(
@@ -182,13 +181,13 @@ class _Planner:
             self._move(*step)
 
     def _best(self, taking: Sequence[str]) -> tuple[int, str, str] | None:
-        """The next move: of the first pair, most loaded to least, that one helps."""
+        """The first useful move, trying pairs from the most to the least loaded node."""
         if len(self.moves) >= self.rules.slots_max:
             return None
         by_load = sorted(taking, key=lambda id_: (-self._over(id_), self.targets[id_].name))
         tried = 0
         for source in by_load:
-            if not self.gives[source]:
+            if not self.movable[source]:
                 continue
             for target in reversed(by_load):
                 if target == source or self._over(target) >= self._over(source) or tried >= PAIRS_MAX:
@@ -200,13 +199,13 @@ class _Planner:
         return None
 
     def _choose(self, source: str, target: str) -> int | None:
-        """The slot that evens most for what it costs to move, of the heaviest that do not overshoot by much."""
-        gives = self.gives[source]
+        """The slot with the best gain per byte, among the heaviest within OVERSHOOT."""
+        movable = self.movable[source]
         gap = self._over(source) - self._over(target)
         even = gap / (1.0 / self.fair[source] + 1.0 / self.fair[target])
-        end = bisect_left(gives, (even * OVERSHOOT, SLOTS))
+        end = bisect_left(movable, (even * OVERSHOOT, SLOTS))
         best: tuple[float, float, int] | None = None
-        for weight, slot in gives[max(0, end - LOOK) : end]:
+        for weight, slot in movable[max(0, end - CANDIDATES) : end]:
             if not self._fits(slot, target) or not self._affords(slot):
                 continue
             evened = weight if weight <= even else 2 * even - weight
@@ -235,8 +234,8 @@ class _Planner:
         self.owners[slot] = target
         self.load[source] -= weight
         self.load[target] += weight
-        gives = self.gives[source]
-        del gives[bisect_left(gives, (weight, slot))]  # and it is not given on: a slot moves once
+        movable = self.movable[source]
+        del movable[bisect_left(movable, (weight, slot))]  # not added to the target's, so a slot moves only once
         if self.bytes_left is not None:
             self.bytes_left -= load.bytes
         room = self.room[target]
@@ -251,20 +250,22 @@ class _Planner:
         found = []
         for id_, target in self.targets.items():
             loads = [self.loads[slot] for slot in slots[id_] if slot in self.loads]
-            figures = (sum(load.keys for load in loads), sum(load.bytes for load in loads), sum(load.ops for load in loads))
+            totals = (sum(load.keys for load in loads), sum(load.bytes for load in loads), sum(load.ops for load in loads))
             share = sum(self.weight[slot] for slot in slots[id_])
-            found.append(NodeLoad(id_, target.name, len(slots[id_]), *figures, share, self.fair[id_]))
+            found.append(NodeLoad(id_, target.name, len(slots[id_]), *totals, share, self.fair[id_]))
         return tuple(found)
 
     def _explain(self, before: Sequence[NodeLoad]) -> None:
         after = self._nodes()
         if self.moves:
             share = sum(move.share for move in self.moves)
-            octets, keys = sum(move.bytes for move in self.moves), sum(move.keys for move in self.moves)
-            told = f"{len(self.moves)} slots move, {share:.1%} of the load, {keys} keys" + (f", about {size(octets)}" if octets else "")
+            total_bytes, keys = sum(move.bytes for move in self.moves), sum(move.keys for move in self.moves)
+            summary = f"{len(self.moves)} slots move, {share:.1%} of the load, {keys} keys" + (
+                f", about {size(total_bytes)}" if total_bytes else ""
+            )
             furthest = max(before, key=lambda node: abs(node.over))
             self.reasons.insert(0, f"{furthest.name} carries {furthest.share:.1%} of the load; its fair share is {furthest.fair:.1%}")
-            self.reasons.insert(1, told)
+            self.reasons.insert(1, summary)
         for slot, weight in sorted(enumerate(self.weight), key=lambda pair: (-pair[1], pair[0]))[:4]:
             owner = self.owners[slot]
             if owner in self.targets and self.targets[owner].capacity > 0 and weight > self.fair[owner]:
@@ -284,9 +285,13 @@ class _Planner:
         if (
             self.bytes_left is not None
             and self.rules.bytes_max is not None
-            and any(self.loads.get(slot, EMPTY).bytes > self.bytes_left for given in self.gives.values() for _, slot in given)
+            and any(self.loads.get(slot, EMPTY).bytes > self.bytes_left for given in self.movable.values() for _, slot in given)
         ):
             return f"the budget of {size(self.rules.bytes_max)} allows no further slot"
         if any(room is not None for room in self.room.values()):
             return "no slot is small enough, or the less loaded nodes lack free memory (maxmemory)"
         return "every candidate slot is pinned or would overload its target"
+
+
+# Aliases for names that earlier releases exported.
+LOOK = CANDIDATES

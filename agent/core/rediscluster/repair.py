@@ -21,9 +21,15 @@ STUCK: Final = "stuck"
 
 
 class Repair(Struct, frozen=True):
-    """`kind`: ``finish`` moving the slot from node to `other`; ``close`` it on `node` (nothing was moved); ``settle``: tell `node` that
-    `other` owns it; ``bring_home``: the keys that `node` holds go to their owner `other`, whose own copies win; ``assign`` it to `node`;
-    ``stuck``: nothing can be done from here, `why` says what is in the way."""
+    """One step, by `kind`:
+
+    - ``finish``: complete the migration from `node` to `other`.
+    - ``close``: clear the mark on `node`; no keys had moved.
+    - ``settle``: inform `node` that `other` owns the slot.
+    - ``bring_home``: move stray keys from `node` to the owner `other`, whose copies win.
+    - ``assign``: give the slot to `node`.
+    - ``stuck``: no repair is possible, for the reason in `why`.
+    """
 
     slot: int
     kind: str
@@ -33,19 +39,19 @@ class Repair(Struct, frozen=True):
 
 
 ORDER: Final = (ASSIGN, CLOSE, SETTLE, FINISH, BRING_HOME, STUCK)
-"""A cluster with a slot that nobody owns serves nothing, not even a move; and an owner takes no keys home while its slot is leaving."""
+"""An unowned slot stops the whole cluster, including migrations, and an owner refuses stray keys while its slot is migrating."""
 
 Counts = Mapping[int, Mapping[str, int]]
-"""Keys of a slot by the id of the primary that holds them."""
+"""Key counts by slot and primary ID."""
 
 
 def slots_to_count(topology: Topology) -> list[int]:
-    """The slots that `repairs` has to know the counts of."""
+    """The slots whose key counts `repairs` needs."""
     return sorted(_troubled(topology))
 
 
 def repairs(topology: Topology, counts: Counts) -> list[Repair]:
-    """In the order to do them in."""
+    """The repairs in execution order."""
     found: list[Repair] = []
     given: dict[str, int] = {member.id: len(topology.slots_of(member.id)) for member in topology.serving()}
     for slot in slots_to_count(topology):
@@ -72,7 +78,7 @@ def _ownerless(topology: Topology, slot: int, held: Mapping[str, int], given: di
         why = f"its owner {topology.name(owner)} is unreachable from here, but the cluster has not marked it failed"
         yield Repair(slot, STUCK, owner, "", why)
         return
-    # Who imports holds a part: the rest is with the owner that failed, and would be dropped when it comes back to find the slot taken.
+    # An importer has only some keys. The failed owner has the rest, and would drop them if it returned to find the slot reassigned.
     holders = {id_: keys for id_, keys in held.items() if not owner or id_ not in marked}
     if holders:
         best = max(holders, key=lambda id_: (id_ in marked, holders[id_], id_))
@@ -93,7 +99,7 @@ def _ownerless(topology: Topology, slot: int, held: Mapping[str, int], given: di
 
 
 class _Owned:
-    """A slot whose owner can be asked."""
+    """A slot whose owner is reachable."""
 
     def __init__(self, topology: Topology, slot: int, owner: str, held: Mapping[str, int]) -> None:
         self.topology = topology
@@ -105,10 +111,10 @@ class _Owned:
         self.importers = [id_ for id_, one in self.marks.items() if one.state == IMPORTING and id_ != owner and id_ in serving]
         mark = self.marks.get(owner)
         self.leaving = mark is not None and mark.state == MIGRATING
-        heir = topology.successor(mark.other) if mark is not None and self.leaving else None
-        self.heir = heir.id if heir is not None and heir.id != owner and heir.id in serving else ""
-        # Whom the slot goes to, where that is known to be somebody and cannot be asked.
-        self.lost = mark.other if mark is not None and self.leaving and not self.heir and mark.other in topology.members else ""
+        successor = topology.successor(mark.other) if mark is not None and self.leaving else None
+        self.successor = successor.id if successor is not None and successor.id != owner and successor.id in serving else ""
+        # The migration's target, if it is a known but unreachable member.
+        self.lost = mark.other if mark is not None and self.leaving and not self.successor and mark.other in topology.members else ""
 
     def repairs(self) -> Iterator[Repair]:
         target = self._target()
@@ -132,11 +138,11 @@ class _Owned:
             yield from self._settle()
 
     def _target(self) -> str:
-        """Where the slot goes on to; empty where nothing was moved and it may be closed as it is."""
-        holders = [id_ for id_ in self.held if id_ == self.heir or id_ in self.importers or self.leaving]
+        """The node to finish the migration to, or an empty string if nothing has moved and the slot can be closed."""
+        holders = [id_ for id_ in self.held if id_ == self.successor or id_ in self.importers or self.leaving]
         if holders:
-            return max(holders, key=lambda id_: (id_ == self.heir, id_ in self.importers, self.held[id_], id_))
-        return self.heir if self.heir in self.importers else ""
+            return max(holders, key=lambda id_: (id_ == self.successor, id_ in self.importers, self.held[id_], id_))
+        return self.successor if self.successor in self.importers else ""
 
     def _why(self, target: str) -> str:
         if not self.leaving:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from agent.core.rediscluster.finding import CRITICAL, Bounds, Finding, ordered
+from agent.core.rediscluster.finding import CRITICAL, Finding, Thresholds, ordered
 from agent.core.rediscluster.load import Measures, SlotLoad, of_load
 from agent.core.rediscluster.map_rules import of_map
 from agent.core.rediscluster.node_rules import of_node
@@ -13,8 +13,8 @@ from agent.core.rediscluster.topology import Topology
 UNSETTLED: Final = frozenset({"slots_uncovered", "slots_down", "map_disputed", "slot_open"})
 
 
-def in_the_way(findings: Iterable[Finding]) -> list[Finding]:
-    """What has to be put right before slots are moved: what makes moves fail, or a map that somebody else may be changing."""
+def blocking(findings: Iterable[Finding]) -> list[Finding]:
+    """The findings that block a rebalance: moves would fail, or another tool may be changing the slot map."""
     return [one for one in findings if one.code in UNSETTLED or (one.code == "node_unreachable" and one.severity == CRITICAL)]
 
 
@@ -22,11 +22,11 @@ def of_cluster(
     topology: Topology,
     samples: Mapping[str, Sample],
     loads: Mapping[int, SlotLoad] | None = None,
-    bounds: Bounds | None = None,
+    bounds: Thresholds | None = None,
     measures: Measures | None = None,
 ) -> list[Finding]:
-    """The worst first. samples: by node id. loads: by slot, where they were measured."""
-    chosen = bounds or Bounds()
+    """All findings, most severe first. `samples` is keyed by node ID, and `loads` by slot."""
+    chosen = bounds or Thresholds()
     found = list(of_map(topology, samples))
     for sample in samples.values():
         found.extend(of_node(sample, chosen))
@@ -34,3 +34,7 @@ def of_cluster(
         names = {member.id: member.address for member in topology.serving()}
         found.extend(of_load(topology.owners, loads, names, chosen, measures))
     return ordered(found)
+
+
+# Aliases for names that earlier releases exported.
+in_the_way = blocking

@@ -10,8 +10,8 @@ from agent.core.rediscluster.topology import Topology
 
 
 class Row(Struct, frozen=True):
-    """`state`: up, suspected, failed or unreachable. `primary`: the address of whom it follows. `runs`: of its slots. `lag_bytes`: a
-    replica's behind its primary. `saved_s`: since the last RDB save, None where it never saves. Figures are 0 where it was not asked."""
+    """`state` is up, suspected, failed or unreachable. `primary` and `lag_bytes` apply to replicas. `runs` lists slot ranges. `saved_s` is
+    the age of the last RDB save, or None if saving is off. Statistics are 0 for a node that was not sampled."""
 
     address: str
     id: str
@@ -41,7 +41,7 @@ class Row(Struct, frozen=True):
 
 
 def of_cluster(topology: Topology, samples: Mapping[str, Sample]) -> list[Row]:
-    """Primaries by address, each with its replicas after it, and then who follows nobody known."""
+    """Primaries by address, each followed by its replicas, then replicas of unknown primaries."""
     order: list[str] = []
     for primary in topology.primaries:
         order.append(primary.id)
@@ -69,7 +69,7 @@ def of_cluster(topology: Topology, samples: Mapping[str, Sample]) -> list[Row]:
 
 
 def of_servers(samples: Mapping[str, Sample]) -> list[Row]:
-    """Of servers that are no cluster. samples: by address."""
+    """Rows for standalone servers. `samples` is keyed by address."""
     found = []
     for address, sample in samples.items():
         primary = f"{sample.info.get('master_host')}:{sample.info.get('master_port')}" if sample.role == "replica" else ""

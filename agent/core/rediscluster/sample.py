@@ -6,25 +6,24 @@ from msgspec import Struct
 
 
 def parse_info(answer: str) -> dict[str, str]:
-    """``INFO`` as names and values; lines that are none are left out."""
+    """Parse the ``name:value`` lines of ``INFO``."""
     pairs = (line.partition(":") for line in answer.splitlines() if not line.startswith("#"))
     return {name: value for name, colon, value in pairs if colon}
 
 
-def moves_whole(version: tuple[int, ...]) -> bool:
-    """Whether such a server gives slots away by itself (``CLUSTER MIGRATION``): Redis from 8.4 on. Its replica, when it takes over, drops
-    what it holds of slots that are on their way key by key."""
-    return len(version) == 2 and version >= (8, 4)  # Valkey has more to say of its version
+def supports_atomic_migration(version: tuple[int, ...]) -> bool:
+    """True for Redis 8.4 and later, which have ``CLUSTER MIGRATION``."""
+    return len(version) == 2 and version >= (8, 4)  # Valkey's version has four parts
 
 
 def version_of(info: Mapping[str, str]) -> tuple[int, ...]:
-    """Major and minor: the format of keys changes with them. Of Valkey, the Redis that it is compatible with and then its own."""
+    """The major and minor version, which determine the dump format. For Valkey, the compatible Redis version followed by its own."""
     parts = [part for name in ("redis_version", "valkey_version") for part in info.get(name, "").split(".")[:2]]
     return tuple(int(part) for part in parts if part.isdigit())
 
 
 class SlowCommand(Struct, frozen=True):
-    """An entry of the slow log. `command`: its words, cut."""
+    """A slow log entry. `command` is truncated."""
 
     at: float
     ms: float
@@ -32,7 +31,7 @@ class SlowCommand(Struct, frozen=True):
 
 
 class BigKey(Struct, frozen=True):
-    """A key that the sampled scan met. `elements`: of a collection; the length of a string."""
+    """A large key found by sampling. `elements` is a collection's size or a string's length."""
 
     key: str
     kind: str
@@ -42,8 +41,8 @@ class BigKey(Struct, frozen=True):
 
 
 class Sample(Struct, frozen=True):
-    """A node's figures. `error`: why it could not be asked; nothing else is known then. `missing`: what it refused or did not give,
-    by command. `seconds` between the two INFO, in which `own` of the commands were ours."""
+    """A node's statistics, or only an `error` if it is unreachable. `missing` maps denied commands to their errors. The two INFO readings
+    are `seconds` apart, during which the manager sent `own` commands."""
 
     address: str
     id: str = ""
@@ -61,30 +60,30 @@ class Sample(Struct, frozen=True):
     missing: Mapping[str, str] = {}
 
     def number(self, name: str, default: float = 0.0) -> float:
-        """A figure of INFO; the default where it is not there or none."""
+        """A numeric INFO field, or the default if it is missing or invalid."""
         return _number(self.info.get(name), default)
 
     def setting(self, name: str, default: float = 0.0) -> float:
         return _number(self.settings.get(name), default)
 
     def rate(self, name: str) -> float:
-        """How much a counter of INFO grew a second; 0 where it was set back."""
+        """An INFO counter's increase per second, or 0 after a reset."""
         if self.seconds <= 0:
             return 0.0
         return max(0.0, self.number(name) - _number(self.before.get(name), 0.0)) / self.seconds
 
     @property
     def ops(self) -> float:
-        """Commands a second between the two looks. Redis's own figure, a mean over 1.6 s, where there was one look."""
+        """Commands per second between the readings. With only one reading, Redis's own mean over 1.6 s."""
         if self.seconds <= 0:
             return self.number("instantaneous_ops_per_sec")
         return max(0.0, self.rate("total_commands_processed") - self.own / self.seconds)
 
     @property
     def cpu(self) -> float:
-        """Share of one core that the thread which executes commands used; of the whole process before Redis 6.2."""
-        whose = "_main_thread" if "used_cpu_user_main_thread" in self.info else ""
-        return self.rate(f"used_cpu_user{whose}") + self.rate(f"used_cpu_sys{whose}")
+        """The main thread's CPU use as a fraction of one core. Before Redis 6.2, the whole process's."""
+        suffix = "_main_thread" if "used_cpu_user_main_thread" in self.info else ""
+        return self.rate(f"used_cpu_user{suffix}") + self.rate(f"used_cpu_sys{suffix}")
 
     @property
     def ping_ms(self) -> float:
@@ -110,12 +109,12 @@ class Sample(Struct, frozen=True):
 
     @property
     def memory_max(self) -> int:
-        """0: no bound."""
+        """0 means unlimited."""
         return int(self.number("maxmemory"))
 
     @property
     def room(self) -> int | None:
-        """Bytes that it takes until its bound; None where it has none."""
+        """Free bytes below ``maxmemory``, or None if it is unlimited."""
         return max(0, self.memory_max - self.memory) if self.memory_max else None
 
     @property
@@ -129,9 +128,9 @@ class Sample(Struct, frozen=True):
 
     def _of_keyspace(self, name: str) -> int:
         total = 0
-        for database, told in self.info.items():
+        for database, line in self.info.items():
             if database.startswith("db") and database[2:].isdigit():
-                total += int(_number(dict(part.partition("=")[::2] for part in told.split(",")).get(name), 0.0))
+                total += int(_number(dict(part.partition("=")[::2] for part in line.split(",")).get(name), 0.0))
         return total
 
     def commands(self) -> dict[str, float]:
@@ -139,7 +138,7 @@ class Sample(Struct, frozen=True):
         found = {}
         for name in self.info:
             if name.startswith("cmdstat_") and self.seconds > 0:
-                calls = (_number(dict(p.partition("=")[::2] for p in told.split(",")).get("calls"), 0.0) for told in self._both(name))
+                calls = (_number(dict(p.partition("=")[::2] for p in line.split(",")).get("calls"), 0.0) for line in self._both(name))
                 found[name[8:]] = max(0.0, next(calls) - next(calls)) / self.seconds
         return dict(sorted(((name, rate) for name, rate in found.items() if rate > 0), key=lambda pair: (-pair[1], pair[0])))
 
@@ -152,3 +151,7 @@ def _number(value: str | None, default: float) -> float:
         return float(value) if value else default
     except ValueError:
         return default
+
+
+# Aliases for names that earlier releases exported.
+moves_whole = supports_atomic_migration

@@ -8,8 +8,8 @@ from agent.core.rediscluster.finding import CRITICAL, WARNING, Finding
 
 
 class SentinelView(Struct, frozen=True):
-    """What one Sentinel says about a primary. `error`: why it could not be asked; nothing else is known then. `quorum`: why too few agree
-    for a failover, empty where enough do. `replicas`: flags by address."""
+    """One Sentinel's view of a primary, or only an `error` if it is unreachable. `quorum` is the CKQUORUM error, if any. `replicas` maps
+    addresses to flags."""
 
     address: str
     error: str = ""
@@ -21,20 +21,20 @@ class SentinelView(Struct, frozen=True):
 
 
 def of_sentinels(name: str, views: Sequence[SentinelView]) -> Iterator[Finding]:
-    """name: what they call the primary."""
-    heard = [view for view in views if not view.error]
+    """`name` is the master name."""
+    reachable = [view for view in views if not view.error]
     for view in views:
         if view.error:
             yield Finding(WARNING, "sentinel_unreachable", view.address, view.error, "a response", "check that it is running")
-    if not heard:
+    if not reachable:
         return
-    known = max(view.others for view in heard) + 1
+    known = max(view.others for view in reachable) + 1
     if known < 3:
         found, advice = f"{known} of them", "add Sentinels on separate hosts"
         yield Finding(WARNING, "sentinels_few", name, found, "at least 3, to keep a quorum when one fails", advice)
-    told = sorted({view.primary for view in heard})
-    if len(told) > 1:
-        found = f"Sentinels report {', '.join(told)}"
+    primaries = sorted({view.primary for view in reachable})
+    if len(primaries) > 1:
+        found = f"Sentinels report {', '.join(primaries)}"
         yield Finding(
             CRITICAL,
             "sentinels_disagree",
@@ -43,16 +43,16 @@ def of_sentinels(name: str, views: Sequence[SentinelView]) -> Iterator[Finding]:
             "one primary",
             "wait for any failover to finish, then run SENTINEL RESET on those that disagree",
         )
-    for view in heard:
+    for view in reachable:
         if view.quorum:
             advice = "restore the missing Sentinels: failover is impossible without them"
             yield Finding(CRITICAL, "sentinel_quorum", view.address, view.quorum, "enough Sentinels for a failover", advice)
-    down = [view.address for view in heard if "o_down" in view.flags]
-    seen = [view.address for view in heard if "s_down" in view.flags]
+    down = [view.address for view in reachable if "o_down" in view.flags]
+    seen = [view.address for view in reachable if "s_down" in view.flags]
     if down or seen:
-        found = f"{told[0]} is {'down, they agree' if down else 'down to'} ({', '.join(down or seen)})"
+        found = f"{primaries[0]} is {'down, they agree' if down else 'down to'} ({', '.join(down or seen)})"
         yield Finding(CRITICAL if down else WARNING, "primary_down", name, found, "up", "a failover should follow within its timeout")
-    replicas = {address: flags for view in heard for address, flags in view.replicas.items()}
+    replicas = {address: flags for view in reachable for address, flags in view.replicas.items()}
     bad = sorted(address for address, flags in replicas.items() if "down" in flags or "disconnected" in flags)
     if not set(replicas) - set(bad):
         advice = "add a replica to allow failover"

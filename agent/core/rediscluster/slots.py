@@ -18,7 +18,7 @@ def key_slot(key: bytes) -> int:
 
 
 def ranges(slots: Iterable[int]) -> list[tuple[int, int]]:
-    """First and last of each unbroken run, ascending."""
+    """Contiguous inclusive ranges, ascending."""
     found: list[tuple[int, int]] = []
     for slot in sorted(slots):
         if found and found[-1][1] == slot - 1:
@@ -29,7 +29,7 @@ def ranges(slots: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def text(slots: Iterable[int], runs_max: int = 4) -> str:
-    """Such as ``0-5460, 7, 9-12 and 3 more runs``."""
+    """Such as ``0-5460, 7, 9-12 and 3 more ranges``."""
     runs = ranges(slots)
     shown = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in runs[:runs_max])
     return shown + (f" and {len(runs) - runs_max} more ranges" if len(runs) > runs_max else "")

@@ -13,11 +13,11 @@ IMPORTING: Final = "importing"
 
 
 class NodesError(ValueError):
-    """What a node gave is no answer to ``CLUSTER NODES``."""
+    """A malformed ``CLUSTER NODES`` reply."""
 
 
 class Member(Struct, frozen=True):
-    """A line of ``CLUSTER NODES``. `primary`: the id of whom it follows, empty for a primary. `slots`: first and last of each run."""
+    """A line of ``CLUSTER NODES``. `primary` is the ID of a replica's primary, and `slots` holds inclusive ranges."""
 
     id: str
     host: str
@@ -55,8 +55,8 @@ class Member(Struct, frozen=True):
         return sum(last - first + 1 for first, last in self.slots)
 
 
-class Open(Struct, frozen=True):
-    """A slot that a node says is on its way: MIGRATING to the node with this id, or IMPORTING from it."""
+class OpenSlot(Struct, frozen=True):
+    """A slot marked as MIGRATING to, or IMPORTING from, the node with the ID `other`."""
 
     slot: int
     state: str
@@ -64,11 +64,11 @@ class Open(Struct, frozen=True):
 
 
 class View(Struct, frozen=True):
-    """The cluster as one node sees it. Only a node itself tells of its open slots."""
+    """One node's view of the cluster. A node reports only its own open slots."""
 
     myself: str
     members: tuple[Member, ...]
-    open: tuple[Open, ...] = ()
+    open: tuple[OpenSlot, ...] = ()
 
     def member(self, id_: str) -> Member | None:
         return next((member for member in self.members if member.id == id_), None)
@@ -87,11 +87,12 @@ class View(Struct, frozen=True):
 
 
 def parse(answer: str, host: str = "") -> View:
-    """``CLUSTER NODES`` of Redis 3 to 8. host: of the node that gave it, which does not know its own before it met another.
+    """Parse ``CLUSTER NODES`` of Redis 3 to 8. Raises NodesError.
 
-    Raises NodesError."""
+    `host` is the responding node's host, which it does not know until it has met another node.
+    """
     members: list[Member] = []
-    opened: list[Open] = []
+    opened: list[OpenSlot] = []
     myself = ""
     for line in answer.splitlines():
         if not line.strip():
@@ -109,21 +110,21 @@ def parse(answer: str, host: str = "") -> View:
     return View(myself, tuple(members), tuple(opened))
 
 
-def _line(words: list[str], host: str) -> tuple[Member, list[Open]]:
+def _line(words: list[str], host: str) -> tuple[Member, list[OpenSlot]]:
     """Raises ValueError, IndexError."""
     id_, place, flags, primary = words[:4]
     # host:port@bus[,hostname[,name=value…]]
     its_host, _, port = place.partition(",")[0].partition("@")[0].rpartition(":")
     runs: list[tuple[int, int]] = []
-    opened: list[Open] = []
+    opened: list[OpenSlot] = []
     for word in words[8:]:
         if word.startswith("["):
             to, _, other = word[1:-1].partition("->-")
             if other:
-                opened.append(Open(int(to), MIGRATING, other))
+                opened.append(OpenSlot(int(to), MIGRATING, other))
             else:
                 slot, _, other = word[1:-1].partition("-<-")
-                opened.append(Open(int(slot), IMPORTING, other))
+                opened.append(OpenSlot(int(slot), IMPORTING, other))
             continue
         first, _, last = word.partition("-")
         runs.append((int(first), int(last or first)))
@@ -137,33 +138,34 @@ def _line(words: list[str], host: str) -> tuple[Member, list[Open]]:
     return member, opened
 
 
-def _place(member: Member) -> tuple[list[str], int]:
-    """To sort by: 10.0.0.9 stands before 10.0.0.10."""
+def _address_order(member: Member) -> tuple[list[str], int]:
+    """A sort key that puts 10.0.0.9 before 10.0.0.10."""
     return [part.zfill(10) if part.isdigit() else part for part in re.split(r"(\d+)", member.host)], member.port
 
 
 class Topology:
-    """What follows from the views together. A node's own line is believed on what it is; who cannot be asked is as the others say.
+    """The merged views. A node is trusted about itself, and other nodes describe the unreachable ones.
 
-    `owners`: id by slot, as the primaries that can be asked claim for themselves, the highest epoch where two do; else of the others as
-    most views say; empty where nobody owns it. `disputed`: slots that not all views give to the same owner."""
+    `owners` lists each slot's owner ID, or an empty string. A reachable primary's own claim wins, by highest epoch, and otherwise the
+    majority of views. `disputed` holds the slots on which views differ.
+    """
 
     def __init__(self, views: Mapping[str, View], heirs: Mapping[str, str] | None = None) -> None:
-        """views: by the id of the node that gave each. heirs: who was seen to take over from whom, for CLUSTER NODES keeps no history."""
+        """`views` is keyed by node ID. `heirs` maps former primaries to their successors, since CLUSTER NODES keeps no history."""
         self.views = dict(sorted(views.items()))
         self.heirs = dict(heirs or {})
         self.members = self._members()
         self.owners, self.disputed = self._owners()
 
     def _members(self) -> dict[str, Member]:
-        told: dict[str, list[Member]] = {}
+        reports: dict[str, list[Member]] = {}
         for view in self.views.values():
             for member in view.members:
-                told.setdefault(member.id, []).append(member)
+                reports.setdefault(member.id, []).append(member)
         found: dict[str, Member] = {}
-        for id_, lines in sorted(told.items()):
+        for id_, lines in sorted(reports.items()):
             own = self.views[id_].member(id_) if id_ in self.views else None
-            # Without its own word: what the most recent epoch says, for a role that a failover changed is told with a newer one.
+            # For an unreachable node, trust the highest epoch, which reflects the latest failover.
             found[id_] = own or max(lines, key=lambda line: (line.epoch, line.failed, line.address))
         return found
 
@@ -186,34 +188,34 @@ class Topology:
             return max(claims, key=lambda id_: (self.members[id_].epoch, id_))
         votes: dict[str, int] = {"": 0}
         for owners in seen.values():
-            # That a node gave a slot up is not gossiped: others may go on naming one that says itself that it is not the owner.
+            # Releasing a slot is not gossiped, so others may still list a node that disclaims it.
             named = "" if owners[slot] in seen else owners[slot]
             votes[named] = votes.get(named, 0) + 1
         return max(votes, key=lambda id_: (votes[id_], id_))
 
     @property
     def primaries(self) -> list[Member]:
-        """By address. Those that failed and were replaced (no slots, and others in their place) too."""
-        return sorted((member for member in self.members.values() if member.is_primary), key=_place)
+        """Sorted by address, including failed primaries that were replaced."""
+        return sorted((member for member in self.members.values() if member.is_primary), key=_address_order)
 
     def serving(self) -> list[Member]:
-        """Primaries that can be asked and that nobody calls failed: who slots can go to."""
+        """The reachable, healthy primaries, which can receive slots."""
         return [member for member in self.primaries if member.id in self.views and not member.failed and member.placed]
 
     def replicas(self, primary: str) -> list[Member]:
         found = (member for member in self.members.values() if not member.is_primary and member.primary == primary)
-        return sorted(found, key=_place)
+        return sorted(found, key=_address_order)
 
     def slots_of(self, id_: str) -> list[int]:
         return [slot for slot, owner in enumerate(self.owners) if owner == id_]
 
-    def open(self) -> list[tuple[str, Open]]:
-        """Whose, and what, by slot. Of primaries: Valkey's replicas repeat what their primary says, and take no orders."""
+    def open(self) -> list[tuple[str, OpenSlot]]:
+        """(node ID, mark) pairs by slot, for primaries only: Valkey's replicas mirror their primary's marks but refuse SETSLOT."""
         found = [(id_, one) for id_, view in self.views.items() for one in view.open if self.members[id_].is_primary]
         return sorted(found, key=lambda pair: (pair[1].slot, pair[1].state, pair[0]))
 
     def successor(self, id_: str) -> Member | None:
-        """The primary that a node's data are with: itself, or whom it follows or left them to. None where that cannot be told."""
+        """The primary that has a node's data: the node itself, its primary or its successor. None if unknown."""
         for _ in range(8):
             member = self.members.get(id_)
             if member is not None and member.is_primary and not member.failed and id_ in self.views:
@@ -222,7 +224,7 @@ class Topology:
         return None
 
     def heirs_since(self, before: "Topology") -> dict[str, str]:
-        """`heirs` of the topology before, and who took over since: replicas then that are primaries now."""
+        """The earlier topology's `heirs`, plus the replicas promoted since."""
         found = dict(before.heirs)
         for member in before.members.values():
             now = self.members.get(member.id)
@@ -234,3 +236,7 @@ class Topology:
         """Address of a node, or its id where it is not known."""
         member = self.members.get(id_)
         return member.address if member is not None and member.host else id_[:8]
+
+
+# Aliases for names that earlier releases exported.
+Open = OpenSlot

@@ -9,10 +9,10 @@ from msgspec import structs
 from agent.core.rediscluster.plan import Move
 from agent.core.rediscluster.repair import repairs, slots_to_count
 from agent.runtime.redis.manager.fleet import Fleet
+from agent.runtime.redis.manager.manager_lock import client_name
 from agent.runtime.redis.manager.mover import Mover
-from agent.runtime.redis.manager.node import Access
-from agent.runtime.redis.manager.sole import own_name
-from agent.runtime.redis.manager.throttle import Pace, Throttle
+from agent.runtime.redis.manager.node import ConnectionOptions
+from agent.runtime.redis.manager.throttle import RateLimits, Throttle
 from tests.harness.redis.servers import NODE_TIMEOUT_MS, RedisCluster
 
 FLEETS: list[Fleet] = []
@@ -32,10 +32,10 @@ def run(work: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(closing())
 
 
-def manager(cluster: RedisCluster, pace: Pace | None = None, big_key_bytes: int = 0) -> tuple[Fleet, Mover]:
-    fleet = Fleet([node.address for node in cluster.nodes if node.process.poll() is None], Access(name=own_name()))
+def manager(cluster: RedisCluster, pace: RateLimits | None = None, big_key_bytes: int = 0) -> tuple[Fleet, Mover]:
+    fleet = Fleet([node.address for node in cluster.nodes if node.process.poll() is None], ConnectionOptions(name=client_name()))
     FLEETS.append(fleet)
-    unhurried = structs.replace(pace or Pace(), latency_ms=1000)  # a busy machine is no reason to wait
+    unhurried = structs.replace(pace or RateLimits(), latency_ms=1000)  # a busy machine is no reason to wait
     throttle = Throttle(unhurried, time.monotonic, asyncio.sleep)
     return fleet, Mover(fleet, throttle, NODE_TIMEOUT_MS / 1000, big_key_bytes)
 

@@ -8,10 +8,10 @@ from msgspec import structs
 
 from agent.core.rediscluster.plan import Rules, Target, plan
 from agent.core.rediscluster.slots import key_slot
+from agent.runtime.redis.manager.atomic_migration import SLOTS_MAX
 from agent.runtime.redis.manager.rebalance import Rebalance
 from agent.runtime.redis.manager.repairer import Repairer
-from agent.runtime.redis.manager.taker import SLOTS_MAX
-from agent.runtime.redis.manager.throttle import Pace
+from agent.runtime.redis.manager.throttle import RateLimits
 from tests.harness.redis.load import Load, keys_in
 from tests.harness.redis.manager import manager, moves, nothing_is_left_open, run, slots_of, taken_over
 from tests.harness.redis.program import newest
@@ -150,7 +150,7 @@ def test_one_that_an_operator_cancels_is_begun_again(cluster: RedisCluster) -> N
 @pytest.mark.slow
 def test_what_goes_at_once_is_kept_to_the_pace(cluster: RedisCluster) -> None:
     async def work() -> None:
-        fleet, mover = manager(cluster, Pace(keys_per_s=20))
+        fleet, mover = manager(cluster, RateLimits(keys_per_s=20))
         await fleet.refresh()
         slots, owner, other = slots_of(fleet, 0, 6)
         await fleet.node(owner).ask_many([("SET", key, "v") for key in keys_in(slots, 10)])

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agent.runtime.redis.manager.node import Access, Node, NodeError
+from agent.runtime.redis.manager.node import ConnectionOptions, Node, NodeError
 from tests.harness.redis.servers import RedisServer
 
 
@@ -12,7 +12,7 @@ def test_errors_stay_verbatim_and_commands_are_not_retried():
     errors = ["ERR bad", "LOADING wait", "CLUSTERDOWN down", "MOVED 1 host:1", "NOAUTH denied"]
 
     async def check(server):
-        node = Node(server.address, Access(timeout_s=60, name="manager"))
+        node = Node(server.address, ConnectionOptions(timeout_s=60, name="manager"))
         *refused, pong = await node.ask_many([*(("EVAL", "return {err=ARGV[1]}", 0, error) for error in errors), ("PING",)])
         assert ([reply.text for reply in refused], pong) == (errors, b"PONG")
         server.cli("CLIENT", "KILL", "ID", await node.ask("CLIENT", "ID"))

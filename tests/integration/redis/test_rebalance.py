@@ -9,15 +9,14 @@ import pytest
 
 from agent.core.rediscluster.load import SlotLoad
 from agent.core.rediscluster.plan import Rules, Target, plan
-from agent.core.rediscluster.sample import moves_whole, version_of
 from agent.core.rediscluster.slots import key_slot
-from agent.runtime.redis.manager import taker
+from agent.runtime.redis.manager import atomic_migration
+from agent.runtime.redis.manager.manager_lock import ClusterBusy, ensure_exclusive
 from agent.runtime.redis.manager.mover import Mover, Unmovable
-from agent.runtime.redis.manager.node import Node, Word
+from agent.runtime.redis.manager.node import Argument, Node
 from agent.runtime.redis.manager.rebalance import Rebalance
 from agent.runtime.redis.manager.repairer import Repairer
-from agent.runtime.redis.manager.sole import Held, see_that_alone
-from agent.runtime.redis.manager.throttle import Pace, Throttle
+from agent.runtime.redis.manager.throttle import RateLimits, Throttle
 from tests.harness.net.addresses import loopback_address
 from tests.harness.redis.load import Load, keys_in
 from tests.harness.redis.manager import manager, moves, nothing_is_left_open, run, slots_of, taken_over
@@ -37,7 +36,7 @@ def cluster() -> Iterator[RedisCluster]:
 @pytest.fixture(autouse=True)
 def key_by_key(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also where the server could do it by itself."""
-    monkeypatch.setattr(taker, "moves_whole", lambda _: False)
+    monkeypatch.setattr(atomic_migration, "supports_atomic_migration", lambda _: False)
 
 
 @pytest.fixture(autouse=True)
@@ -83,7 +82,7 @@ def test_a_manager_that_is_killed_at_any_step_is_finished_or_undone(
     real = Node.ask_many
 
     async def work() -> None:
-        fleet, mover = manager(cluster, Pace(batch_max=2))
+        fleet, mover = manager(cluster, RateLimits(batch_max=2))
         await fleet.refresh()
         (slot,), owner, other = slots_of(fleet, 1, 1)
         keys = keys_in([slot], 5, "dies")
@@ -92,7 +91,7 @@ def test_a_manager_that_is_killed_at_any_step_is_finished_or_undone(
             assert written == [b"OK"] * len(keys)
             left = step
 
-            async def dying(node: Node, commands: Sequence[Sequence[Word]], timeout_s: float = 0.0) -> list[Any]:
+            async def dying(node: Node, commands: Sequence[Sequence[Argument]], timeout_s: float = 0.0) -> list[Any]:
                 nonlocal left
                 left -= 1
                 dies = left == 0
@@ -137,14 +136,14 @@ def test_two_managers_do_not_work_at_once_and_one_that_is_gone_is_no_obstacle(cl
         await first.close()
         await second.close()
         await first.refresh()
-        await see_that_alone(first)
-        with pytest.raises(Held, match="has been modifying this cluster"):
-            await see_that_alone(second)
+        await ensure_exclusive(first)
+        with pytest.raises(ClusterBusy, match="has been modifying this cluster"):
+            await ensure_exclusive(second)
         slots, owner, other = slots_of(second, 0, 1)
         outcome = await Rebalance(second, mover).run(moves(slots, owner, other))
         assert outcome.figures.slots == 0 and "has been modifying this cluster" in outcome.stopped
         await first.close()
-        await see_that_alone(second)
+        await ensure_exclusive(second)
 
     run(work)
 
@@ -152,7 +151,7 @@ def test_two_managers_do_not_work_at_once_and_one_that_is_gone_is_no_obstacle(cl
 @pytest.mark.slow
 def test_keys_a_second_are_kept_to(cluster: RedisCluster) -> None:
     async def work() -> None:
-        fleet, mover = manager(cluster, Pace(keys_per_s=200, batch_max=10))
+        fleet, mover = manager(cluster, RateLimits(keys_per_s=200, batch_max=10))
         await fleet.refresh()
         slots, owner, other = slots_of(fleet, 2, 2)
         keys = keys_in(slots, 50)
@@ -213,7 +212,7 @@ def test_a_target_that_stalls_gets_nothing_twice_and_nothing_old(cluster: RedisC
 
 def test_a_target_that_is_full_stops_it_where_it_can_go_on(cluster: RedisCluster) -> None:
     async def work() -> None:
-        fleet, mover = manager(cluster, Pace(batch_max=5))
+        fleet, mover = manager(cluster, RateLimits(batch_max=5))
         await fleet.refresh()
         slots, owner, other = slots_of(fleet, 1, 2)
         keys = keys_in(slots, 10, "full")
@@ -235,7 +234,7 @@ def test_a_target_that_is_full_stops_it_where_it_can_go_on(cluster: RedisCluster
         outcome = await Rebalance(fleet, mover).run(moves(slots, owner, other))
         assert "partly migrated" in outcome.stopped
         target.empty_out()
-        done = await Repairer(Mover(fleet, Throttle(Pace(), time.monotonic, asyncio.sleep))).run()
+        done = await Repairer(Mover(fleet, Throttle(RateLimits(), time.monotonic, asyncio.sleep))).run()
         assert [one.repair.kind for one in done] == ["finish"]
         await nothing_is_left_open(fleet)
         assert await fleet.counts(slots) == {
@@ -293,12 +292,8 @@ def own_id(cluster: RedisCluster, node: RedisServer) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize(("victim", "manager_dies"), [("source", False), ("target", False), ("source", True)])
 def test_a_failover_in_the_middle_loses_no_slot_and_no_key(cluster: RedisCluster, victim: str, manager_dies: bool) -> None:
-    info = cluster.nodes[0].info("server")
-    if victim == "target" and moves_whole(version_of(info)):
-        pytest.skip(f"Redis {info['redis_version']} drops what a node has of slots that are on their way when its replica takes over")
-
     async def work() -> None:
-        fleet, mover = manager(cluster, Pace(batch_max=2, keys_per_s=30))
+        fleet, mover = manager(cluster, RateLimits(batch_max=2, keys_per_s=30))
         await fleet.refresh()
         slots, owner, other = slots_of(fleet, 0, 4)
         keys = keys_in(slots, 6, victim)

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Bounds, Finding, ordered, worst
+from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Finding, Thresholds, ordered, worst
 from agent.core.rediscluster.load import SlotLoad, of_load
 from agent.core.rediscluster.map_rules import of_map
 from agent.core.rediscluster.node_rules import of_node
-from agent.core.rediscluster.sample import BigKey, Sample, SlowCommand, moves_whole, parse_info, version_of
+from agent.core.rediscluster.sample import BigKey, Sample, SlowCommand, parse_info, supports_atomic_migration, version_of
 from agent.core.rediscluster.sentinel_rules import SentinelView, of_sentinels
 from agent.core.rediscluster.slots import SLOTS
 from tests.unit.rediscluster.cluster_text import Cluster, Line, healthy, node_id
@@ -48,7 +48,7 @@ def sample(info: dict[str, str] = WELL, changed: dict[str, str] | None = None, *
 
 
 def found(one: Sample) -> set[tuple[str, str]]:
-    return {(finding.severity, finding.code) for finding in of_node(one, Bounds())}
+    return {(finding.severity, finding.code) for finding in of_node(one, Thresholds())}
 
 
 def test_a_well_node_has_no_findings() -> None:
@@ -108,7 +108,7 @@ def test_slow_commands_big_keys_latency_and_what_is_not_told() -> None:
     slow = (SlowCommand(999_000.0, 80.0, "KEYS *"), SlowCommand(100.0, 900.0, "too long ago"), SlowCommand(999_500.0, 3.0, "quick"))
     big = (BigKey("k", "string", GIB, GIB, 1), BigKey("h", "hash", 5_000_000, 200_000, 2), BigKey("s", "string", 2_000_000, 2_000_000, 3))
     one = sample(slow=slow, big=big, missing={"CONFIG GET": "NOPERM"})
-    told = list(of_node(one, Bounds()))
+    told = list(of_node(one, Thresholds()))
     assert [finding.code for finding in told] == ["slow_commands", "big_key", "big_key", "not_told"]
     assert "the longest 80 ms: KEYS *" in told[0].found and told[0].found.startswith("1 in ")
     lame = Sample("n:1", "n", info=WELL, before=WELL, seconds=2.0, pings_ms=(40.0, 50.0, 60.0), now=1_000_000.0)
@@ -180,7 +180,7 @@ def test_open_and_disputed_slots_strangers_and_versions_are_told_of() -> None:
 def test_hot_slots_and_imbalance() -> None:
     owners = ["abc"[slot * 3 // SLOTS] for slot in range(SLOTS)]
     names = {"a": "a:1", "b": "b:1", "c": "c:1"}
-    warm = of_load(owners, {0: SlotLoad(ops=300.0), 1: SlotLoad(ops=700.0), 9_000: SlotLoad(ops=2_000.0)}, names, Bounds())
+    warm = of_load(owners, {0: SlotLoad(ops=300.0), 1: SlotLoad(ops=700.0), 9_000: SlotLoad(ops=2_000.0)}, names, Thresholds())
     assert [(one.code, one.where) for one in warm[:3]] == [
         ("hot_slot", "slot 0 on a:1"),
         ("hot_slot", "slot 1 on a:1"),
@@ -188,7 +188,7 @@ def test_hot_slots_and_imbalance() -> None:
     ]
     assert "moving it cannot help" in warm[2].advice and "cannot help" not in warm[0].advice
     assert {(one.code, one.where) for one in warm[3:]} == {("imbalance", "b:1")}
-    assert of_load(owners, {slot: SlotLoad(ops=1.0) for slot in range(SLOTS)}, names, Bounds()) == []
+    assert of_load(owners, {slot: SlotLoad(ops=1.0) for slot in range(SLOTS)}, names, Thresholds()) == []
 
 
 def test_sentinels() -> None:
@@ -223,7 +223,7 @@ def test_the_worst_comes_first() -> None:
 
 def test_which_servers_move_slots_by_themselves() -> None:
     told = {
-        version: moves_whole(version_of({"redis_version": version, **more}))
+        version: supports_atomic_migration(version_of({"redis_version": version, **more}))
         for version, more in {
             "7.0.15": {},
             "8.2.1": {},

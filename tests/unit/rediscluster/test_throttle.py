@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agent.runtime.redis.manager.throttle import PAUSES_MAX, Pace, Throttle
+from agent.runtime.redis.manager.throttle import PAUSES_MAX, RateLimits, Throttle
 
 
 class Clock:
@@ -17,7 +17,7 @@ class Clock:
 
 def throttle(**pace: float) -> tuple[Throttle, Clock]:
     clock = Clock()
-    return Throttle(Pace(**pace), lambda: clock.now, clock.sleep), clock  # type: ignore[arg-type]
+    return Throttle(RateLimits(**pace), lambda: clock.now, clock.sleep), clock  # type: ignore[arg-type]
 
 
 def test_keys_and_bytes_a_second_are_both_kept() -> None:

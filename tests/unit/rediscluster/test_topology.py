@@ -3,7 +3,7 @@
 import pytest
 
 from agent.core.rediscluster.slots import key_slot, ranges, text
-from agent.core.rediscluster.topology import IMPORTING, MIGRATING, NodesError, Open, Topology, parse
+from agent.core.rediscluster.topology import IMPORTING, MIGRATING, NodesError, OpenSlot, Topology, parse
 from tests.unit.rediscluster.cluster_text import Cluster, Line, healthy, node_id
 
 REAL = """\
@@ -20,7 +20,7 @@ def test_lines_of_all_versions_are_read() -> None:
     assert [member.address for member in view.members] == ["127.0.0.1:30004", "127.0.0.1:30002", "[::1]:30003", "192.0.2.1:30001"]
     assert [member.count for member in view.members] == [0, 5462, 5460, 5461]
     assert view.members[2].suspected and not view.members[2].failed and not view.members[2].connected
-    assert view.open == (Open(93, IMPORTING, "67ed2d"), Open(77, MIGRATING, "6ec239"))
+    assert view.open == (OpenSlot(93, IMPORTING, "67ed2d"), OpenSlot(77, MIGRATING, "6ec239"))
 
 
 @pytest.mark.parametrize(

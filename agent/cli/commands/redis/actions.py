@@ -15,51 +15,50 @@ from agent.cli.cluster_text import plain, tell
 from agent.cli.commands.redis import output as text
 from agent.cli.commands.redis.hot_slots import reported_operations
 from agent.cli.commands.redis.target import RedisTarget, UsageError, where
-from agent.core.rediscluster.finding import CRITICAL, WARNING, Bounds, worst
+from agent.core.rediscluster.finding import CRITICAL, WARNING, Thresholds, worst
 from agent.core.rediscluster.load import Measures
 from agent.core.rediscluster.plan import Move, Plan, Rules
 from agent.core.rediscluster.repair import Repair
-from agent.core.rediscluster.report import in_the_way
-from agent.core.rediscluster.sample import moves_whole, version_of
-from agent.runtime.redis.manager import look
-from agent.runtime.redis.manager.fleet import Fleet, NotReached
-from agent.runtime.redis.manager.gather import Effort
-from agent.runtime.redis.manager.look import Look
+from agent.core.rediscluster.report import blocking
+from agent.runtime.redis.manager import inspection
+from agent.runtime.redis.manager.fleet import Fleet, Unreachable
+from agent.runtime.redis.manager.gather import SamplingOptions
+from agent.runtime.redis.manager.inspection import Inspection
+from agent.runtime.redis.manager.manager_lock import ClusterBusy, ensure_exclusive
 from agent.runtime.redis.manager.mover import Mover, node_timeout
-from agent.runtime.redis.manager.node import NodeError, Refused
+from agent.runtime.redis.manager.node import NodeError, ReplyError
 from agent.runtime.redis.manager.rebalance import Outcome, Rebalance
 from agent.runtime.redis.manager.repairer import Repairer
-from agent.runtime.redis.manager.sole import Held, see_that_alone
-from agent.runtime.redis.manager.throttle import Pace, Throttle
+from agent.runtime.redis.manager.throttle import RateLimits, Throttle
 
-FAILURES: Final = (NotReached, NodeError, Refused, Held)
+FAILURES: Final = (Unreachable, NodeError, ReplyError, ClusterBusy)
 PROGRESS_S: Final = 5.0
-MIXED: Final = (
-    "some nodes are older than Redis 8.4, others are not: the newer ones lose the keys imported so far if they fail over during a "
-    "slot migration. Finish the upgrade first, or avoid failovers until the rebalance completes"
-)
 
 __all__ = ["COMMANDS", "FAILURES", "UsageError", "where"]
 
 
-async def _look(place: RedisTarget, args: argparse.Namespace) -> tuple[Look, Fleet | None]:
+async def _look(place: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet | None]:
     """And the fleet, of a cluster; the caller closes it."""
     hot = reported_operations(args.hot)
-    effort = Effort(interval_s=args.interval, scan_keys=args.scan_keys)
-    mode = place.mode or await look.mode_of(place.seeds, place.access if not place.sentinel_access.password else place.sentinel_access)
-    if mode == look.STANDALONE:
-        return await look.at_servers(place.seeds, place.access, effort, Bounds()), None
-    if mode == look.SENTINEL:
-        return await look.at_sentinels(place.seeds, place.access, place.sentinel_access, place.master, effort, Bounds()), None
+    effort = SamplingOptions(interval_s=args.interval, scan_keys=args.scan_keys)
+    mode = place.mode or await inspection.mode_of(
+        place.seeds, place.access if not place.sentinel_access.password else place.sentinel_access
+    )
+    if mode == inspection.STANDALONE:
+        return await inspection.inspect_servers(place.seeds, place.access, effort, Thresholds()), None
+    if mode == inspection.SENTINEL:
+        return await inspection.inspect_sentinels(
+            place.seeds, place.access, place.sentinel_access, place.master, effort, Thresholds()
+        ), None
     fleet = Fleet(place.seeds, place.access)
     try:
-        return await look.at_cluster(fleet, effort, Bounds(), hot), fleet
+        return await inspection.inspect_cluster(fleet, effort, Thresholds(), hot), fleet
     except BaseException:
         await fleet.close()
         raise
 
 
-async def _of_cluster(place: RedisTarget, args: argparse.Namespace) -> tuple[Look, Fleet]:
+async def _of_cluster(place: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet]:
     seen, fleet = await _look(place, args)
     if fleet is None:
         raise UsageError(f"{place.seeds[0]} is {seen.mode}: only a cluster has slots")
@@ -89,12 +88,12 @@ async def _check(place: RedisTarget, args: argparse.Namespace) -> int:
 
 
 async def _fix(place: RedisTarget, args: argparse.Namespace) -> list[Any]:
-    if (place.mode or await look.mode_of(place.seeds, place.access)) != look.CLUSTER:
+    if (place.mode or await inspection.mode_of(place.seeds, place.access)) != inspection.CLUSTER:
         raise UsageError("--fix requires Redis Cluster")
     fleet = Fleet(place.seeds, place.access)
     try:
         await fleet.refresh()
-        await see_that_alone(fleet)
+        await ensure_exclusive(fleet)
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
 
         def told(repair: Repair) -> None:
@@ -110,7 +109,7 @@ async def _fix(place: RedisTarget, args: argparse.Namespace) -> list[Any]:
 
 
 def _throttle(args: argparse.Namespace) -> Throttle:
-    pace = Pace(args.keys_per_s, args.bytes_per_s, args.call_max * 1000, args.latency_max * 1000)
+    pace = RateLimits(args.keys_per_s, args.bytes_per_s, args.call_max * 1000, args.latency_max * 1000)
     return Throttle(pace, time.monotonic, asyncio.sleep)
 
 
@@ -122,7 +121,7 @@ async def _plan(place: RedisTarget, args: argparse.Namespace) -> int:
     return 0
 
 
-def _made(seen: Look, args: argparse.Namespace) -> Plan:
+def _made(seen: Inspection, args: argparse.Namespace) -> Plan:
     assert seen.topology is not None
     serving = {member.address: member.id for member in seen.topology.serving()}
     capacity: dict[str, float] = {}
@@ -137,7 +136,7 @@ def _made(seen: Look, args: argparse.Namespace) -> Plan:
         raise UsageError(f"--by: found {args.by!r}, expected some of keys, bytes, ops")
     measures = Measures(keys=float("keys" in by), bytes=float("bytes" in by), ops=float("ops" in by))
     try:
-        return look.planned(seen, Rules(args.tolerance, args.slots_max, args.bytes_max, measures), capacity)
+        return inspection.plan_rebalance(seen, Rules(args.tolerance, args.slots_max, args.bytes_max, measures), capacity)
     except ValueError as error:
         raise UsageError(str(error)) from error
 
@@ -159,13 +158,11 @@ async def _rebalance(place: RedisTarget, args: argparse.Namespace) -> int:
             return 0
         if not args.json:
             tell(False, None, lambda: text.plan(made))
-        await see_that_alone(fleet)
-        first = in_the_way(seen.findings)
+        await ensure_exclusive(fleet)
+        first = blocking(seen.findings)
         if first:
             told = "; ".join(f"{one.where}: {one.found}" for one in first[:3])
-            raise Held(f"{told}; run `pilotfish redis check --fix` first, or follow the advice from `check`")
-        if len({moves_whole(version_of(sample.info)) for sample in seen.samples.values() if sample.info}) == 2:
-            print(MIXED, file=sys.stderr, flush=True)
+            raise ClusterBusy(f"{told}; run `pilotfish redis check --fix` first, or follow the advice from `check`")
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
         outcome = await _carry_out(fleet, mover, made)
     finally:

@@ -16,7 +16,7 @@ from agent.core.rediscluster.rows import Row
 from agent.core.rediscluster.slots import SLOTS, text
 from agent.core.rediscluster.topology import Topology
 from agent.core.rediscluster.units import size
-from agent.runtime.redis.manager.look import CLUSTER, SENTINEL, Look
+from agent.runtime.redis.manager.inspection import CLUSTER, SENTINEL, Inspection
 from agent.runtime.redis.manager.rebalance import Outcome
 
 SEVERITIES: Final = {CRITICAL: "bold red", WARNING: "yellow", INFO: "bright_black"}
@@ -25,7 +25,7 @@ SHOWN: Final = 10
 """Hot slots, big keys and moves that are shown; all are in the JSON."""
 
 
-def look_json(seen: Look) -> dict[str, Any]:
+def look_json(seen: Inspection) -> dict[str, Any]:
     """Everything that was seen."""
     return {
         "mode": seen.mode,
@@ -38,7 +38,7 @@ def look_json(seen: Look) -> dict[str, Any]:
     }
 
 
-def status(seen: Look) -> RenderableType:
+def status(seen: Inspection) -> RenderableType:
     """A line for all, a line a node, the hottest slots, the biggest keys, and what is wrong."""
     parts: list[RenderableType] = [_head(seen), Text(""), _nodes(seen.rows, seen.mode)]
     if seen.sentinels:
@@ -53,7 +53,7 @@ def status(seen: Look) -> RenderableType:
     return Group(*parts, Text(""), _findings(seen.findings))
 
 
-def _head(seen: Look) -> Text:
+def _head(seen: Inspection) -> Text:
     primaries = [row for row in seen.rows if row.role == "primary"]
     up = [row for row in seen.rows if row.state == "up"]
     figures = (
@@ -115,7 +115,7 @@ def _nodes(rows: list[Row], mode: str) -> Table:
     return table
 
 
-def _sentinels(seen: Look) -> Table:
+def _sentinels(seen: Inspection) -> Table:
     table = columns("sentinel", "names", "flags", "others", "quorum", right=("others",))
     for view in seen.sentinels:
         if view.error:
@@ -126,7 +126,7 @@ def _sentinels(seen: Look) -> Table:
     return table
 
 
-def _slots(seen: Look) -> list[RenderableType]:
+def _slots(seen: Inspection) -> list[RenderableType]:
     assert seen.topology is not None
     if not seen.loads:
         return []
@@ -139,7 +139,7 @@ def _slots(seen: Look) -> list[RenderableType]:
     return [Text(""), table]
 
 
-def _heaviest(seen: Look) -> list[tuple[int, float]]:
+def _heaviest(seen: Inspection) -> list[tuple[int, float]]:
     """Slots with keys or operations, and their share of the load."""
     weight = weights(seen.loads)
     return sorted(((slot, weight[slot]) for slot in seen.loads), key=lambda pair: (-pair[1], pair[0]))[:SHOWN]
@@ -165,7 +165,7 @@ def _places(where: list[str]) -> str:
     return shown + (f" and {len(where) - 3} more" if len(where) > 3 else "")
 
 
-def check(seen: Look) -> RenderableType:
+def check(seen: Inspection) -> RenderableType:
     """What is wrong alone."""
     return _findings(seen.findings)
 

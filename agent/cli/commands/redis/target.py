@@ -10,8 +10,8 @@ from agent.app.settings import ConfigError, load
 from agent.runtime.redis.config import TierConfig, TierTls
 from agent.runtime.redis.connect import credentials, tls_context
 from agent.runtime.redis.interfaces import TierError
-from agent.runtime.redis.manager.node import Access
-from agent.runtime.redis.manager.sole import own_name
+from agent.runtime.redis.manager.manager_lock import client_name
+from agent.runtime.redis.manager.node import ConnectionOptions
 from agent.runtime.redis.urls import expand
 from agent.runtime.redis.validate import split_place
 
@@ -26,8 +26,8 @@ class RedisTarget(Struct, frozen=True):
     seeds: tuple[str, ...]
     mode: str
     master: str
-    access: Access
-    sentinel_access: Access
+    access: ConnectionOptions
+    sentinel_access: ConnectionOptions
 
 
 def where(args: argparse.Namespace) -> RedisTarget:
@@ -43,9 +43,9 @@ def where(args: argparse.Namespace) -> RedisTarget:
         raise UsageError(error.detail) from error
     name = config.tls.server_name if config.tls is not None else ""
     # Who only looks gives its connections no name: it is no manager at work, and may be a user that cannot.
-    own = own_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
-    access = Access(*login, context, name, args.timeout, own)
-    return RedisTarget(config.nodes, mode, config.master, access, Access(*sentinel_login, context, name, args.timeout))
+    own = client_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
+    access = ConnectionOptions(*login, context, name, args.timeout, own)
+    return RedisTarget(config.nodes, mode, config.master, access, ConnectionOptions(*sentinel_login, context, name, args.timeout))
 
 
 def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:

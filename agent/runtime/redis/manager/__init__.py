@@ -1,1 +1,1 @@
-"""The manager of Redis servers: looks at them, and moves slots of a cluster while it is used. Knows no command line."""
+"""Inspects Redis servers and migrates the slots of a live cluster."""

@@ -1,24 +1,24 @@
-"""The nodes of a cluster: all asked at once, and who does not answer is named, not waited for."""
+"""Queries a cluster's nodes concurrently, and records which are unreachable."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 from agent.core.rediscluster.topology import NodesError, Topology, View, parse
-from agent.runtime.redis.manager.node import Access, Node, NodeError, Refused
+from agent.runtime.redis.manager.node import ConnectionOptions, Node, NodeError, ReplyError
 
 T = TypeVar("T")
 
 
-class NotReached(Exception):
-    """Nobody of those that were named answers, or not as a node of a cluster."""
+class Unreachable(Exception):
+    """No seed responded, or none is a cluster node."""
 
 
 class Fleet:
-    """Connections by node id. `errors`: why a member could not be asked when the topology was last taken."""
+    """Connections by node ID. `errors` holds each member's failure in the last refresh."""
 
-    def __init__(self, seeds: Sequence[str], access: Access) -> None:
-        """seeds: addresses, any of which leads to all."""
+    def __init__(self, seeds: Sequence[str], access: ConnectionOptions) -> None:
+        """One reachable address in `seeds` is enough to discover all nodes."""
         self.access = access
         self.topology = Topology({})
         self.errors: dict[str, str] = {}
@@ -26,7 +26,7 @@ class Fleet:
         self._nodes: dict[str, Node] = {}
 
     async def refresh(self) -> Topology:
-        """Ask every member that anybody knows of. Raises NotReached where none answers."""
+        """Query every known member. Raises Unreachable if none responds."""
         views, errors = await self._known()
         if not views:
             views = await self._from_seeds()
@@ -60,14 +60,14 @@ class Fleet:
         found = await _all(self._view(seed) for seed in self._seeds)
         views = {answer.myself: answer for answer in found if isinstance(answer, View)}
         if not views:
-            raise NotReached("; ".join(str(answer) for answer in found) or "no nodes were specified")
+            raise Unreachable("; ".join(str(answer) for answer in found) or "no nodes were specified")
         return views
 
     async def _view(self, address: str) -> View | Exception:
         try:
             node = self._at(address)
             return parse(await node.text("CLUSTER", "NODES"), node.host)
-        except (NodeError, Refused, NodesError, ValueError) as error:
+        except (NodeError, ReplyError, NodesError, ValueError) as error:
             return error
 
     def _at(self, address: str) -> Node:
@@ -76,23 +76,23 @@ class Fleet:
         return self._nodes[address]
 
     def node(self, id_: str) -> Node:
-        """The connection to a member. Raises KeyError where nobody knows it."""
+        """The connection to a member. Raises KeyError if it is unknown."""
         return self._at(self.topology.members[id_].address)
 
-    async def each(self, ids: Iterable[str], ask: Callable[[str, Node], Awaitable[T]]) -> dict[str, T | NodeError | Refused]:
-        """What each answered, all asked at once."""
+    async def each(self, ids: Iterable[str], ask: Callable[[str, Node], Awaitable[T]]) -> dict[str, T | NodeError | ReplyError]:
+        """Query the nodes concurrently, and return each one's result or error."""
         chosen = list(ids)
 
-        async def one(id_: str) -> T | NodeError | Refused:
+        async def one(id_: str) -> T | NodeError | ReplyError:
             try:
                 return await ask(id_, self.node(id_))
-            except (NodeError, Refused) as error:
+            except (NodeError, ReplyError) as error:
                 return error
 
         return dict(zip(chosen, await _all(one(id_) for id_ in chosen), strict=True))
 
     async def counts(self, slots: Sequence[int]) -> dict[int, dict[str, int]]:
-        """Keys of the slots on each primary that can be asked, whoever owns them."""
+        """The slots' key counts on each reachable primary, regardless of ownership."""
 
         async def ask(_: str, node: Node) -> list[Any]:
             return await node.ask_many([("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots])
@@ -106,9 +106,13 @@ class Fleet:
         return found
 
     async def close(self) -> None:
-        """Ends every connection."""
+        """Close all connections."""
         await _all(node.close() for node in self._nodes.values())
 
 
 async def _all(asked: Iterable[Awaitable[T]]) -> list[T]:
     return list(await asyncio.gather(*asked))
+
+
+# Aliases for names that earlier releases exported.
+NotReached = Unreachable

@@ -1,4 +1,4 @@
-"""Figures of every node, and the weight of every slot: asked gently, all nodes at once, and what a node refuses is named."""
+"""Samples node statistics and slot load concurrently, and records which commands are denied."""
 
 import asyncio
 import re
@@ -13,36 +13,36 @@ from agent.core.rediscluster.sample import BigKey, Sample, SlowCommand, parse_in
 from agent.core.rediscluster.slots import key_slot
 from agent.runtime.redis.manager.fleet import Fleet
 from agent.runtime.redis.manager.mover import memory, ping
-from agent.runtime.redis.manager.node import Node, NodeError, Refused
+from agent.runtime.redis.manager.node import Node, NodeError, ReplyError
 
 PINGS: Final = 5
 SETTINGS: Final = ("maxclients", "save", "appendonly", "stop-writes-on-bgsave-error", "cluster-node-timeout")
 SLOWEST: Final = 32
 """Entries of the slow log that are read."""
 COMMAND_CHARS: Final = 60
-"""Of its name and its first argument: what follows are the application's data."""
+"""Covers only the command and its first argument, since the rest is application data."""
 SCAN_COUNT: Final = 256
 SAMPLED_SLOTS_MAX: Final = 4096
-"""Of a node, whose memory is sampled; the fullest."""
+"""Memory is sampled in this many of a node's fullest slots."""
 OPS_MIN: Final = 50.0
-"""Operations a second of the whole cluster, below which they say nothing about how it is used."""
+"""Below this cluster-wide rate, operations per second are ignored as noise."""
 _ELEMENTS: Final = {"string": "STRLEN", "list": "LLEN", "set": "SCARD", "zset": "ZCARD", "hash": "HLEN", "stream": "XLEN"}
 
 
-class Effort(Struct, frozen=True):
-    """How closely to look. `interval_s`: between the two INFO that rates come from. `scan_keys`: of each primary, that are looked at for
-    big ones; 0: none. `slot_samples`: keys of each slot whose size is asked; 0: none."""
+class SamplingOptions(Struct, frozen=True):
+    """Rates are measured over `interval_s`. Each primary has `scan_keys` keys scanned for large ones, and `slot_samples` keys measured per
+    slot. 0 disables either."""
 
     interval_s: float = 1.0
     scan_keys: int = 1000
     slot_samples: int = 3
     key_bytes: int = 1024 * 1024
-    """From which on a key is told of."""
+    """Keys of this size or larger are reported."""
     key_elements: int = 10_000
 
 
-async def sample(node: Node, id_: str, effort: Effort, scan: bool) -> Sample:
-    """A node's figures; what it refuses is missing. One that does not answer is a Sample that says why."""
+async def sample(node: Node, id_: str, effort: SamplingOptions, scan: bool) -> Sample:
+    """Sample a node. Denied commands are listed in `missing`, and an unreachable node has an `error`."""
     missing: dict[str, str] = {}
     try:
         before = parse_info(await node.text("INFO", "everything"))
@@ -58,14 +58,14 @@ async def sample(node: Node, id_: str, effort: Effort, scan: bool) -> Sample:
         settings = await _settings(node, missing)
         slow = await _slow(node, missing)
         big, scanned = await _big_keys(node, effort, missing) if scan and effort.scan_keys else ((), 0)
-    except (NodeError, Refused) as error:
+    except (NodeError, ReplyError) as error:
         return Sample(node.address, id_, error=str(error).removeprefix(f"{node.address}: "))
     own = 1 + PINGS
     return Sample(node.address, id_, "", info, before, seconds, own, tuple(pings), settings, slow, time.time(), big, scanned, missing)
 
 
-async def samples(fleet: Fleet, effort: Effort) -> dict[str, Sample]:
-    """Of every member that the fleet's topology knows."""
+async def samples(fleet: Fleet, effort: SamplingOptions) -> dict[str, Sample]:
+    """Sample every known member."""
 
     async def one(id_: str) -> Sample:
         if id_ in fleet.errors:
@@ -80,7 +80,7 @@ async def samples(fleet: Fleet, effort: Effort) -> dict[str, Sample]:
 async def _settings(node: Node, missing: dict[str, str]) -> dict[str, str]:
     found: dict[str, str] = {}
     for name, answer in zip(SETTINGS, await node.ask_many([("CONFIG", "GET", name) for name in SETTINGS]), strict=True):
-        if isinstance(answer, Refused):
+        if isinstance(answer, ReplyError):
             missing["CONFIG GET"] = answer.text
         elif isinstance(answer, list) and len(answer) >= 2:
             found[name] = _text(answer[1])
@@ -90,14 +90,14 @@ async def _settings(node: Node, missing: dict[str, str]) -> dict[str, str]:
 async def _slow(node: Node, missing: dict[str, str]) -> tuple[SlowCommand, ...]:
     try:
         answer = await node.ask("SLOWLOG", "GET", SLOWEST)
-    except Refused as error:
+    except ReplyError as error:
         missing["SLOWLOG"] = error.text
         return ()
     return tuple(SlowCommand(float(one[1]), one[2] / 1000, " ".join(map(_text, one[3][:2]))[:COMMAND_CHARS]) for one in answer)
 
 
-async def _big_keys(node: Node, effort: Effort, missing: dict[str, str]) -> tuple[tuple[BigKey, ...], int]:
-    """Of a sample of its keys (SCAN goes through them in the order of their hashes), those that are big."""
+async def _big_keys(node: Node, effort: SamplingOptions, missing: dict[str, str]) -> tuple[tuple[BigKey, ...], int]:
+    """The large keys in a SCAN sample, which is in hash order, and the sample's size."""
     seen: list[bytes] = []
     cursor: Any = 0
     try:
@@ -108,10 +108,10 @@ async def _big_keys(node: Node, effort: Effort, missing: dict[str, str]) -> tupl
                 break
         sizes = await memory(node, seen)
         kinds = await node.ask_many([("TYPE", key) for key in sizes])
-    except Refused as error:
+    except ReplyError as error:
         missing["SCAN"] = error.text
         return (), 0
-    named = [(key, _text(kind)) for key, kind in zip(sizes, kinds, strict=True) if not isinstance(kind, Refused)]
+    named = [(key, _text(kind)) for key, kind in zip(sizes, kinds, strict=True) if not isinstance(kind, ReplyError)]
     counted = [(key, kind) for key, kind in named if kind in _ELEMENTS]
     elements = await node.ask_many([(_ELEMENTS[kind], key) for key, kind in counted])
     found = [
@@ -122,9 +122,13 @@ async def _big_keys(node: Node, effort: Effort, missing: dict[str, str]) -> tupl
     return tuple(sorted(found, key=lambda one: (-one.bytes, one.key))[:SLOWEST]), len(seen)
 
 
-async def loads(fleet: Fleet, taken: Mapping[str, Sample], effort: Effort, hot: Mapping[int, float] | None = None) -> dict[int, SlotLoad]:
-    """The load of each slot with keys or operations. taken: the nodes' samples. hot: operations a second by slot, as a sketch of the keys
-    that agents ask for says; the rest of what a node does is spread over its slots by their keys."""
+async def loads(
+    fleet: Fleet, taken: Mapping[str, Sample], effort: SamplingOptions, hot: Mapping[int, float] | None = None
+) -> dict[int, SlotLoad]:
+    """The load of each slot with keys or operations, given the nodes' samples in `taken`.
+
+    `hot` holds the agents' operations per second by slot. A node's other operations are spread over its slots by key count.
+    """
     given = hot or {}
 
     async def ask(id_: str, node: Node) -> dict[int, SlotLoad]:
@@ -142,16 +146,15 @@ async def loads(fleet: Fleet, taken: Mapping[str, Sample], effort: Effort, hot: 
     return {slot: SlotLoad(load.keys, load.bytes, ops.get(slot, 0.0)) for slot, load in sorted(found.items())}
 
 
-async def _slots_of(node: Node, slots: Sequence[int], effort: Effort) -> dict[int, SlotLoad]:
+async def _slots_of(node: Node, slots: Sequence[int], effort: SamplingOptions) -> dict[int, SlotLoad]:
     counts = await node.ask_many([("CLUSTER", "COUNTKEYSINSLOT", slot) for slot in slots])
     keys = {slot: count for slot, count in zip(slots, counts, strict=True) if isinstance(count, int) and count > 0}
-    octets = await _bytes_of(node, keys, effort.slot_samples) if effort.slot_samples else {}
-    return {slot: SlotLoad(count, octets.get(slot, 0)) for slot, count in keys.items()}
+    sizes = await _bytes_of(node, keys, effort.slot_samples) if effort.slot_samples else {}
+    return {slot: SlotLoad(count, sizes.get(slot, 0)) for slot, count in keys.items()}
 
 
 async def _bytes_of(node: Node, keys: Mapping[int, int], samples_each: int) -> dict[int, int]:
-    """By a few keys of each slot: those as they are, the others as the (lower) median, for a big key counts once; of slots beyond the
-    fullest, by the mean of all."""
+    """Estimate slot sizes. Unsampled keys count as their slot's lower median, so a large key counts once. Unsampled slots use the mean."""
     fullest = sorted(keys, key=lambda slot: (-keys[slot], slot))[:SAMPLED_SLOTS_MAX]
     named = await node.ask_many([("CLUSTER", "GETKEYSINSLOT", slot, samples_each) for slot in fullest])
     chosen = {slot: names for slot, names in zip(fullest, named, strict=True) if isinstance(names, list) and names}
@@ -182,3 +185,7 @@ def _operations(
 def _text(value: object) -> str:
     text = value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)
     return re.sub(r"[^\x20-\x7e\u00a0-\uffff]", ".", text)
+
+
+# Aliases for names that earlier releases exported.
+Effort = SamplingOptions

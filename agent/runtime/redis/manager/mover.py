@@ -1,9 +1,12 @@
-"""One slot from one primary to another, under load.
+"""Migrates one slot between primaries, key by key, under load.
 
-The order is what makes it safe. IMPORTING at the target before MIGRATING at the source, so that nobody is sent on to a node that refuses.
-MIGRATE, which is atomic at the source, with REPLACE, for after an answer that was lost a key may stand on both, and while it stands at the
-source that is where it is written. After each call both nodes' replicas catch up (WAIT), so that a failover knows of all but the call under
-way. Last, SETSLOT NODE at the target before the source: the other way round the slot would be nobody's if the target died in between."""
+The order makes it safe:
+
+1. The target is marked IMPORTING before the source is MIGRATING, so no client is redirected to a node that would refuse it.
+2. MIGRATE uses REPLACE: after a lost reply a key can exist on both nodes, and the source's copy is the one that clients write.
+3. After each call, WAIT lets both nodes' replicas catch up, so a failover misses at most the call in flight.
+4. SETSLOT NODE goes to the target first. Otherwise the slot would have no owner if the target died in between.
+"""
 
 import asyncio
 import re
@@ -16,41 +19,41 @@ from msgspec import Struct
 from agent.core.rediscluster.sample import parse_info, version_of
 from agent.core.rediscluster.topology import parse
 from agent.runtime.redis.manager.fleet import Fleet
-from agent.runtime.redis.manager.node import Node, NodeError, Refused, Word
+from agent.runtime.redis.manager.node import Argument, Node, NodeError, ReplyError
 from agent.runtime.redis.manager.throttle import Throttle
 
 ATTEMPTS: Final = 4
-"""Of one MIGRATE that times out, each with twice the time."""
+"""For a MIGRATE that times out. Each attempt doubles the timeout."""
 BLOCK_SHARE: Final = 0.5
-"""Of the cluster's node timeout that one call may hold two nodes up: beyond it the others would call them failed."""
+"""The fraction of the node timeout for which a call may block two nodes without getting them marked as failed."""
 BYTES_PER_S: Final = 50_000_000
-"""How fast a big key is written, sent and read again, at the least: some 100 to 300 MB a second were measured on loopback."""
+"""A conservative migration speed for large keys. Loopback measured 100 to 300 MB/s."""
 LIMIT_MS: Final = 250
-"""Of the first MIGRATE of keys that are not big. The source does nothing else until it is over."""
+"""The first timeout of a MIGRATE of small keys, during which the source is blocked."""
 LOOK_AHEAD: Final = 10_000
-"""Keys of a slot whose size is asked before it is opened."""
+"""How many keys of a slot are measured before its migration starts."""
 NODE_TIMEOUT_S: Final = 15.0
-"""Redis's default, where CONFIG GET is refused."""
+"""Redis's default, used if CONFIG GET is denied."""
 WAIT_MS: Final = 1000
 _UNREAD: Final = re.compile(r"\bqbuf=[1-9].*\bcmd=(?:NULL|auth|select|restore-asking)\b")
-"""In CLIENT LIST, a connection that MIGRATE may have made, with part of a command that is still to come."""
+"""Matches a CLIENT LIST entry that may be a MIGRATE connection with a partly received command."""
 SETTLE_ROUNDS: Final = 100
 
 
-class Changed(Exception):
-    """The cluster is not as it was planned for: somebody failed over, or the slot is elsewhere."""
+class TopologyChanged(Exception):
+    """A node failed over, or the slot has another owner than planned."""
 
 
 class Unmovable(Exception):
-    """The slot holds a key that would hold its node up for too long, or the target is an older Redis. Nothing was changed."""
+    """The slot has a key that would block its node for too long, or the servers' versions do not fit. Nothing was changed."""
 
 
-class Full(Exception):
-    """The target has no memory for it. The slot is left open: go on when it has."""
+class TargetFull(Exception):
+    """The target is out of memory. The slot stays open until the migration is resumed."""
 
 
-class Figures(Struct):
-    """What was done. `lagging`: calls after which a replica did not catch up in time; `repeated`: MIGRATE calls that were made again."""
+class MigrationStats(Struct):
+    """`lagging` counts calls after which a replica did not catch up in time, and `repeated` counts retried MIGRATE calls."""
 
     slots: int = 0
     keys: int = 0
@@ -65,32 +68,31 @@ class Mover:
     """Moves slots one after another."""
 
     def __init__(self, fleet: Fleet, throttle: Throttle, node_timeout_s: float = NODE_TIMEOUT_S, big_key_bytes: int = 0) -> None:
-        """node_timeout_s: the cluster's ``cluster-node-timeout``. big_key_bytes: the largest key that is moved; 0: as large as that
-        allows."""
+        """`big_key_bytes` limits the size of a migrated key. 0 derives it from `node_timeout_s`, the ``cluster-node-timeout``."""
         self.fleet = fleet
         self.throttle = throttle
-        self.figures = Figures()
+        self.figures = MigrationStats()
         self.limit_max_ms = int(node_timeout_s * BLOCK_SHARE * 1000)
         self.key_bytes_max = big_key_bytes or int(node_timeout_s * BLOCK_SHARE * BYTES_PER_S)
         self._replicas_lag = False
         self._versions: dict[str, tuple[int, ...]] = {}
-        self._deaf: set[str] = set()  # who did not answer is not waited for again, until the cluster was looked at anew
-        self._deaf_of = fleet.topology
+        self._unresponsive: set[str] = set()  # skipped until the topology is refreshed
+        self._unresponsive_topology = fleet.topology
 
     async def move(self, slot: int, source_id: str, target_id: str) -> None:
-        """Move it, or go on where another stopped. Raises NodeError, Refused, Changed, Full, and Unmovable (nothing is changed then)."""
+        """Start or resume a migration. Raises NodeError, ReplyError, TopologyChanged, TargetFull, Unmovable."""
         source, target = self.fleet.node(source_id), self.fleet.node(target_id)
         await self.see_versions(source_id, target_id)
         sizes = await self._sizes(source, slot)
         await self._open(slot, source, source_id, target, target_id)
         self._replicas_lag = False
         while keys := await self._next(source, slot):
-            await self._batch(source, target, await self._within(source, keys, sizes))
+            await self._batch(source, target, await self._fit_batch(source, keys, sizes))
         await self._close(slot, target_id)
         self.figures.slots += 1
 
     async def see_versions(self, source: str, target: str) -> None:
-        """That the one with the second id can read the keys of the first. Raises NodeError, Unmovable."""
+        """Check that the target can read the source's keys. Raises NodeError, Unmovable."""
         if await self.version(source) > await self.version(target):
             newer, older = self.fleet.node(source).address, self.fleet.node(target).address
             raise Unmovable(f"{older} is an older Redis than {newer}, and cannot read its keys: finish the upgrade")
@@ -106,23 +108,22 @@ class Mover:
         largest = max(sizes, key=lambda key: sizes[key], default=b"")
         if sizes and sizes[largest] > self.key_bytes_max:
             name = largest.decode("utf-8", "backslashreplace")
-            name = largest.decode("utf-8", "backslashreplace")
             raise Unmovable(f"slot {slot} holds {name!r} of {sizes[largest]} bytes, more than {self.key_bytes_max}")
         return sizes
 
     async def _open(self, slot: int, source: Node, source_id: str, target: Node, target_id: str) -> None:
         try:
-            # A node that imports a slot learns nothing of it by gossip. Where the source failed over meanwhile, the target would wait for
-            # the old one for ever, and call the whole cluster down.
+            # An importing node ignores gossip about the slot. After a source failover, it would wait for the old owner forever
+            # and report the cluster as down.
             if self.fleet.topology.views[target_id].owner(slot) not in (source_id, target_id):
-                await self._tell_heir(slot, target, target_id, source_id)
+                await self._announce_owner(slot, target, target_id, source_id)
             await target.ask("CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
             await source.ask("CLUSTER", "SETSLOT", slot, "MIGRATING", target_id)
-        except Refused as error:
-            raise Changed(str(error)) from error
+        except ReplyError as error:
+            raise TopologyChanged(str(error)) from error
 
-    async def _tell_heir(self, slot: int, target: Node, target_id: str, source_id: str) -> None:
-        now = parse(await target.text("CLUSTER", "NODES"), target.host)  # of what was seen before, it may have become the owner since
+    async def _announce_owner(self, slot: int, target: Node, target_id: str, source_id: str) -> None:
+        now = parse(await target.text("CLUSTER", "NODES"), target.host)  # it may have become the owner since the last refresh
         if now.owner(slot) not in (source_id, target_id):
             await target.ask("CLUSTER", "SETSLOT", slot, "NODE", source_id)
 
@@ -130,8 +131,8 @@ class Mover:
         found = await source.ask("CLUSTER", "GETKEYSINSLOT", slot, self.throttle.batch)
         return [key for key in found if isinstance(key, bytes)]
 
-    async def _within(self, source: Node, keys: list[bytes], sizes: dict[bytes, int]) -> dict[bytes, int]:
-        """Keys of one call with their sizes: as many as a call may carry, one at least."""
+    async def _fit_batch(self, source: Node, keys: list[bytes], sizes: dict[bytes, int]) -> dict[bytes, int]:
+        """The keys that fit into one call, at least one, with their sizes."""
         unknown = [key for key in keys if key not in sizes]
         if unknown:
             sizes.update(await memory(source, unknown))
@@ -155,34 +156,34 @@ class Mover:
         await self.pause(source, target)
 
     async def pause(self, source: Node, target: Node) -> None:
-        """After something has moved: until replicas know of it, and both nodes answer as fast as they should. Raises NodeError."""
+        """Wait until replicas have caught up and both nodes' latency is normal. Raises NodeError."""
         await self._catch_up(source, target)
         await self.throttle.calm(lambda: _slower(source, target))
 
     async def migrate(self, source: Node, target: Node, keys: Sequence[bytes], octets: int, replace: bool = True) -> None:
-        """One MIGRATE, made again where its outcome is not known. Raises NodeError, Refused (BUSYKEY without replace), Changed, Full."""
+        """Send MIGRATE, and retry if its outcome is unknown. Raises NodeError, TopologyChanged, TargetFull, and ReplyError (BUSYKEY without
+        `replace`)."""
         limit_ms = max(LIMIT_MS, int(octets / BYTES_PER_S * 2000))
         access = self.fleet.access
-        login: tuple[Word, ...] = ()
+        login: tuple[Argument, ...] = ()
         if access.password:
             login = ("AUTH2", access.username, access.password) if access.username else ("AUTH", access.password)
         for attempt in range(ATTEMPTS):
             limit = min(limit_ms << attempt, self.limit_max_ms)
-            words: list[Word] = ["MIGRATE", target.host, target.port, "", 0, limit, *(["REPLACE"] if replace else []), *login]
+            words: list[Argument] = ["MIGRATE", target.host, target.port, "", 0, limit, *(["REPLACE"] if replace else []), *login]
             self.figures.calls += 1
             try:
                 # The server tries a cached connection and then a new one, each within the limit.
                 await source.ask(*words, "KEYS", *keys, timeout_s=2 * limit / 1000 + access.timeout_s)
                 return
-            except Refused as error:
+            except ReplyError as error:
                 if error.code != "IOERR" or attempt == ATTEMPTS - 1:
-                    raise _meaning(error) from error
+                    raise _classify(error) from error
             self.figures.repeated += 1
-            await self._settled(source, target)
+            await self._drain_target(source, target)
 
-    async def _settled(self, source: Node, target: Node) -> None:
-        """Until the target has done with what a call that timed out sent it: a RESTORE that it has still to read would otherwise put an
-        old value over what is written after the next call. Raises NodeError."""
+    async def _drain_target(self, source: Node, target: Node) -> None:
+        """Wait until the target has processed a timed-out call, whose unread RESTORE could overwrite a later write. Raises NodeError."""
         for _ in range(SETTLE_ROUNDS):
             await target.ask("PING")
             clients = (await target.text("CLIENT", "LIST")).splitlines()
@@ -190,11 +191,11 @@ class Mover:
                 return
 
     async def _catch_up(self, source: Node, target: Node) -> None:
-        """Until a replica of each knows what was moved; without those that lag, and at most once a slot waited for in vain."""
+        """Wait for one replica of each node. After a timeout, stop waiting for the rest of this slot."""
         for node in (target, source):
             if self._replicas_lag or not self.fleet.topology.replicas(self._id(node)):
                 continue
-            # WAIT is for the connection's own last command: the PING makes that one the newest of all.
+            # WAIT covers the offset of this connection's last command, which PING brings up to date.
             _, acknowledged = await node.ask_many([("PING",), ("WAIT", 1, WAIT_MS)], timeout_s=WAIT_MS / 1000 + self.fleet.access.timeout_s)
             if acknowledged == 0:
                 self.figures.lagging += 1
@@ -205,20 +206,20 @@ class Mover:
 
     async def _close(self, slot: int, target_id: str) -> None:
         await self.fleet.node(target_id).ask("CLUSTER", "SETSLOT", slot, "NODE", target_id)
-        # From here it is done whatever happens: who does not hear it now learns it from the target's gossip. The source, left without
-        # slots, may have become the target's replica meanwhile, and refuses.
-        if self._deaf_of is not self.fleet.topology:
-            self._deaf_of, self._deaf = self.fleet.topology, set()
-        others = [member.id for member in self.fleet.topology.serving() if member.id != target_id and member.id not in self._deaf]
-        heard = await self.fleet.each(others, lambda _, node: node.ask("CLUSTER", "SETSLOT", slot, "NODE", target_id))
-        self._deaf.update(id_ for id_, answer in heard.items() if isinstance(answer, NodeError))
+        # The move is now complete: nodes that miss this learn it by gossip. A source left without slots may already be
+        # the target's replica, and then refuses the command.
+        if self._unresponsive_topology is not self.fleet.topology:
+            self._unresponsive_topology, self._unresponsive = self.fleet.topology, set()
+        others = [member.id for member in self.fleet.topology.serving() if member.id != target_id and member.id not in self._unresponsive]
+        replies = await self.fleet.each(others, lambda _, node: node.ask("CLUSTER", "SETSLOT", slot, "NODE", target_id))
+        self._unresponsive.update(id_ for id_, answer in replies.items() if isinstance(answer, NodeError))
 
 
 async def node_timeout(fleet: Fleet) -> float:
-    """Seconds after which nodes call one that is silent failed: the shortest of all nodes' settings."""
+    """The shortest ``cluster-node-timeout`` of any node, in seconds."""
     answers = await fleet.each(list(fleet.topology.views), lambda _, node: node.ask("CONFIG", "GET", "cluster-node-timeout"))
-    told = [int(answer[1]) / 1000 for answer in answers.values() if isinstance(answer, list) and len(answer) == 2]
-    return min(told, default=NODE_TIMEOUT_S)
+    timeouts = [int(answer[1]) / 1000 for answer in answers.values() if isinstance(answer, list) and len(answer) == 2]
+    return min(timeouts, default=NODE_TIMEOUT_S)
 
 
 async def memory(node: Node, keys: Sequence[bytes]) -> dict[bytes, int]:
@@ -238,13 +239,19 @@ async def _slower(source: Node, target: Node) -> float:
     return max(await asyncio.gather(ping(source), ping(target)))
 
 
-def _meaning(error: Refused) -> Exception:
-    """What an error of MIGRATE asks for."""
+def _classify(error: ReplyError) -> Exception:
+    """Classify a MIGRATE error."""
     text = error.text
     if "OOM" in text:
-        return Full(str(error))
+        return TargetFull(str(error))
     if error.code in ("IOERR", "MOVED", "ASK", "READONLY", "CLUSTERDOWN", "LOADING", "MASTERDOWN") or any(
         word in text for word in ("MOVED", "READONLY", "CLUSTERDOWN", "LOADING", "MASTERDOWN")
     ):
-        return Changed(str(error))
+        return TopologyChanged(str(error))
     return error
+
+
+# Aliases for names that earlier releases exported.
+Figures = MigrationStats
+Changed = TopologyChanged
+Full = TargetFull

@@ -12,15 +12,14 @@ from redis.exceptions import RedisError, ResponseError
 from agent.runtime.redis.validate import split_place
 
 CHUNK: Final = 512
-"""Commands that are sent at once: a node works them off without a pause."""
+"""Commands per pipeline. A node processes them without pausing."""
 READ_BYTES: Final = 64 * 1024
 
-Word = str | bytes | int | float
+Argument = str | bytes | int | float
 
 
-class Access(Struct, frozen=True):
-    """How nodes are reached: the same for all. `tls`: None for plain TCP. `server_name`: in their certificates, where it is not the host
-    that is dialled. `name`: of the connections (CLIENT SETNAME)."""
+class ConnectionOptions(Struct, frozen=True):
+    """Shared by all nodes. `server_name` overrides the host in certificate checks, and `name` is sent with CLIENT SETNAME."""
 
     username: str = ""
     password: str = ""
@@ -31,7 +30,7 @@ class Access(Struct, frozen=True):
 
 
 class NodeError(Exception):
-    """A node did not answer: what it did to the last command is not known."""
+    """A node did not respond, so the outcome of the last command is unknown."""
 
     def __init__(self, address: str, reason: str) -> None:
         super().__init__(f"{address}: {reason}")
@@ -39,8 +38,8 @@ class NodeError(Exception):
         self.reason = reason
 
 
-class Refused(Exception):
-    """A node answered with an error. `code`: its first word."""
+class ReplyError(Exception):
+    """An error reply. `code` is its first word."""
 
     def __init__(self, address: str, text: str) -> None:
         super().__init__(f"{address}: {text}")
@@ -57,7 +56,7 @@ class _Parser(DefaultParser):  # type: ignore[misc,valid-type]
 
 
 class _Connection(Connection):
-    def __init__(self, host: str, port: int, access: Access) -> None:
+    def __init__(self, host: str, port: int, access: ConnectionOptions) -> None:
         super().__init__(
             host=host,
             port=port,
@@ -79,10 +78,10 @@ class _Connection(Connection):
 
 
 class Node:
-    """One node; connected when it is first asked, and again after an error."""
+    """Connects on first use, and again after an error."""
 
-    def __init__(self, address: str, access: Access) -> None:
-        """Raises ValueError where the address is none."""
+    def __init__(self, address: str, access: ConnectionOptions) -> None:
+        """Raises ValueError for an invalid address."""
         self.address = address
         place = split_place(address)
         if place is None:
@@ -92,22 +91,22 @@ class Node:
         self._connection = _Connection(self.host, self.port, access)
         self._lock = asyncio.Lock()
 
-    async def ask(self, *words: Word, timeout_s: float = 0.0) -> Any:
-        """Send one command and return its undecoded reply. Raises NodeError, Refused."""
+    async def ask(self, *words: Argument, timeout_s: float = 0.0) -> Any:
+        """Send one command and return its undecoded reply. Raises NodeError, ReplyError."""
         (answer,) = await self.ask_many([words], timeout_s=timeout_s)
-        if isinstance(answer, Refused):
+        if isinstance(answer, ReplyError):
             raise answer
         return answer
 
-    async def text(self, *words: Word, timeout_s: float = 0.0) -> str:
-        """An answer that is text. Raises NodeError, Refused."""
+    async def text(self, *words: Argument, timeout_s: float = 0.0) -> str:
+        """Send one command and decode its reply as text. Raises NodeError, ReplyError."""
         answer = await self.ask(*words, timeout_s=timeout_s)
         if not isinstance(answer, bytes):
             raise NodeError(self.address, f"{words[0]!r}: found {type(answer).__name__}, expected text")
         return answer.decode("utf-8", "replace")
 
-    async def ask_many(self, commands: Sequence[Sequence[Word]], timeout_s: float = 0.0) -> list[Any]:
-        """An answer a command, a Refused where it was an error; sent in chunks, each within the time limit. Raises NodeError."""
+    async def ask_many(self, commands: Sequence[Sequence[Argument]], timeout_s: float = 0.0) -> list[Any]:
+        """Pipeline commands in chunks, each with its own timeout. Error replies are returned as ReplyError. Raises NodeError."""
         answers: list[Any] = []
         async with self._lock:
             try:
@@ -125,16 +124,22 @@ class Node:
                 raise
         return answers
 
-    async def _chunk(self, commands: Sequence[Sequence[Word]]) -> list[Any]:
+    async def _chunk(self, commands: Sequence[Sequence[Argument]]) -> list[Any]:
         await self._connection.send_packed_command(self._connection.pack_commands(commands))
         replies: list[Any] = []
         for _ in commands:
             try:
                 replies.append(await self._connection.read_response())
             except ResponseError as error:
-                replies.append(Refused(self.address, str(error)))
+                replies.append(ReplyError(self.address, str(error)))
         return replies
 
     async def close(self) -> None:
         """Close the connection, if it is open."""
         await self._connection.disconnect(nowait=True)
+
+
+# Aliases for names that earlier releases exported.
+Access = ConnectionOptions
+Refused = ReplyError
+Word = Argument

@@ -1,5 +1,4 @@
-"""Carries a plan out while the cluster is used: slot by slot, or many at once where Redis can; through failovers, and so that it can be
-stopped or killed at any moment."""
+"""Executes a plan on a live cluster, atomically where Redis supports it. It survives failovers, and can be killed at any time."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -8,18 +7,18 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.rediscluster.plan import Move
-from agent.runtime.redis.manager.fleet import Fleet, NotReached
-from agent.runtime.redis.manager.mover import Changed, Figures, Full, Mover, Unmovable
-from agent.runtime.redis.manager.node import NodeError, Refused
+from agent.runtime.redis.manager.atomic_migration import AtomicMigrator
+from agent.runtime.redis.manager.fleet import Fleet, Unreachable
+from agent.runtime.redis.manager.manager_lock import ClusterBusy, ensure_exclusive
+from agent.runtime.redis.manager.mover import MigrationStats, Mover, TargetFull, TopologyChanged, Unmovable
+from agent.runtime.redis.manager.node import NodeError, ReplyError
 from agent.runtime.redis.manager.repairer import Repairer
-from agent.runtime.redis.manager.sole import Held, see_that_alone
-from agent.runtime.redis.manager.taker import Taker
 
-PATIENCE_S: Final = 60.0
-"""For a failover in the middle: Redis's own default lets 15 s pass before a node is called failed."""
-ALONE_EVERY_S: Final = 1.0
-LOOK_EVERY_S: Final = 10.0
-"""At the whole cluster: somebody else may fail over or come back while slots move."""
+FAILOVER_TIMEOUT_S: Final = 60.0
+"""How long to wait for a failover. By default, Redis takes 15 s to mark a node as failed."""
+LOCK_CHECK_INTERVAL_S: Final = 1.0
+REFRESH_INTERVAL_S: Final = 10.0
+"""The interval between topology refreshes, which detect other nodes failing over or returning."""
 
 
 class Skipped(Struct, frozen=True):
@@ -30,9 +29,9 @@ class Skipped(Struct, frozen=True):
 
 
 class Outcome(Struct, frozen=True):
-    """`stopped`: why it ended before the plan's end; empty where it did not. `seconds`: that it took."""
+    """`stopped` is the reason for ending early, or empty if the plan was completed."""
 
-    figures: Figures
+    figures: MigrationStats
     skipped: tuple[Skipped, ...]
     stopped: str
     seconds: float
@@ -40,7 +39,7 @@ class Outcome(Struct, frozen=True):
 
 
 class Rebalance:
-    """`told` hears of each slot when it is done: how many of the plan's are, and the move; `trouble` of what is waited for."""
+    """Calls `told` with the number of finished moves after each one, and `trouble` with the reason for each wait."""
 
     def __init__(
         self,
@@ -48,32 +47,31 @@ class Rebalance:
         mover: Mover,
         told: Callable[[int, Move], None] = lambda *_: None,
         trouble: Callable[[str], None] = lambda _: None,
-        patience_s: float = PATIENCE_S,
+        patience_s: float = FAILOVER_TIMEOUT_S,
     ) -> None:
         self.fleet = fleet
         self.mover = mover
         self.repairer = Repairer(mover)
-        self.taker = Taker(mover, trouble, patience_s)
+        self.taker = AtomicMigrator(mover, trouble, patience_s)
         self.told = told
         self.trouble = trouble
         self.patience_s = patience_s
         self._stop = False
-        self._alone_at = 0.0
-        self._looked_at = time.monotonic()
-        self._heirs: dict[str, str] = {}  # who took over from a target
+        self._lock_checked_at = 0.0
+        self._refreshed_at = time.monotonic()
+        self._successors: dict[str, str] = {}  # the replicas that replaced failed targets
 
     @property
     def stopping(self) -> bool:
-        """Whether it was told to end."""
+        """Whether `stop` was called."""
         return self._stop
 
     def stop(self) -> None:
-        """End after what is on its way."""
+        """Stop after the migration in flight."""
         self._stop = True
 
     async def run(self, moves: Sequence[Move]) -> Outcome:
-        """Raises nothing of the cluster's: what went wrong stands in the outcome. Cancelled, it leaves at most one slot open, which any
-        manager finishes; stopped, none."""
+        """Cluster errors are reported in the outcome. Cancellation can leave one slot open for `Repairer`, while `stop` leaves none."""
         began = time.monotonic()
         skipped: list[Skipped] = []
         stopped = ""
@@ -83,13 +81,13 @@ class Rebalance:
                 stopped = f"stopped after {len(moves) - len(left)} of {len(moves)} slots; the rest were not moved"
                 break
             try:
-                await self._alone()
-                together = await self._together(left)
-                why = await (self._many(together) if together else self._one(left[0]))
-            except (Held, Full, NodeError, NotReached) as error:
+                await self._check_lock()
+                batch = await self._next_batch(left)
+                why = await (self._move_batch(batch) if batch else self._move_slot(left[0]))
+            except (ClusterBusy, TargetFull, NodeError, Unreachable) as error:
                 stopped = str(error)
                 break
-            for move in together or left[:1]:
+            for move in batch or left[:1]:
                 left.remove(move)
                 if why:
                     skipped.append(Skipped(move.slot, why))
@@ -97,16 +95,16 @@ class Rebalance:
         unsettled = await self._settle()
         return Outcome(self.mover.figures, tuple(skipped), stopped or unsettled, time.monotonic() - began, self.mover.throttle.paused_s)
 
-    async def _alone(self) -> None:
-        if time.monotonic() - self._alone_at >= ALONE_EVERY_S:
-            if time.monotonic() - self._looked_at >= LOOK_EVERY_S:
+    async def _check_lock(self) -> None:
+        if time.monotonic() - self._lock_checked_at >= LOCK_CHECK_INTERVAL_S:
+            if time.monotonic() - self._refreshed_at >= REFRESH_INTERVAL_S:
                 await self.fleet.refresh()
-                self._looked_at = time.monotonic()
-            await see_that_alone(self.fleet)
-            self._alone_at = time.monotonic()
+                self._refreshed_at = time.monotonic()
+            await ensure_exclusive(self.fleet)
+            self._lock_checked_at = time.monotonic()
 
-    def _why_not(self, move: Move) -> str | None:
-        """None where it is to move, empty where it has."""
+    def _skip_reason(self, move: Move) -> str | None:
+        """Why the move is skipped: empty if it is already done, and None if it should proceed."""
         topology = self.fleet.topology
         serving = {member.id for member in topology.serving()}
         owner, target = topology.owners[move.slot], self._target(move)
@@ -117,19 +115,19 @@ class Rebalance:
         return None
 
     def _target(self, move: Move) -> str:
-        return self._heirs.get(move.target, move.target)
+        return self._successors.get(move.target, move.target)
 
-    async def _together(self, left: Sequence[Move]) -> list[Move]:
-        """The next slot and others that go the same way with it; none where it goes alone. Raises NodeError."""
+    async def _next_batch(self, left: Sequence[Move]) -> list[Move]:
+        """The next moves that can be migrated atomically together, if any. Raises NodeError."""
         owners, target = self.fleet.topology.owners, self._target(left[0])
         owner = owners[left[0].slot]
-        if self._why_not(left[0]) is not None or not await self.taker.can(owner):
+        if self._skip_reason(left[0]) is not None or not await self.taker.can(owner):
             return []
-        same = (move for move in left if owners[move.slot] == owner and self._target(move) == target and self._why_not(move) is None)
+        same = (move for move in left if owners[move.slot] == owner and self._target(move) == target and self._skip_reason(move) is None)
         return self.taker.at_once(same)
 
-    async def _many(self, moves: Sequence[Move]) -> str:
-        """Empty when the slots are where they should be, else why not. Raises Full, and NodeError when patience is at its end."""
+    async def _move_batch(self, moves: Sequence[Move]) -> str:
+        """Return why the slots were skipped, or an empty string. Raises TargetFull, and NodeError after the timeout."""
         target = self._target(moves[0])
         try:
             why = await self.taker.take(moves, target)
@@ -137,12 +135,12 @@ class Rebalance:
             return str(error)
         if why:
             raise NodeError("cluster", f"{len(moves)} slots were not moved: {why}")
-        self._heirs[moves[0].target] = self.fleet.topology.owners[moves[0].slot]
+        self._successors[moves[0].target] = self.fleet.topology.owners[moves[0].slot]
         return ""
 
-    async def _one(self, move: Move) -> str:
-        """Empty when the slot is where it should be, else why not. Raises Full, NotReached, and NodeError when patience is at its end."""
-        why = self._why_not(move)
+    async def _move_slot(self, move: Move) -> str:
+        """Return why the slot was skipped, or an empty string. Raises TargetFull, Unreachable, and NodeError after the timeout."""
+        why = self._skip_reason(move)
         if why is not None:
             return why
         owner, target = self.fleet.topology.owners[move.slot], self._target(move)
@@ -151,37 +149,43 @@ class Rebalance:
             return ""
         except Unmovable as error:
             return str(error)
-        except Full as error:
-            raise Full(f"{error}; {await self._leave(move.slot, owner, target)}") from error
-        except (NodeError, Refused, Changed) as error:
+        except TargetFull as error:
+            raise TargetFull(f"{error}; {await self._roll_back(move.slot, owner, target)}") from error
+        except (NodeError, ReplyError, TopologyChanged) as error:
             self.trouble(f"slot {move.slot}: {error}; waiting to retry")
             why = await self.repairer.recover(move.slot, target, self.patience_s)
             self.mover.figures.recovered += 1
             now = self.fleet.topology.owners[move.slot]
             if not why and now != target:
-                self._heirs[move.target] = now
+                self._successors[move.target] = now
             if why.startswith("aborted"):
                 raise NodeError("cluster", f"slot {move.slot}: {error}; {why}") from error
             return why
 
-    async def _leave(self, slot: int, owner: str, target: str) -> str:
-        """A target that is full took no key of the slot, and nobody could make one there: then, and only then, going back is safe."""
+    async def _roll_back(self, slot: int, owner: str, target: str) -> str:
+        """Roll back if the full target has no key of the slot. This is safe only because clients cannot create one there."""
         try:
             if (await self.fleet.counts([slot]))[slot].get(target) == 0:
                 for id_ in (owner, target):
                     await self.fleet.node(id_).ask("CLUSTER", "SETSLOT", slot, "STABLE")
                 return f"slot {slot} was not moved"
-        except (NodeError, Refused) as error:
+        except (NodeError, ReplyError) as error:
             return f"slot {slot} is left open: {error}"
         return f"slot {slot} is left open, partly migrated: free memory, then run `pilotfish redis check --fix`"
 
     async def _settle(self) -> str:
-        """Every node knows the new map. Empty, or what is left."""
+        """Send the new slot map to nodes that lack it. Returns an error message, or an empty string."""
         try:
             needed = await self.repairer.needed()
             for repair in needed:
                 if repair.kind == "settle":
                     await self.repairer.apply(repair)
-        except (NodeError, Refused, NotReached) as error:
+        except (NodeError, ReplyError, Unreachable) as error:
             return str(error)
         return ""
+
+
+# Aliases for names that earlier releases exported.
+PATIENCE_S = FAILOVER_TIMEOUT_S
+ALONE_EVERY_S = LOCK_CHECK_INTERVAL_S
+LOOK_EVERY_S = REFRESH_INTERVAL_S

@@ -1,4 +1,4 @@
-"""How fast keys move: so many a second, so many bytes a second, in calls that hold a node up no longer than they may."""
+"""Limits a migration's keys and bytes per second, and how long each call blocks a node."""
 
 import math
 from collections.abc import Awaitable, Callable
@@ -7,10 +7,9 @@ from typing import Final
 from msgspec import Struct
 
 
-class Pace(Struct, frozen=True):
-    """`keys_per_s`, `bytes_per_s`: 0 for no bound. `call_ms`: how long one MIGRATE may hold up source and target, but for a single key that
-    takes longer. `latency_ms`: moving pauses while source or target takes so much longer than at its quickest to answer a PING.
-    `batch_max`: keys a call."""
+class RateLimits(Struct, frozen=True):
+    """A rate of 0 is unlimited. A MIGRATE carries up to `batch_max` keys and may block for `call_ms`, unless a single key takes longer.
+    Migration pauses while either node's PING latency is `latency_ms` above the minimum."""
 
     keys_per_s: float = 0.0
     bytes_per_s: float = 0.0
@@ -22,13 +21,13 @@ class Pace(Struct, frozen=True):
 PAUSE_S: Final = 0.05
 PAUSE_MAX_S: Final = 1.0
 PAUSES_MAX: Final = 30
-"""In a row: then it goes on with the smallest calls; a slot left open for long costs its clients a redirect a request."""
+"""After this many consecutive pauses, migration continues with minimal batches, since an open slot costs clients a redirect per request."""
 
 
 class Throttle:
-    """Two token buckets, each as deep as a tenth of a second's worth, and the size of the next call."""
+    """Two token buckets with a burst of 0.1 s, and an adaptive batch size."""
 
-    def __init__(self, pace: Pace, now: Callable[[], float], sleep: Callable[[float], Awaitable[None]]) -> None:
+    def __init__(self, pace: RateLimits, now: Callable[[], float], sleep: Callable[[float], Awaitable[None]]) -> None:
         self.pace = pace
         self.batch = min(10, pace.batch_max)
         self.paused_s = 0.0
@@ -39,13 +38,13 @@ class Throttle:
         self._free_at = {"keys": now(), "bytes": now()}
 
     async def take(self, keys: int, octets: int) -> None:
-        """Wait until so much may move."""
+        """Wait until the rate limits allow this batch."""
         wait = max(self._due("keys", keys, self.pace.keys_per_s), self._due("bytes", octets, self.pace.bytes_per_s))
         if wait > 0:
             await self._sleep(wait)
 
     def _due(self, name: str, amount: int, per_s: float) -> float:
-        """Books it; the seconds until it is paid for. What was not used in the last tenth of a second may be made up for."""
+        """Reserve tokens, and return the delay in seconds."""
         if per_s <= 0:
             return 0.0
         now = self._now()
@@ -54,18 +53,18 @@ class Throttle:
         return max(0.0, begins - now)
 
     def took(self, keys: int, seconds: float) -> None:
-        """A call moved so many keys in so long: the next is sized by it."""
+        """Adapt the batch size to a call's duration."""
         if seconds * 1000 > self.pace.call_ms:
             self.batch = max(1, self.batch // 2)
         elif keys >= self.batch:
             self.batch = min(self.pace.batch_max, self.batch + max(1, self.batch // 4))
 
     async def calm(self, ping: Callable[[], Awaitable[float]]) -> None:
-        """Wait, with growing pauses, until both nodes answer as fast as they should. ping: seconds that the slower took."""
+        """Back off until latency is normal. `ping` returns the slower node's latency in seconds."""
         pause = PAUSE_S
         for _ in range(PAUSES_MAX):
             took = await ping()
-            self._quickest = min(took, self._quickest)  # the way there and back: it says nothing about the nodes
+            self._quickest = min(took, self._quickest)  # the network's round-trip time
             if (took - self._quickest) * 1000 <= self.pace.latency_ms:
                 return
             self.batch = max(1, self.batch // 2)
@@ -73,3 +72,7 @@ class Throttle:
             self.paused_s += pause
             await self._sleep(pause)
             pause = min(PAUSE_MAX_S, pause * 2)
+
+
+# Aliases for names that earlier releases exported.
+Pace = RateLimits
