@@ -156,7 +156,7 @@ class Cluster(EndpointSet):
         `failed` lists the endpoints on which this request has failed. They are reused only if no other endpoint is usable, and
         `avoid`, the endpoint of the previous attempt, is the last choice.
         """
-        self._look_if_due(now)
+        self._refresh_if_due(now)
         chooser = self._all
         if chooser is None:
             return self._last_resort(avoid)
@@ -260,7 +260,7 @@ class Cluster(EndpointSet):
 
     def has_other(self, avoid: Endpoint, now: float) -> bool:
         """Return whether a retry can use another endpoint that is usable and has no Retry-After pending."""
-        self._look_if_due(now)
+        self._refresh_if_due(now)
         usable = self._usable
         return not self._all_busy and (len(usable) > 1 or (len(usable) == 1 and usable[0] is not avoid))
 

@@ -53,8 +53,8 @@ class EndpointSet:
         """Spillover choosers for a multi-region service: this region, then the others by latency class."""
         self._wider_shares: list[float] = []
         self._distances: dict[str, int] = {}
-        self._look_at = 0.0
-        self._look_after = 0.0
+        self._refresh_at = 0.0
+        self._refresh_after = 0.0
 
     def update(self, specs: list[EndpointSpec], now: float) -> list[Endpoint]:
         """Replace the endpoints and return those removed. Remaining endpoints keep their state."""
@@ -83,7 +83,7 @@ class EndpointSet:
         for endpoint in kept:
             endpoint.share = endpoint.weight / mean
         self._all = None
-        self._look_after = 0.0
+        self._refresh_after = 0.0
         self._board.dirty = True
         return list(known.values())
 
@@ -117,15 +117,15 @@ class EndpointSet:
 
     # -- refreshing eligibility
 
-    def _look_if_due(self, now: float) -> None:
-        if (self._board.dirty and now >= self._look_after) or now >= self._look_at:
+    def _refresh_if_due(self, now: float) -> None:
+        if (self._board.dirty and now >= self._refresh_after) or now >= self._refresh_at:
             self._refresh(now)
 
     def _refresh(self, now: float) -> None:
         """Recompute the usable endpoints and the time of the next refresh."""
         self._board.dirty = False
         count = len(self.endpoints)
-        self._look_after = now + LOOK_APART_S * count if count > LOOK_WHOLE else 0.0
+        self._refresh_after = now + LOOK_APART_S * count if count > LOOK_WHOLE else 0.0
         refresh_at = now + 3600.0
         self._eject_consecutive(now)
         usable: list[Endpoint] = []
@@ -164,7 +164,7 @@ class EndpointSet:
             endpoint.usable = True
         self._usable = usable
         self._set_choosers(usable)
-        self._look_at = refresh_at
+        self._refresh_at = refresh_at
 
     def _next_change(self, endpoint: Endpoint, now: float) -> float:
         """Return when the endpoint's next timed state change is due."""
@@ -246,7 +246,7 @@ class EndpointSet:
                     endpoint.ramp = min(max(share, RAMP_LEAST), 1.0)
                     if share >= 1.0:
                         endpoint.ramp_from = 0.0
-        if now >= self._look_at:
+        if now >= self._refresh_at:
             self._board.dirty = True
 
     # -- events

@@ -81,7 +81,7 @@ class ShardForward(Forward):
 
     # -- waiting
 
-    def _nobody(self, now: float) -> None:
+    def _on_no_endpoint(self, now: float) -> None:
         if self._hold(now):
             return
         shards = self.shards
@@ -159,10 +159,10 @@ class ShardForward(Forward):
             super().on_head(attempt, head)
             return
         now = self.path.clock()
-        said = ShardHeader(head.get(b"x-pilotfish-shard") or b"")
+        redirect = ShardHeader(head.get(b"x-pilotfish-shard") or b"")
         attempt.head_latency_s = now - attempt.started
         self._discard(attempt, now, 421)
-        if said.owner:
+        if redirect.owner:
             self.redirects += 1
         self.shards.redirected += 1
         self.stop_timer()
@@ -171,14 +171,14 @@ class ShardForward(Forward):
             self._fail_unavailable(now, f"slot {self.hash_key} moved while sending a body that is too large to replay")
         elif self.redirects > REDIRECTS_MAX:
             self._fail_unavailable(now, f"slot {self.hash_key} moved {self.redirects} times")
-        elif said.owner and shards.table is None and shards.meet is not None:
-            shards.meet(said.owner)
-            self.named = said.owner
+        elif redirect.owner and shards.table is None and shards.meet is not None:
+            shards.meet(redirect.owner)
+            self.named = redirect.owner
             self._try(now, None, False)
-        elif said.owner and shards.learn(said.version, said.start, said.end, said.generation, said.owner):
+        elif redirect.owner and shards.learn(redirect.version, redirect.start, redirect.end, redirect.generation, redirect.owner):
             self._try(now, None, False)
         else:
-            self._nobody(now)  # the responder has no newer map, or the slice is between owners
+            self._on_no_endpoint(now)  # the responder has no newer map, or the slice is between owners
 
     def _try_elsewhere(self, attempt: Attempt, now: float, code: int, detail: str) -> None:
         if code == outcome.LOCAL or self.hash_key < 0:

@@ -223,7 +223,7 @@ class Forward(AttemptOwner):
         """Whether a retry would go to a different endpoint."""
         return self.tries < len(self.cluster.endpoints) and self.cluster.has_other(endpoint, now)
 
-    def _nobody(self, now: float) -> None:
+    def _on_no_endpoint(self, now: float) -> None:
         flag, text = self.cluster.explain_none(now)
         if self.record is not None:
             self.record.note("no endpoint", flag, text, self.cluster.explain(now))
@@ -233,7 +233,7 @@ class Forward(AttemptOwner):
         endpoint = self._pick(now, avoid)
         if endpoint is None:
             if not hedge:
-                self._nobody(now)
+                self._on_no_endpoint(now)
             return
         self.tries += 1
         attempt = Attempt(self, endpoint, now, self.tries)

@@ -19,15 +19,16 @@ if TYPE_CHECKING:
 
 BACKOFF_FIRST_S: Final = 0.05
 BACKOFF_MAX_S: Final = 2.0
-"""Doubled from the first on at each failure, and drawn between half of it and all of it."""
+"""Maximum reconnect delay. It doubles after each failure and is jittered to 50-100%."""
 AGE_S: Final = 3600.0
-"""A connection that we opened is replaced by a new one at this age, less up to a tenth: certificates and keys are looked at again."""
+"""Outgoing connections are replaced at 90-100% of this age, so that certificates and keys are checked again."""
 INCOMING_MAX: Final = 1024
 UNPROVED_MAX: Final = 64
-"""Connections that came and are not proved yet; the next ones wait in the kernel."""
+"""Maximum unauthenticated incoming connections. Further ones wait in the accept queue."""
 FIRST_S: Final = 1.0
-"""Who dials speaks first. While more than one in `CROWD` of those are there, who says nothing for so long is closed: silent ones would keep
-all others out."""
+"""Time for a new connection to send its first bytes, enforced while more than 1/`CROWD` of the handshake slots are in use. Otherwise silent
+connections could block all others.
+"""
 CROWD: Final = 8
 BACKLOG: Final = 256
 ACCEPT_PAUSE_S: Final = 0.5
@@ -35,13 +36,16 @@ REDIRECT_RETRY_S: Final = 5.0
 
 
 def no_keys() -> tuple[bytes, ...]:
-    """Of a cluster that is plain."""
+    """The key source of a plaintext cluster."""
     return ()
 
 
 class PeerTransport:
-    """`receive(name, frames)` takes what peers send; `unreachable(name)` says that what was sent to a peer lately is lost. Both are called
-    on the loop and must not raise, but for `receive`'s PeerError, which ends the connection that it came by."""
+    """Sends frames to peers by name.
+
+    `receive(name, frames)` handles incoming frames, and `unreachable(name)` reports that recently sent frames were lost. Both run on the
+    event loop and must not raise, except that a PeerError from `receive` closes the connection.
+    """
 
     def __init__(
         self,
@@ -61,11 +65,11 @@ class PeerTransport:
         self.log = log
         self.counters = PeerCounters()
         self.place: Place = ("", 0)
-        """Where it listens, once it is started."""
+        """The listen address, set by `start`."""
         self.incoming_max = INCOMING_MAX
         self.unproved_max = UNPROVED_MAX
         self.backlog = BACKLOG
-        """Connections that wait in the kernel while so many are not proved."""
+        """Length of the kernel's accept queue, which fills while all handshake slots are in use."""
         self.on_connected: Callable[[str], None] = lambda name: None
         self.relays: Callable[[str], frozenset[str] | None] = lambda name: None
         """The regions that may relay a redirected connection to a peer. None: any."""
@@ -80,16 +84,16 @@ class PeerTransport:
         self._links: set[Link] = set()
         self._unproved: set[asyncio.Task[None]] = set()
         self._room: asyncio.Future[None] | None = None
-        """Waited for by who accepts, while enough are on their way."""
+        """Awaited by the accept loop while it is at its limit."""
         self._dirty: list[Link] = []
         self._listener: socket.socket | None = None
         self._accepting: asyncio.Task[None] | None = None
         self._stopped = False
 
-    # -- life
+    # -- lifecycle
 
     async def start(self, place: Place) -> None:
-        """Listen. Raises OSError where the place is taken."""
+        """Listen. Raises OSError if the address is in use."""
         host, port = place
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         listener = socket.socket(family, socket.SOCK_STREAM)
@@ -108,10 +112,10 @@ class PeerTransport:
         self._accepting = self._loop.create_task(self._accept(listener))
 
     async def stop(self) -> None:
-        """What is queued goes yet, as far as the sockets take it."""
+        """Flush queued frames as far as the sockets allow, then close all connections."""
         self._stopped = True
         if self._accepting is not None:
-            self._accepting.cancel()  # before all else: who comes now would be overlooked
+            self._accepting.cancel()  # first, or a newly accepted connection would be missed
             await asyncio.gather(self._accepting, return_exceptions=True)
         tasks = [*self._dialling.values(), *self._unproved]
         links = [*self._links, *self._outgoing.values()]
@@ -127,32 +131,32 @@ class PeerTransport:
         if self._listener is not None:
             self._listener.close()
 
-    # -- who is connected
+    # -- connections
 
     def want(self, peers: Mapping[str, Place]) -> None:
-        """Keep a connection to each of these, and to no others (those that others opened stay)."""
-        for name in [name for name, place in self._wanted.items() if peers.get(name) != place]:
+        """Maintain outgoing connections to exactly these peers. Incoming connections are unaffected."""
+        for name in [name for name, address in self._wanted.items() if peers.get(name) != address]:
             self._dialling.pop(name).cancel()
             del self._wanted[name]
             link = self._outgoing.pop(name, None)
             if link is not None:
                 link.close("the connection to that address is no longer needed")
-        for name, place in peers.items():
+        for name, address in peers.items():
             if name not in self._wanted and name != self.name and not self._stopped:
-                self._wanted[name] = place
-                self._dialling[name] = self._loop.create_task(self._keep(name, place))
+                self._wanted[name] = address
+                self._dialling[name] = self._loop.create_task(self._keep(name, address))
 
     def connected(self, name: str) -> bool:
-        """Whether what is sent goes somewhere."""
+        """Return whether there is a connection to the peer in either direction."""
         return name in self._outgoing or name in self._incoming
 
     @property
     def incoming(self) -> int:
-        """Peers that have a connection to us open."""
+        """The number of peers with an open incoming connection."""
         return len(self._incoming)
 
     def waiting_bytes(self, name: str) -> int:
-        """What the peer has not taken yet."""
+        """Return the bytes not yet sent to the peer."""
         link = self._outgoing.get(name) or self._incoming.get(name)
         return link.waiting_bytes if link is not None else 0
 
@@ -162,7 +166,7 @@ class PeerTransport:
         return link.get_socket() if link is not None else None
 
     def peers(self) -> dict[str, dict[str, Any]]:
-        """For people: whom we want or have, and how it stands."""
+        """Return the status of each wanted or connected peer."""
         names = sorted({*self._wanted, *self._outgoing, *self._incoming})
         return {
             name: {
@@ -178,7 +182,7 @@ class PeerTransport:
         }
 
     def recheck(self) -> None:
-        """Close what a key that is no longer in the ring had proved."""
+        """Close connections authenticated with a key that is no longer in the ring."""
         keys = self.keys() if self.tls is None else ()
         for link in list(self._links):
             if link.open and link.key and link.key not in keys:
@@ -187,7 +191,7 @@ class PeerTransport:
     # -- sending
 
     def send(self, name: str, frame: Frame) -> bool:
-        """To be sent at the end of this turn of the loop. False: nothing leads there."""
+        """Queue a frame for the end of this event-loop iteration. Returns False if there is no connection."""
         link = self._outgoing.get(name) or self._incoming.get(name)
         if link is None:
             self.counters.unsent += 1
@@ -200,14 +204,14 @@ class PeerTransport:
         return True
 
     def flush(self) -> None:
-        """Send what the turn has gathered; a host that knows that it is over need not wait for the loop to say so."""
+        """Send queued frames now, without waiting for the end of the event-loop iteration."""
         dirty = self._dirty
         if dirty:
             self._dirty = []
             for link in dirty:
                 link.flush()
 
-    # -- what links tell
+    # -- link callbacks
 
     def on_open(self, link: Link) -> None:
         known = self._outgoing if link.expected else self._incoming
@@ -230,7 +234,7 @@ class PeerTransport:
     def on_overflow(self, link: Link) -> None:
         self._unreachable(link.name)
 
-    def _made(self, expected: str) -> Link:
+    def _new_link(self, expected: str) -> Link:
         link = Link(self, self._loop, expected)
         self._links.add(link)
         link.ended.add_done_callback(lambda _: self._links.discard(link))
@@ -238,53 +242,53 @@ class PeerTransport:
 
     # -- dialling
 
-    async def _keep(self, name: str, place: Place) -> None:
+    async def _keep(self, name: str, address: Place) -> None:
         """Keep a connection to a peer, until cancelled."""
         wait_s = BACKOFF_FIRST_S
         while True:
-            tunnel = REDIRECTS.get(place)
-            link = await self._try_dial(name, place, tunnel)
+            tunnel = REDIRECTS.get(address)
+            link = await self._try_dial(name, address, tunnel)
             if link is None and tunnel is not None:
                 self.log.warning("network_redirect_failed", peer=name, tunnel=f"{tunnel[0]}:{tunnel[1]}")
                 tunnel = None
-                link = await self._try_dial(name, place, None)
+                link = await self._try_dial(name, address, None)
             if link is not None:
                 wait_s = BACKOFF_FIRST_S
-                if await self._hold(link, place, tunnel):
+                if await self._hold(link, address, tunnel):
                     continue  # the next connection replaces it
             await asyncio.sleep(wait_s * (0.5 + 0.5 * self._random.random()))
             wait_s = min(wait_s * 2.0, BACKOFF_MAX_S)
 
-    async def _hold(self, link: Link, place: Place, tunnel: Place | None) -> bool:
+    async def _hold(self, link: Link, address: Place, tunnel: Place | None) -> bool:
         """Wait until the connection ends (False) or is due for renewal (True). Moves it to the configured tunnel once that works."""
         renew_at = self._loop.time() + AGE_S * (1.0 - 0.1 * self._random.random())
         while not link.ended.done() and self._loop.time() < renew_at:
             await asyncio.wait((link.ended,), timeout=min(REDIRECT_RETRY_S, renew_at - self._loop.time()))
-            configured = REDIRECTS.get(place)
+            configured = REDIRECTS.get(address)
             if configured != tunnel and not link.ended.done():
-                moved = await self._try_dial(link.name, place, configured)
+                moved = await self._try_dial(link.name, address, configured)
                 if moved is not None:
                     link, tunnel = moved, configured
         return not link.ended.done()
 
-    async def _try_dial(self, name: str, place: Place, tunnel: Place | None) -> Link | None:
+    async def _try_dial(self, name: str, address: Place, tunnel: Place | None) -> Link | None:
         try:
-            return await self._dial(name, place, tunnel)
+            return await self._dial(name, address, tunnel)
         except OSError:  # includes TimeoutError and ssl.SSLError
             self.counters.dial_failures += 1
             if not self.connected(name):
                 self._unreachable(name)
         return None
 
-    async def _dial(self, name: str, place: Place, tunnel: Place | None) -> Link:
+    async def _dial(self, name: str, address: Place, tunnel: Place | None) -> Link:
         secured: dict[str, Any] = {}
         if self.tls is not None:
             secured = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": HANDSHAKE_S}
-        link = self._made(name)
+        link = self._new_link(name)
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 if tunnel is None:
-                    await self._loop.create_connection(lambda: link, place[0], place[1], **secured)
+                    await self._loop.create_connection(lambda: link, address[0], address[1], **secured)
                 else:
                     sock = await open_tunnel(tunnel, self.relays(name))
                     await self._loop.create_connection(lambda: link, sock=sock, **secured)
@@ -324,15 +328,15 @@ class PeerTransport:
         if self._room is not None and not self._room.done():
             self._room.set_result(None)
 
-    async def _speaks(self, accepted: socket.socket) -> bool:
-        """Whether it says anything soon enough. A loop that was held up looks once more: nobody is refused for that."""
+    async def _sends_in_time(self, accepted: socket.socket) -> bool:
+        """Return whether the peer sends data in time. The socket is checked again after a timeout, in case the loop was stalled."""
         if not _silent(accepted):
             return True
         crowded = len(self._unproved) > self.unproved_max // CROWD
-        spoke: asyncio.Future[None] = self._loop.create_future()
-        self._loop.add_reader(accepted, _tell, spoke)
+        readable: asyncio.Future[None] = self._loop.create_future()
+        self._loop.add_reader(accepted, _wake, readable)
         try:
-            await asyncio.wait((spoke,), timeout=FIRST_S if crowded else HANDSHAKE_S)
+            await asyncio.wait((readable,), timeout=FIRST_S if crowded else HANDSHAKE_S)
         except asyncio.CancelledError:
             self._loop.remove_reader(accepted)
             accepted.close()
@@ -344,23 +348,23 @@ class PeerTransport:
         secured: dict[str, Any] = {}
         if self.tls is not None:
             secured = {"ssl": self.tls.server_context(), "ssl_handshake_timeout": HANDSHAKE_S}
-        if not await self._speaks(accepted):
+        if not await self._sends_in_time(accepted):
             self.counters.drop("silent")
             accepted.close()
             return
-        link = self._made("")
+        link = self._new_link("")
         through = False
         try:
             await self._loop.connect_accepted_socket(lambda: link, accepted, **secured)
             through = True
             await asyncio.shield(link.proved)
-        except OSError:  # told and counted where it happened; TLS's own here
+        except OSError:  # already logged and counted, except for TLS failures
             if self.tls is not None and not link.why:
                 self.counters.drop("tls")
             link.abort("connection failed")
         except BaseException:
             link.abort("the agent is shutting down")
-            if not through:  # the loop says of such a connection that it was made, and never that it is lost
+            if not through:  # the loop calls `connection_made` but never `connection_lost` in this case
                 link.connection_lost(None)
             accepted.close()
             raise
@@ -369,17 +373,17 @@ class PeerTransport:
                 self._links.discard(link)
 
 
-def _tell(spoke: "asyncio.Future[None]") -> None:
-    if not spoke.done():
-        spoke.set_result(None)
+def _wake(readable: "asyncio.Future[None]") -> None:
+    if not readable.done():
+        readable.set_result(None)
 
 
 def _silent(accepted: socket.socket) -> bool:
-    """Nothing has come, and no end either."""
+    """Return whether neither data nor EOF has arrived."""
     try:
         accepted.recv(1, socket.MSG_PEEK)
     except BlockingIOError:
         return True
-    except OSError:  # told and counted by who reads next
+    except OSError:  # the next read reports and counts it
         return False
     return False

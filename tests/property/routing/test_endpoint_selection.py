@@ -183,7 +183,7 @@ def test_a_choice_does_not_walk_over_a_thousand_endpoints() -> None:
         assert endpoint is not None
         endpoint.begin(now)
         endpoint.finish(now, 0.001, outcome.OVERLOADED, generator.uniform(1, 100))  # the worst: each asks for a look
-        looks.add(cluster._look_after)
+        looks.add(cluster._refresh_after)
     assert len(looks) <= 1 + 1.0 / 0.02
 
 
