@@ -21,6 +21,8 @@ CHANGE_MAX: Final = 1.5
 """A forecast changes the load by at most this (of logarithms: 4.5 times)."""
 KEEP: Final = 0.9995
 """A regression knows about the last day and a half."""
+STEP_MIN: Final = 0.4
+"""A one-minute change of the logarithm by this much, and far more than usual, is a step. No trend is measured across a step."""
 LEARNT_MIN: Final = 60
 """Rows before what a regression says counts."""
 
@@ -97,6 +99,8 @@ class Seasonal:
         self.horizon = horizon
         self.series = Series()
         self.learnt = 0
+        self._step_at = -DAY
+        self._usual_change = STEP_MIN
         self._regression = Regression(6, KEEP)
         self._margins = {quantile: Margin(quantile) for quantile in quantiles}
         self._waiting: deque[tuple[tuple[float, ...], float, dict[float, float]]] = deque()
@@ -109,6 +113,10 @@ class Seasonal:
             return
         if len(self.series) <= 60:
             return
+        change = abs(self.series.at(0) - self.series.at(1))
+        if change > max(STEP_MIN, 6 * self._usual_change):
+            self._step_at = minute
+        self._usual_change += (min(change, STEP_MIN) - self._usual_change) / 60
         if len(self._waiting) == self.horizon:
             row, then, margins = self._waiting.popleft()
             found = self.series.at(0) - then
@@ -147,10 +155,9 @@ class Seasonal:
             for day in range(1, DAYS + 1)
             if len(series) > day * DAY + SMOOTH
         ]
+        steady = series.last - self._step_at
         return (
-            now - series.mean(1, 3),
-            now - series.mean(1, 15),
-            now - series.mean(1, 60),
+            *(now - series.mean(1, min(span, steady)) if steady else 0.0 for span in (3, 15, 60)),
             0.05,
             sum(days) / len(days) if days else 0.0,
             days[0] if days else 0.0,

@@ -3,6 +3,7 @@
 import pytest
 
 from agent.core.scaling.engine import Engine, Seen
+from agent.core.scaling.forecast import Seasonal
 from agent.core.scaling.policy import Ahead, Policy, Target
 from agent.core.scaling.regression import Margin
 from agent.core.scaling.targets import Reading
@@ -42,3 +43,12 @@ def test_one_spike_barely_widens_the_forecast_margin():
     before = margin.value
     margin.learn(1.6, before)
     assert before < margin.value < 1.2 * before
+
+
+def test_the_forecast_does_not_rebound_after_a_spike():
+    forecast, after = Seasonal(3), []
+    for minute in range(1_000):
+        forecast.learn(minute, 500 if 100 <= minute % 200 < 120 else 100)
+        if minute > 920:
+            after.append(forecast.expected())
+    assert max(after) < 1.02 * min(after)
