@@ -20,8 +20,6 @@ REPORTED_S: Final = 30.0
 """Until a report of the load is in a decision: what is added to the start-up when looking ahead."""
 CARRIED_FADE: Final = 0.02
 """What a replica carries is learnt over so many decisions: one in fifty."""
-SHRINK_HEADROOM: Final = 1.03
-"""A scale-down leaves this much room above the forecast, so that noise does not undo it."""
 IDLE: Final = 0.01
 """Below this share of its target a metric says nothing of what a replica carries."""
 SATURATED: Final = 1.3
@@ -165,8 +163,6 @@ class Engine:
         exact = min(load / self.carried, needed * self.policy.forecast.growth_max)
         current = seen.replicas
         replicas = current if current and tolerated(exact / current, self.policy.behavior) else whole(exact)
-        if coming is not None and replicas < current:
-            replicas = min(whole(exact * SHRINK_HEADROOM), current)
         told = "no forecast yet" if coming is None else f"{coming:.3g} in {horizon(self.policy)} minutes"
         reasons.append(f"{self.policy.forecast.metric}: {seen.load:.3g} now, {told}, {self.carried:.3g} per replica: {exact:.1f}")
         return replicas, load, exact
