@@ -1,6 +1,7 @@
 """Run the release beside the working tree: stored data, a rolling upgrade and the released SDK. Run by `make compat`."""
 
 import itertools
+import json
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import pytest
 from pilotfish import OCTETS, Sidecar, SidecarError
 from tests.compat.builds import CURRENT, Agent, group_configs, release_build
 from tests.compat.interface import collect, declared_exports, load_snapshot
+from tests.harness.access import send, token
 from tests.harness.net.addresses import loopback_address
 from tests.harness.redis.servers import RedisServer
 from tests.harness.wait import wait_until
@@ -49,6 +51,19 @@ def post(agent, path, body, **headers):
 
 def test_snapshot_matches_release(release):
     assert collect(release, declared_exports(release.directory)) == load_snapshot()
+
+
+def test_a_released_leader_replicates_lease_owners(release, tmp_path):
+    first, *rest = group_configs(tmp_path, 3)
+    grants = {name: [{"resource": "state", "prefix": name, "allow": "write"}] for name in ("game", "shop")}
+    access = {"anonymous": "operator", "tokens": [token(name) for name in grants], "grants": grants}
+    with Agent(release, first) as old, ExitStack() as stack:
+        origin, other = (stack.enter_context(Agent(CURRENT, {**config, "access": access})) for config in rest)
+        transfer_leadership(old, [old, origin, other])
+        for agent in (old, origin):
+            lease = json.loads(send(agent, "game", "POST /v1/leases", {"ttl": "1h"})[1])["lease"]
+            assert send(agent, "game", "POST /v1/locks/game", {"lease": lease})[0] == 200
+            assert [send(other, name, f"DELETE /v1/leases/{lease}")[0] for name in ("shop", "game")] == [403, 200]
 
 
 def test_snapshot_and_wal_survive_upgrade(release, tmp_path):
