@@ -20,14 +20,14 @@ _RANK: Final = {"viewer": 1, "operator": 2, "admin": 3}
 
 FAILURES_MAX: Final = 10
 FAILURES_PER_S: Final = 1 / 6
-"""From one address so many wrong tokens at once, and then one in six seconds, until it is heard no more."""
+"""Rate limit on invalid tokens per address: a burst of `FAILURES_MAX`, then one every six seconds."""
 ADDRESSES_MAX: Final = 10_000
-"""Addresses whose failures are counted; the one that failed longest ago goes first."""
+"""Maximum addresses tracked. The one with the oldest failure is evicted first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """`role` is empty for one who said nothing of themselves and has no role so. `by`: token, certificate or nothing."""
+    """An API caller. `role` is empty if it has none. `by` is the authentication method: token, certificate or empty."""
 
     name: str
     role: str
@@ -38,7 +38,7 @@ ANYBODY: Final = Caller("anonymous", "")
 
 
 def may(role: str, needed: Role) -> bool:
-    """admin may everything, operator what viewer may; an agent may report, and look at nothing."""
+    """Whether `role` satisfies `needed`. Admin includes every role and operator includes viewer; an agent can only report."""
     if needed == "anyone" or role == "admin":
         return True
     if needed == "agent":
@@ -46,11 +46,12 @@ def may(role: str, needed: Role) -> bool:
     return _RANK.get(role, 0) >= _RANK[needed]
 
 
-CALLER: Final[Any] = web.RequestKey("caller", Caller) if hasattr(web, "RequestKey") else "caller"  # aiohttp before 3.14 has texts alone
+# aiohttp before 3.14 has only string keys
+CALLER: Final[Any] = web.RequestKey("caller", Caller) if hasattr(web, "RequestKey") else "caller"
 
 
 def caller(request: web.Request) -> Caller:
-    """Who asks; for handlers, which need it for the audit log."""
+    """Return the request's caller, which handlers need for the audit log."""
     found: Caller = request[CALLER]
     return found
 
@@ -67,17 +68,17 @@ class AccessControl:
         self._now = now
         self._wall = wall
         self._failures: dict[str, tuple[float, float]] = {}
-        """Address to how many failures count against it, and when that was so."""
-        self._welcome: dict[tuple[str, str], None] = {}
-        """Address and digest of tokens that were right there; the one that was longest ago goes first."""
+        """Address → (failure count, time of that count)."""
+        self._authenticated: dict[tuple[str, str], None] = {}
+        """(address, token digest) pairs that have authenticated, in LRU order."""
         self.refused = {"token": 0, "certificate": 0, "role": 0, "rate": 0}
 
     def reconfigure(self, config: CoordinatorConfig) -> None:
-        """Take its tokens."""
+        """Apply the new token list."""
         self._config = config
 
     def identify(self, request: web.Request) -> Caller:
-        """Raises ApiError: 401 for a token or a certificate that is not known, 429 where too many came from there."""
+        """Authenticate the caller. Raises ApiError: 401 for unknown credentials, 429 after too many failures from its address."""
         found = request.headers.get("Authorization")
         if found is not None:
             return self._by_token(found, request.remote or "")
@@ -86,33 +87,33 @@ class AccessControl:
             return self.by_certificate(peer)
         return Caller(ANYBODY.name, self._config.anonymous)
 
-    def admit(self, who: Caller, needed: Role) -> None:
-        """Raises ApiError: 401 for one who said nothing, 403 for one who may not."""
-        if may(who.role, needed):
+    def admit(self, principal: Caller, needed: Role) -> None:
+        """Authorize the caller. Raises ApiError: 401 if it is anonymous, 403 if its role is insufficient."""
+        if may(principal.role, needed):
             return
         self.refused["role"] += 1
-        if not who.by:
+        if not principal.by:
             hint = "send a bearer token ($PILOTFISH_TOKEN or --token-file in the CLI) or a client certificate"
             raise ApiError(401, "unauthenticated", f"this needs the role {needed}: {hint}")
-        raise ApiError(403, "forbidden", f"{who.name} has the role {who.role}, and this needs {needed}")
+        raise ApiError(403, "forbidden", f"{principal.name} has the role {principal.role}, and this needs {needed}")
 
     # -- tokens
 
     def _by_token(self, header: str, address: str) -> Caller:
         digest = _digest(header)
         wait_s = self._wait_s(address)
-        # Behind one address there may be many: one that goes on with an old token must not keep the others out.
-        if wait_s > 0 and (address, digest) not in self._welcome:
+        # Clients may share an address. One that keeps sending an old token must not lock out the others.
+        if wait_s > 0 and (address, digest) not in self._authenticated:
             self.refused["rate"] += 1
             raise ApiError(429, "too_many_failures", f"too many wrong tokens from {address}: try again in {wait_s:.0f} s")
         if (match := self.find_token(header)) is not None:
-            self._welcome.pop((address, digest), None)
-            self._welcome[address, digest] = None
-            if len(self._welcome) > ADDRESSES_MAX:
-                del self._welcome[next(iter(self._welcome))]
+            self._authenticated.pop((address, digest), None)
+            self._authenticated[address, digest] = None
+            if len(self._authenticated) > ADDRESSES_MAX:
+                del self._authenticated[next(iter(self._authenticated))]
             return Caller(match.name, match.role, "token")
-        self._welcome.pop((address, digest), None)
-        self._failed(address)
+        self._authenticated.pop((address, digest), None)
+        self._record_failure(address)
         self.refused["token"] += 1
         raise ApiError(401, "unauthenticated", "the token is not known, or has expired")
 
@@ -130,11 +131,11 @@ class AccessControl:
         return bool(token.expires) and date.fromtimestamp(self._wall()) >= date.fromisoformat(token.expires)
 
     def _wait_s(self, address: str) -> float:
-        """Until another token may be tried from there."""
+        """Return the seconds until this address may try another token."""
         count, at = self._failures.get(address, (0.0, 0.0))
         return (count - (self._now() - at) * FAILURES_PER_S - FAILURES_MAX + 1) / FAILURES_PER_S
 
-    def _failed(self, address: str) -> None:
+    def _record_failure(self, address: str) -> None:
         now = self._now()
         count, at = self._failures.pop(address, (0.0, now))
         self._failures[address] = (max(count - (now - at) * FAILURES_PER_S, 0.0) + 1, now)
@@ -144,7 +145,7 @@ class AccessControl:
     # -- certificates
 
     def by_certificate(self, certificate: Any) -> Caller:
-        """By the longest path of `tls.roles` that its SPIFFE ID begins with."""
+        """Identify a caller by SPIFFE ID. The longest matching prefix in `tls.roles` gives the role."""
         tls = self._config.tls
         try:
             domain, path = spiffe_id(certificate)

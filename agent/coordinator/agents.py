@@ -23,12 +23,12 @@ from agent.runtime.api.errors import ApiError, bad
 
 PREFIX: Final = "agents/"
 HEARTBEAT: Final = "heartbeat"
-"""The longest one by which an agent may have a lease now. Replicas may differ in theirs while it is being changed."""
+"""Key of the longest heartbeat interval on which a current lease may be based. Replicas can differ during a config change."""
 BUCKETS: Final = 256
 COMMIT_BUCKETS_MAX: Final = 32
-"""Fewer where agents' names and addresses are so long that a commit has no room for them."""
+"""A commit holds fewer if long agent names and addresses would exceed its size limit."""
 WRITE_S: Final = 1.0
-"""What happened within it is written together."""
+"""Changes within this interval are written together."""
 ROWS_MAX: Final = 1_000
 STORED: Final = frozenset(("joined", "dead", "left", "draining", "back"))
 STATES: Final = ("alive", "suspect", "dead", "left")
@@ -48,7 +48,7 @@ _PROPERTIES: Final[dict[str, Schema]] = {
 
 
 class StoredAgent(Struct, frozen=True):
-    """An agent as the store has it."""
+    """The persisted fields of an agent record."""
 
     id: str
     region: str
@@ -63,14 +63,14 @@ class StoredAgent(Struct, frozen=True):
 
 
 class Bucket(Struct, frozen=True):
-    """Some agents."""
+    """The agents stored under one key."""
 
     agents: tuple[StoredAgent, ...]
     version: int = 1
 
 
 class AgentsPart(Part):
-    """Its endpoints are under ``/v1/agents``."""
+    """Persists fleet membership and serves ``/v1/agents``."""
 
     name = "agents"
 
@@ -78,12 +78,12 @@ class AgentsPart(Part):
         super().__init__(context)
         self._changed: set[int] = set()
         self._wake = asyncio.Event()
-        context.fleet.watch(self._note)
+        context.fleet.watch(self._on_change)
         context.fleet.guards.add(self.name)
         context.fleet.judge.heir = True
 
-    def _note(self, happening: Happening, record: AgentRecord) -> None:
-        if happening in STORED:
+    def _on_change(self, event: Happening, record: AgentRecord) -> None:
+        if event in STORED:
             self._changed.add(bucket_of(record.id))
             self._wake.set()
 
@@ -95,7 +95,7 @@ class AgentsPart(Part):
         longest = msgspec.json.decode(entry.value, type=float) if entry is not None else own
         fleet.judge.inherit(longest)
         if entry is None or longest < own:
-            await self._beat(own, term)
+            await self._store_heartbeat(own, term)
         fleet.published(self.name)
         entries, _ = await store.list(PREFIX)
         for entry in entries:
@@ -106,7 +106,7 @@ class AgentsPart(Part):
                 async with asyncio.timeout(WRITE_S if longest > own else None):
                     await self._wake.wait()
             if longest > own and fleet.sure():
-                await self._beat(own, term)
+                await self._store_heartbeat(own, term)
                 longest = own
             if not self._wake.is_set():
                 continue
@@ -115,11 +115,11 @@ class AgentsPart(Part):
             while self._changed:
                 await self._write(sorted(self._changed)[:COMMIT_BUCKETS_MAX], term)
 
-    async def _beat(self, beat_s: float, term: Term) -> None:
+    async def _store_heartbeat(self, beat_s: float, term: Term) -> None:
         await self.context.store.commit({HEARTBEAT: msgspec.json.encode(beat_s)}, term=term)
 
     async def _write(self, numbers: list[int], term: Term) -> None:
-        """As many of the buckets as a commit has room for."""
+        """Write as many of the buckets as fit in one commit."""
         by_bucket: dict[int, list[StoredAgent]] = {number: [] for number in numbers}
         for record in self.context.fleet.agents.values():
             rows = by_bucket.get(bucket_of(record.id))
@@ -127,13 +127,13 @@ class AgentsPart(Part):
                 rows.append(StoredAgent(**{name: getattr(record, name) for name in StoredAgent.__struct_fields__}))
         puts: dict[str, bytes] = {}
         deletes: list[str] = []
-        room = COMMIT_BYTES_MAX
+        remaining_bytes = COMMIT_BYTES_MAX
         taken: list[int] = []
         for number, rows in by_bucket.items():
             key = f"{PREFIX}{number:03}"
             value = msgspec.json.encode(Bucket(tuple(rows))) if rows else b""
-            room -= len(key) + len(value)
-            if room < 0 and taken:
+            remaining_bytes -= len(key) + len(value)
+            if remaining_bytes < 0 and taken:
                 break
             taken.append(number)
             if rows:
@@ -144,7 +144,7 @@ class AgentsPart(Part):
         try:
             await self.context.store.commit(puts, deletes, term=term)
         except BaseException:
-            self._changed.update(taken)  # whoever leads next, or this one after a pause, writes them
+            self._changed.update(taken)  # retried by this leader after a pause, or by the next one
             self._wake.set()
             raise
 
@@ -190,10 +190,10 @@ class AgentsPart(Part):
         return web.json_response([self._row(record) for record in found[: int(limit)]])
 
     async def one(self, request: web.Request) -> web.Response:
-        return web.json_response(self._row(self._named(request)))
+        return web.json_response(self._row(self._find_agent(request)))
 
     async def drain(self, request: web.Request) -> web.Response:
-        record = self._named(request)
+        record = self._find_agent(request)
         before = {"state": record.state, "draining": record.draining}
         await self.context.audit.record(caller(request).name, "agents.drain", record.id, before, {"draining": True})
         try:
@@ -202,7 +202,7 @@ class AgentsPart(Part):
             raise ApiError(409, f"agent_{error.reason}", str(error)) from None
         return web.json_response({"id": record.id, "order": "drain"}, status=202)
 
-    def _named(self, request: web.Request) -> AgentRecord:
+    def _find_agent(self, request: web.Request) -> AgentRecord:
         name = request.match_info["id"]
         record = self.context.fleet.agents.get(name)
         if record is None:
@@ -215,5 +215,5 @@ class AgentsPart(Part):
 
 
 def bucket_of(name: str) -> int:
-    """Where the store has the agent."""
+    """Return the number of the bucket that stores the agent."""
     return zlib.crc32(name.encode()) % BUCKETS

@@ -18,24 +18,24 @@ from agent.coordinator.store.interfaces import Conflict, OutcomeUnknown, Store, 
 
 HEAD: Final = "audit/head"
 RECORDS: Final = "audit/records/"
-"""Before the number in twelve digits: those of a hundred begin alike, and are read together."""
+"""Key prefix before a 12-digit record number. Each hundred records share a longer prefix and are read together."""
 HUNDRED: Final = 100
 TRIES_MAX: Final = 40
-"""For a place in the chain; others win the ones before. Replicas write little, and one wins each time."""
+"""Maximum attempts to append under contention. Writes are rare, and one replica wins each round."""
 DOUBTS_MAX: Final = 10
-"""Tries of one record without an answer, each of which may take the store's whole timeout; others wait for their turn."""
+"""Maximum attempts with an unknown outcome per record. Each may take the full store timeout and blocks other writers."""
 BACKOFF_S: Final = 0.01
 BACKOFF_S_MAX: Final = 0.5
 DOCUMENT_BYTES_MAX: Final = 16 * 1024
-"""Of `before` and of `after`; what is longer is told by its size and hash."""
+"""Size limit for each of `before` and `after`. Larger documents are replaced by their size and hash."""
 
 
 RECORDED: Final[ContextVar[list[int] | None]] = ContextVar("recorded", default=None)
-"""Numbers of what was recorded in the course of a request: the API records those changes that nobody else did."""
+"""Numbers of the records written during this request, so the API can audit changes that the handler did not."""
 
 
 class Head(Struct, frozen=True):
-    """The last record's number and hash; and of the last one that is in the store no more, as it went to the archive."""
+    """The number and hash of the latest record, and of the latest archived record."""
 
     number: int = 0
     hash: str = GENESIS
@@ -45,7 +45,7 @@ class Head(Struct, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """Some records, and what the whole chain is like. `more`: there are further ones."""
+    """A page of records with the chain's head. `more` is true if further records follow."""
 
     head: Head
     records: list[Record]
@@ -53,8 +53,11 @@ class Page(Struct, frozen=True):
 
 
 class AuditEvent(Struct, frozen=True):
-    """What a record is to say. `actor`: who did it (a caller's name, or the part that decided); `action`: `shards.move`; `subject`: what it
-    was done to; `before`, `after`: JSON-like."""
+    """The content of an audit record.
+
+    `actor` is a caller or a part, `action` a name such as `shards.move`, and `subject` its target. `before` and `after` must be
+    JSON-serializable.
+    """
 
     actor: str
     action: str
@@ -71,44 +74,46 @@ class Audit:
         self._store = store
         self._by = by
         self._wall = wall
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self.written = 0
-        """Records of this replica."""
+        """Number of records this replica has written."""
         self.told: Callable[[Record], None] = lambda record: None
         """Called with each record that this replica wrote."""
 
     async def record(
         self, actor: str, action: str, subject: str, before: Any = None, after: Any = None, reason: str = "", term: Term | None = None
     ) -> int:
-        """Its number, once it is durable. Raises as `Store.commit`."""
+        """Append a record and return its number once it is durable. Raises the same errors as `Store.commit`."""
         return await self.commit(AuditEvent(actor, action, subject, before, after, reason), {}, term=term)
 
     async def commit(
         self,
-        note: AuditEvent,
+        event: AuditEvent,
         puts: Mapping[str, bytes],
         deletes: Collection[str] = (),
         expect: Mapping[str, int] = {},
         term: Term | None = None,
     ) -> int:
-        """`Store.commit` with the record that tells of it: both happen, or neither does. The record's number. Raises as `Store.commit`;
-        Conflict only for the caller's own expectations."""
-        doubts: list[str] = []
-        async with self._turn:
+        """Commit changes atomically with their audit record, and return its number.
+
+        Raises the same errors as `Store.commit`, but Conflict only for keys in `expect`.
+        """
+        unknown_outcomes: list[str] = []
+        async with self._lock:
             try:
-                return await self._commit(note, puts, deletes, expect, term, doubts)
+                return await self._commit(event, puts, deletes, expect, term, unknown_outcomes)
             except StoreUnavailable as error:
-                if doubts:  # whoever hears that nothing was done does it again
-                    raise OutcomeUnknown(f"{doubts[-1]}, and then: {error}") from None
+                if unknown_outcomes:  # an earlier attempt may have committed, so the caller must not assume a retry is safe
+                    raise OutcomeUnknown(f"{unknown_outcomes[-1]}, and then: {error}") from None
                 raise
 
     async def head(self) -> tuple[Head, int]:
-        """And the revision of its key. Raises StoreUnavailable."""
+        """Return the head and its key's revision. Raises StoreUnavailable."""
         entry = await self._store.get(HEAD)
         return (msgspec.json.decode(entry.value, type=Head), entry.revision) if entry is not None else (Head(), 0)
 
     async def page(self, after: int | None, limit: int) -> Page:
-        """Records after that number, or the latest ones. Raises StoreUnavailable."""
+        """Return records after number `after`, or the latest ones if it is None. Raises StoreUnavailable."""
         head, _ = await self.head()
         start = max(head.number - limit if after is None else after, head.archived)
         found: list[Record] = []
@@ -122,32 +127,32 @@ class Audit:
 
     async def _commit(
         self,
-        note: AuditEvent,
+        event: AuditEvent,
         puts: Mapping[str, bytes],
         deletes: Collection[str],
         expect: Mapping[str, int],
         term: Term | None,
-        doubts: list[str],
+        unknown_outcomes: list[str],
     ) -> int:
-        """doubts: why nobody knows whether the record that was sent last came through."""
+        """Append with retries. `unknown_outcomes` collects the errors that left the latest record's outcome unknown."""
         sent: Record | None = None
         pause = BACKOFF_S
         for _ in range(TRIES_MAX):
             head, revision = await self.head()
-            if sent is not None and await self._is_there(sent):
+            if sent is not None and await self._is_stored(sent):
                 return self._done(sent)
             if sent is None or sent.previous != head.hash:
-                sent = self._sealed(note, head)
-                doubts.clear()  # what was sent before expects another head, and never comes through any more
-            made = {
+                sent = self._sealed(event, head)
+                unknown_outcomes.clear()  # earlier attempts expect an old head, so they can no longer commit
+            writes = {
                 **puts,
                 _key(sent.number): msgspec.json.encode(sent),
                 HEAD: msgspec.json.encode(msgspec.structs.replace(head, number=sent.number, hash=sent.hash)),
             }
             try:
-                await self._store.commit(made, deletes, {**expect, HEAD: revision}, term)
+                await self._store.commit(writes, deletes, {**expect, HEAD: revision}, term)
             except Conflict as error:
-                if not await self._is_there(sent):
+                if not await self._is_stored(sent):
                     others = {key: revision for key, revision in error.found.items() if key != HEAD}
                     if others:
                         raise Conflict(others) from None
@@ -155,33 +160,33 @@ class Audit:
                     pause = min(pause * 2, BACKOFF_S_MAX)
                     continue
             except OutcomeUnknown as error:
-                doubts.append(str(error))
-                if len(doubts) >= DOUBTS_MAX:
+                unknown_outcomes.append(str(error))
+                if len(unknown_outcomes) >= DOUBTS_MAX:
                     raise
-                continue  # the same record again: where the first one came through, the head is not as expected
+                continue  # resend the same record: if the first attempt committed, the head check fails
             except TermOver:
-                if not await self._is_there(sent):  # a try before this one may have come through while the term stood
+                if not await self._is_stored(sent):  # an earlier attempt may have committed before the term ended
                     raise
             return self._done(sent)
-        raise StoreUnavailable(f"cannot append to the audit log after {TRIES_MAX} attempts: {note.action} {note.subject} was not done")
+        raise StoreUnavailable(f"cannot append to the audit log after {TRIES_MAX} attempts: {event.action} {event.subject} was not done")
 
-    def _sealed(self, note: AuditEvent, head: Head) -> Record:
+    def _sealed(self, event: AuditEvent, head: Head) -> Record:
         return seal(
             Record(
                 number=head.number + 1,
                 at=round(self._wall(), 6),
                 by=self._by,
-                actor=note.actor,
-                action=note.action,
-                subject=note.subject,
-                before=_bounded(note.before),
-                after=_bounded(note.after),
-                reason=note.reason,
+                actor=event.actor,
+                action=event.action,
+                subject=event.subject,
+                before=_bounded(event.before),
+                after=_bounded(event.after),
+                reason=event.reason,
                 previous=head.hash,
             )
         )
 
-    async def _is_there(self, record: Record) -> bool:
+    async def _is_stored(self, record: Record) -> bool:
         entry = await self._store.get(_key(record.number))
         return entry is not None and msgspec.json.decode(entry.value, type=Record).hash == record.hash
 
@@ -199,7 +204,7 @@ def _key(number: int) -> str:
 
 
 def _bounded(document: Any) -> Any:
-    """As JSON gives it back, so that its hash is the same after it was read."""
+    """Limit the size and round-trip through JSON, so the hash is the same when the record is read back."""
     text = msgspec.json.encode(document)
     if len(text) <= DOCUMENT_BYTES_MAX:
         return msgspec.json.decode(text)

@@ -8,12 +8,15 @@ import msgspec
 from msgspec import Struct
 
 GENESIS: Final = "0" * 64
-"""What stands before the first record."""
+"""The `previous` hash of the first record."""
 
 
 class Record(Struct, frozen=True, kw_only=True):
-    """`number`: from 1, without gaps. `at`: Unix time. `by`: the replica that wrote it. `hash`: SHA-256 of all the rest, which includes
-    that of the record before (`previous`)."""
+    """One audit record.
+
+    `number` counts from 1 without gaps, `at` is Unix time and `by` is the writing replica. `hash` is the SHA-256 of all other fields,
+    including the preceding record's hash (`previous`).
+    """
 
     version: int = 1
     number: int
@@ -30,7 +33,7 @@ class Record(Struct, frozen=True, kw_only=True):
 
 
 class Fault(Struct, frozen=True):
-    """What is wrong with the chain at a record. `kind`: changed, missing, reordered or repeated."""
+    """A defect in the chain. `kind` is changed, missing, reordered or repeated."""
 
     number: int
     kind: str
@@ -38,7 +41,7 @@ class Fault(Struct, frozen=True):
 
 
 def seal(record: Record) -> Record:
-    """With its hash. Over JSON with sorted members, so that it does not depend on who wrote it down."""
+    """Return the record with its hash set. Keys are sorted first, so the hash does not depend on the writer."""
     return msgspec.structs.replace(record, hash=hash_of(record))
 
 
@@ -49,7 +52,7 @@ def hash_of(record: Record) -> str:
 
 
 def verify(records: Iterable[Record], after: int = 0, previous: str = GENESIS) -> tuple[list[Fault], int, str]:
-    """Every fault of records that should follow number `after`, whose hash is `previous`; and the last number and its hash."""
+    """Verify records that follow number `after`, whose hash is `previous`. Return the faults, last number and last hash."""
     faults: list[Fault] = []
     known: dict[int, Record] = {}
     highest = after
@@ -75,6 +78,6 @@ def verify(records: Iterable[Record], after: int = 0, previous: str = GENESIS) -
 
 
 def missing(first: int, last: int, where: str = "") -> Fault:
-    """That these are not there. where: what more there is to say."""
+    """Build the fault for a range of missing records. `where` is appended to the message."""
     gap = f"record {first} is" if first == last else f"records {first} to {last} are"
     return Fault(first, "missing", f"{gap} missing{where}")

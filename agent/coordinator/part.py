@@ -20,13 +20,15 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """An endpoint. `path`: as aiohttp writes it (`/v1/shards/{service}`). `role`: the least that its caller must have; admin may what
-    operator may, operator what viewer may, agent stands aside. `operation`: of the OpenAPI document (`agent.core.schema.operation`).
-    `anywhere`: any replica answers, as all that it needs is in the store; otherwise the leader does, to whom the others pass the request
-    on.
+    """An API endpoint.
 
-    A handler raises `agent.runtime.api.errors.ApiError` for what is wrong; `agent.coordinator.access_control.caller(request)` is
-    who asks."""
+    `path` uses aiohttp syntax (`/v1/shards/{service}`). `role` is the minimum role: admin includes operator, operator includes viewer, and
+    agent is separate. `operation` is its OpenAPI entry (`agent.core.schema.operation`). With `anywhere`, any replica serves it from the
+    store; otherwise followers forward it to the leader.
+
+    Handlers report errors with `agent.runtime.api.errors.ApiError`, and get the caller from
+    `agent.coordinator.access_control.caller(request)`.
+    """
 
     method: Literal["GET", "POST", "PUT", "DELETE"]
     path: str
@@ -38,7 +40,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What every part is given. `identity`: this replica's name. `now`: monotonic seconds; `wall`: Unix time."""
+    """Dependencies shared by all parts. `identity` is this replica's name, `now` monotonic seconds and `wall` Unix time."""
 
     fleet: Fleet
     store: Store
@@ -53,37 +55,42 @@ class Context:
 
 
 class Part:
-    """Made on every replica with a `Context`; leads on one."""
+    """A coordinator component. It is created on every replica, and `lead` runs only on the leader."""
 
     name = ""
 
     def __init__(self, context: Context) -> None:
         self.context = context
         self.term: Term | None = None
-        """Set by `lead`, while it has read what there is."""
+        """Set by `lead` once it has loaded the stored state."""
 
     def fence(self) -> Term:
-        """The term to write under. A request's handler asks for it after the last thing that it waits for: what began while this replica
-        led must change nothing once another does. Raises TermOver."""
+        """Return the term that fences writes, or raise TermOver.
+
+        Handlers call this after their last `await`, so a request that began on the leader changes nothing after leadership moves.
+        """
         if self.term is None:
             raise TermOver("this replica is not the leader, or is still taking over")
         return self.term
 
     async def lead(self, term: Term) -> None:
-        """Decide, while this replica leads: cancelled when it does not any more, begun anew (after a pause) when it raises or returns.
-        Everything that it writes goes under `term`, so that what a paused old leader still writes is refused."""
+        """Run the leader's work.
+
+        Cancelled when leadership ends, and restarted after a pause if it raises or returns. Every write must pass `term`, so that the store
+        rejects a paused former leader.
+        """
 
     async def serve(self) -> None:
-        """What every replica does, whether it leads or not, from its start to its end: cancelled then, begun anew when it raises."""
+        """Run background work on every replica. Cancelled at shutdown, and restarted if it raises."""
 
     def routes(self) -> Iterable[Route]:
         """Its endpoints, the same on every replica."""
         return ()
 
     def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        """For metrics: name without `pilotfish_`, labels, value; each is in `FeatureSpec.metrics`."""
+        """Return samples as (name without `pilotfish_`, labels, value). Each must be declared in `FeatureSpec.metrics`."""
         return ()
 
     def components(self) -> dict[str, Schema]:
-        """The schemas that its operations name."""
+        """Return the schemas that the part's operations reference."""
         return {}

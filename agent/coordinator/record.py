@@ -9,9 +9,12 @@ Happening = Literal["joined", "suspect", "dead", "back", "left", "draining", "re
 
 
 class AgentRecord(Struct):
-    """As it last reported. `started_at`: Unix time; `heard_at`: monotonic. `addresses`: by what is there (admin, egress, ingress, peers).
-    `sections`: its reports by name, each the latest whole, as `agent.core.control.sections` has it, and changed in place; in `misread`,
-    what was wrong with others. `instance`: of this life of its process; `restarts`: lives that it had before, since it is known."""
+    """An agent's last reported state.
+
+    `started_at` is Unix time and `heard_at` is monotonic. `addresses` is keyed by listener (admin, egress, ingress, peers). `sections`
+    holds the latest full report sections (`agent.core.control.sections`) and is updated in place; its `misread` entry has the errors of
+    malformed sections. `instance` identifies the process, and `restarts` counts its known predecessors.
+    """
 
     id: str
     region: str = ""

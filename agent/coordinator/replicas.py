@@ -20,11 +20,11 @@ ASK_S: Final = 1.0
 AGAIN_S: Final = 1.0
 TEND_S: Final = 30.0
 SILENT_MAX: Final = 20
-"""A replica that answered none of so many questions in a row (ten minutes) is forgotten."""
+"""A replica is removed after this many consecutive failed probes (ten minutes)."""
 
 
 class Replica(Struct, frozen=True):
-    """`address`: of its API, for other replicas. `started_at`: Unix time. `agents`: where agents reach it."""
+    """A registered replica. Other replicas reach its API at `address`, and agents connect to `agents`. `started_at` is Unix time."""
 
     id: str
     address: str
@@ -35,53 +35,53 @@ class Replica(Struct, frozen=True):
 
 
 class Replicas:
-    """`own`: this one. `client`: the TLS context for calls, or None."""
+    """The replica registry. `own` is this replica, and `client` returns the client TLS context or None."""
 
     def __init__(self, store: Store, own: Replica, log: Logger, client: Callable[[], ssl.SSLContext | None]) -> None:
         self._store = store
         self._log = log
         self._client = client
         self._silent: dict[str, int] = {}
-        self._looking = asyncio.Lock()
-        self._looked_at = -ASK_S * 2
+        self._probe_lock = asyncio.Lock()
+        self._probed_at = -ASK_S * 2
         self._rows: list[dict[str, Any]] = []
         self.own = own
         self.secret = b""
         """Known once `register` has returned."""
 
     async def register(self) -> None:
-        """Tell the others where this one is, for as long as it takes."""
+        """Store this replica's address and load the shared secret, retrying until both succeed."""
         while not self.secret:
             try:
-                await self._enter()
-                self.secret = await self._shared()
+                await self._store_record()
+                self.secret = await self._load_secret()
             except StoreError as error:
                 self._log.warning("coordinator is not registered yet", why=str(error))
                 await asyncio.sleep(AGAIN_S)
 
-    async def _enter(self) -> None:
+    async def _store_record(self) -> None:
         value = msgspec.json.encode(self.own)
         entry = await self._store.get(PLACES + self.own.id)
         if entry is None or entry.value != value:
             await self._store.commit({PLACES + self.own.id: value})
 
     async def stay(self) -> None:
-        """Enter again where the others have forgotten this one, which was silent for long."""
+        """Register again if the leader removed this replica during a long outage."""
         while True:
             await asyncio.sleep(TEND_S)
             with suppress(StoreError):
-                await self._enter()
+                await self._store_record()
 
     async def withdraw(self) -> None:
-        """This one goes for good."""
+        """Deregister this replica."""
         try:
             async with asyncio.timeout(ASK_S):
                 await self._store.commit({}, [PLACES + self.own.id])
         except (StoreError, TimeoutError):
             return
 
-    async def _shared(self) -> bytes:
-        """The secret that one of the replicas made."""
+    async def _load_secret(self) -> bytes:
+        """Return the shared secret, creating it if necessary."""
         while True:
             entry = await self._store.get(SECRET)
             if entry is not None:
@@ -92,22 +92,22 @@ class Replicas:
                 continue
 
     async def look(self) -> list[dict[str, Any]]:
-        """Each replica, and whether it answers; a second old at most, however many ask. Raises StoreUnavailable."""
-        async with self._looking:
+        """Return each replica and whether it responds, cached for one second. Raises StoreUnavailable."""
+        async with self._probe_lock:
             now = asyncio.get_running_loop().time()
-            if now - self._looked_at > ASK_S:
-                self._rows = await self._look()
-                self._looked_at = now
+            if now - self._probed_at > ASK_S:
+                self._rows = await self._probe_all()
+                self._probed_at = now
             return self._rows
 
-    async def _look(self) -> list[dict[str, Any]]:
+    async def _probe_all(self) -> list[dict[str, Any]]:
         entries, _ = await self._store.list(PLACES)
         known = [msgspec.json.decode(entry.value, type=Replica) for entry in entries]
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ASK_S)) as session:
             answers = await asyncio.gather(*(self._ask(session, replica) for replica in known))
         return [
-            {"id": one.id, "address": one.address, "build": one.build, "started_at": one.started_at, "answers": good}
-            for one, good in zip(known, answers, strict=True)
+            {"id": one.id, "address": one.address, "build": one.build, "started_at": one.started_at, "answers": reachable}
+            for one, reachable in zip(known, answers, strict=True)
         ]
 
     async def _ask(self, session: aiohttp.ClientSession, replica: Replica) -> bool:
@@ -116,13 +116,13 @@ class Replicas:
         context = self._client()
         try:
             url = f"{'https' if context is not None else 'http'}://{replica.address}/healthz"
-            async with session.get(url, ssl=context or True) as answer:
-                return answer.status == 200 and (await answer.json()).get("id") == replica.id
+            async with session.get(url, ssl=context or True) as response:
+                return response.status == 200 and (await response.json()).get("id") == replica.id
         except (aiohttp.ClientError, TimeoutError, ValueError):
             return False
 
     async def tend(self, term: Term) -> None:
-        """On the leader: forget those that are gone for good."""
+        """On the leader, remove replicas that stay unreachable."""
         while True:
             await asyncio.sleep(TEND_S)
             for row in await self.look():

@@ -56,7 +56,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
 
 
 class CoreRoutes:
-    """Over the whole coordinator."""
+    """Endpoints that belong to no single part."""
 
     def __init__(self, coordinator: "Coordinator") -> None:
         self._coordinator = coordinator

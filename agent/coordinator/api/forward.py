@@ -21,16 +21,16 @@ from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 
 HEADER: Final = "Pilotfish-Caller"
 AGE_S_MAX: Final = 30.0
-"""A word is good for so long, either way: replicas' clocks may differ by as much."""
+"""Maximum age of an assertion, in either direction, to allow for clock skew between replicas."""
 CONNECT_S: Final = 1.0
 SILENCE_S: Final = 45.0
-"""Streams say something each 15 s."""
+"""Read timeout. Event streams send a keep-alive every 15 s."""
 _KEPT: Final = ("Accept", "Content-Type", "Last-Event-ID", "If-Match", "If-None-Match")
 _NOT_KEPT: Final = frozenset(("connection", "keep-alive", "transfer-encoding", "date", "server"))
 
 
 class CallerAssertion(msgspec.Struct, frozen=True):
-    """What a replica says of who asks it, and when (Unix time) and of what."""
+    """A replica's statement of who made a request, bound to that request. `at` is Unix time."""
 
     name: str
     role: str
@@ -42,7 +42,7 @@ class CallerAssertion(msgspec.Struct, frozen=True):
 
 
 class Forwarder:
-    """secret: what the replicas share. client: the TLS context for calls, or None. wall: Unix time."""
+    """`secret` returns the replicas' shared key, `client` the client TLS context or None, and `wall` Unix time."""
 
     def __init__(self, secret: Callable[[], bytes], client: Callable[[], ssl.SSLContext | None], wall: Callable[[], float]) -> None:
         self._secret = secret
@@ -58,33 +58,33 @@ class Forwarder:
     # -- on the leader
 
     async def vouched(self, request: web.Request) -> Caller | None:
-        """Who asks, by another replica's word; None where the request does not come from one. Raises ApiError for a word that is none."""
+        """Return the caller asserted by another replica, or None if not forwarded. Raises ApiError for an invalid assertion."""
         given = request.headers.get(HEADER)
         if given is None:
             return None
         text, _, mac = given.partition(".")
-        if not self._secret() or not hmac.compare_digest(self._mac(text).encode(), _octets(mac)):
+        if not self._secret() or not hmac.compare_digest(self._mac(text).encode(), _header_bytes(mac)):
             raise ApiError(401, "unauthenticated", f"{HEADER} was not issued by a replica of this coordinator")
-        word = msgspec.json.decode(base64.urlsafe_b64decode(text), type=CallerAssertion)
-        if abs(self._wall() - word.at) > AGE_S_MAX:
-            raise ApiError(401, "unauthenticated", f"{HEADER} is {self._wall() - word.at:.0f} s old: do the replicas' clocks agree?")
-        if (word.method, word.target, word.body) != (request.method, request.path_qs, _digest(await request.read())):
+        assertion = msgspec.json.decode(base64.urlsafe_b64decode(text), type=CallerAssertion)
+        if abs(self._wall() - assertion.at) > AGE_S_MAX:
+            raise ApiError(401, "unauthenticated", f"{HEADER} is {self._wall() - assertion.at:.0f} s old: do the replicas' clocks agree?")
+        if (assertion.method, assertion.target, assertion.body) != (request.method, request.path_qs, _digest(await request.read())):
             raise ApiError(401, "unauthenticated", f"{HEADER} belongs to another request")
-        return Caller(word.name, word.role, word.by)
+        return Caller(assertion.name, assertion.role, assertion.by)
 
     def _mac(self, text: str) -> str:
-        return hmac.new(self._secret(), _octets(text), hashlib.sha256).hexdigest()
+        return hmac.new(self._secret(), _header_bytes(text), hashlib.sha256).hexdigest()
 
-    # -- on another replica
+    # -- on a follower
 
-    async def forward(self, request: web.Request, who: Caller, leader: Replica | None) -> web.StreamResponse:
-        """The leader's answer. Raises ApiError where there is none."""
+    async def forward(self, request: web.Request, caller: Caller, leader: Replica | None) -> web.StreamResponse:
+        """Relay the request to the leader and stream back its response. Raises ApiError if there is no response."""
         if leader is None:
             raise no_leader("no replica leads now")
         self.count += 1
         body = await request.read()
-        word = CallerAssertion(who.name, who.role, who.by, self._wall(), request.method, request.path_qs, _digest(body))
-        text = base64.urlsafe_b64encode(msgspec.json.encode(word)).decode()
+        assertion = CallerAssertion(caller.name, caller.role, caller.by, self._wall(), request.method, request.path_qs, _digest(body))
+        text = base64.urlsafe_b64encode(msgspec.json.encode(assertion)).decode()
         headers = {name: request.headers[name] for name in _KEPT if name in request.headers}
         headers[HEADER] = f"{text}.{self._mac(text)}"
         if self._session is None:
@@ -96,12 +96,12 @@ class Forwarder:
         try:
             async with self._session.request(
                 request.method, url, headers=headers, data=body or None, ssl=context or True, allow_redirects=False
-            ) as answer:
-                kept = {name: value for name, value in answer.headers.items() if name.lower() not in _NOT_KEPT}
-                response = web.StreamResponse(status=answer.status, headers=kept)
+            ) as upstream:
+                kept = {name: value for name, value in upstream.headers.items() if name.lower() not in _NOT_KEPT}
+                response = web.StreamResponse(status=upstream.status, headers=kept)
                 await response.prepare(request)
-                async for piece in answer.content.iter_any():
-                    await response.write(piece)
+                async for chunk in upstream.content.iter_any():
+                    await response.write(chunk)
                 await response.write_eof()
                 return response
         except aiohttp.ClientConnectorError as error:
@@ -112,17 +112,17 @@ class Forwarder:
                 text = f"the leader {leader.id} did not respond: {cause}"
                 raise (no_leader(text) if request.method == "GET" else ApiError(504, "no_answer", text, UNKNOWN)) from None
             if request.transport is not None:
-                request.transport.abort()  # so that half an answer is not taken for a whole one
+                request.transport.abort()  # so the client cannot mistake a truncated response for a complete one
             return response
 
 
 def no_leader(text: str) -> ApiError:
-    """503: it was not done, and may be asked again soon."""
+    """Build a 503 error: the request was not applied and can be retried soon."""
     return ApiError(503, "no_leader", f"{text}; another replica takes over within 10 s", NO)
 
 
-def _octets(text: str) -> bytes:
-    """Of a header, which may have any."""
+def _header_bytes(text: str) -> bytes:
+    """Encode a header value, which may contain arbitrary bytes."""
     return text.encode("utf-8", "surrogateescape")
 
 

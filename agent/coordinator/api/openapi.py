@@ -24,22 +24,22 @@ _PATTERN: Final = re.compile(r"\{(\w+):[^{}]*\}")
 
 
 def document(routes: Iterable[Route], components: dict[str, Schema]) -> dict[str, Any]:
-    """Of these routes, with the schemas that they name."""
+    """Build the document from routes and the schemas they reference."""
     paths: dict[str, Any] = {}
     refusal = {"content": {"application/json": {"schema": ref("ApiError")}}}
     for route in routes:
         path = _PATTERN.sub(r"{\1}", route.path)
         method = route.method.lower()
-        made = dict(route.operation)
-        made["operationId"] = method + "_" + _WORDS.sub("_", path).strip("_")
-        made["responses"] = {
-            **{status: {"description": told, **refusal} for status, told in _REFUSALS.items()},
+        operation = dict(route.operation)
+        operation["operationId"] = method + "_" + _WORDS.sub("_", path).strip("_")
+        operation["responses"] = {
+            **{status: {"description": description, **refusal} for status, description in _REFUSALS.items()},
             **route.operation["responses"],
         }
-        made["x-role"] = route.role
+        operation["x-role"] = route.role
         if route.role != "anyone":
-            made["security"] = [{"token": []}, {"certificate": []}]
-        paths.setdefault(path, {})[method] = made
+            operation["security"] = [{"token": []}, {"certificate": []}]
+        paths.setdefault(path, {})[method] = operation
     return {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish coordinator API", "version": __version__},

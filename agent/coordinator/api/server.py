@@ -21,7 +21,7 @@ BODY_BYTES_MAX: Final = 1024 * 1024
 
 
 class Api:
-    """leader: who leads, or None; leads: whether this replica does."""
+    """`leader` returns the current leader or None. `leads` returns whether it is this replica."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Api:
         self._runner: web.AppRunner | None = None
         self.address = ""
         self.answers: dict[str, int] = {}
-        """By class of their status."""
+        """Response counts by status class."""
         self.application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[self._errors_as_json])
         for route in routes:
             if route.role not in ROLES:
@@ -69,32 +69,32 @@ class Api:
             await self._runner.cleanup()
         await self._forwarder.close()
 
-    # -- a request
+    # -- request handling
 
     def _guarded(self, route: Route) -> Handler:
         async def handle(request: web.Request) -> web.StreamResponse:
-            vouched = await self._forwarder.vouched(request)
-            who = vouched or self._access_control.identify(request)
-            self._access_control.admit(who, route.role)
-            request[CALLER] = who
+            asserted = await self._forwarder.vouched(request)
+            caller = asserted or self._access_control.identify(request)
+            self._access_control.admit(caller, route.role)
+            request[CALLER] = caller
             if not route.anywhere and not self._leads():
-                if vouched is not None:
+                if asserted is not None:
                     raise no_leader("this replica is no longer the leader")
-                return await self._forwarder.forward(request, who, self._leader())
-            if route.method == "GET" or who.role == "agent":
+                return await self._forwarder.forward(request, caller, self._leader())
+            if route.method == "GET" or caller.role == "agent":
                 return await route.handler(request)
-            return await self._recorded(route, request, who)
+            return await self._audited(route, request, caller)
 
         return handle
 
-    async def _recorded(self, route: Route, request: web.Request, who: Caller) -> web.StreamResponse:
-        """A change: the handler says in the audit log what it did, or else this does."""
+    async def _audited(self, route: Route, request: web.Request, caller: Caller) -> web.StreamResponse:
+        """Run a mutating handler, and write a generic audit record if it wrote none."""
         recorded: list[int] = []
-        RECORDED.set(recorded)  # of this request's task alone
+        RECORDED.set(recorded)  # local to this request's task
         response = await route.handler(request)
         if not recorded and response.status < 400:
             text = (await request.read()).decode("utf-8", "replace")
-            await self._audit.record(who.name, f"{request.method} {route.path}", request.path, after=text or None)
+            await self._audit.record(caller.name, f"{request.method} {route.path}", request.path, after=text or None)
         return response
 
     @web.middleware
@@ -107,10 +107,12 @@ class Api:
             code = "_".join(error.reason.lower().split())
             response = web.json_response({"error": code, "detail": error.reason}, status=error.status, headers=headers)
         except (ApiError, StoreError) as error:
-            told = error if isinstance(error, ApiError) else of_store(error)
-            headers = {"WWW-Authenticate": "Bearer"} if told.status == 401 else {"Retry-After": "1"} if told.status == 503 else None
-            response = web.json_response(told.document(), status=told.status, headers=headers)
-        except Exception as error:  # a fault of ours must not look like the caller's
+            api_error = error if isinstance(error, ApiError) else of_store(error)
+            headers = (
+                {"WWW-Authenticate": "Bearer"} if api_error.status == 401 else {"Retry-After": "1"} if api_error.status == 503 else None
+            )
+            response = web.json_response(api_error.document(), status=api_error.status, headers=headers)
+        except Exception as error:  # an internal error must not look like a client error
             self._log.error("fault in the coordinator's API", path=request.path, error=f"{type(error).__name__}: {error}")
             response = web.json_response({"error": "fault", "detail": f"{type(error).__name__}: see the coordinator's log"}, status=500)
         kind = f"{response.status // 100}xx"
@@ -127,7 +129,7 @@ class Api:
 
 
 def of_store(error: StoreError) -> ApiError:
-    """What a caller is told of the storage's trouble."""
+    """Convert a store error to an API error."""
     text = str(error)
     if isinstance(error, StoreUnavailable):
         return ApiError(503, "store_unavailable", text, NO)

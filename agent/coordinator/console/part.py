@@ -13,9 +13,9 @@ from agent.runtime.pages import Pages
 
 PAGES: Final = Pages(Path(__file__).parent / "ui")
 AGENTS_MAX: Final = 500
-"""Rows of agents in the overview; those that are not well come first."""
+"""Maximum agent rows in the overview. Unhealthy agents come first."""
 FRESH_S: Final = 1.0
-"""Many that look at the same time cost one look."""
+"""How long the overview is cached, so concurrent viewers share one computation."""
 SCHEMAS: Final[dict[str, Schema]] = {
     "Overview": fields(
         at=NUMBER,
@@ -61,24 +61,24 @@ SCHEMAS: Final[dict[str, Schema]] = {
 
 
 class ConsolePart(Part):
-    """bounds_s: where the buckets of latency end that agents report."""
+    """`bounds_s` holds the upper bounds of the latency buckets that agents report."""
 
     name = "console"
 
     def __init__(self, context: Context, bounds_s: tuple[float, ...]) -> None:
         super().__init__(context)
         self._latencies = Latencies(bounds_s)
-        self._made: dict[str, Any] = {}
-        self._made_at = float("-inf")
+        self._cached: dict[str, Any] = {}
+        self._cached_at = float("-inf")
 
     def routes(self) -> Iterable[Route]:
         page = operation("The console", {200: "text/html"})
         file = operation("A file of the console", {200: "text/html,text/css,text/javascript,image/svg+xml"}, path={"name": "file name"})
-        told = f"Services, and up to {AGENTS_MAX} agents, unhealthy first"
+        summary = f"Services, and up to {AGENTS_MAX} agents, unhealthy first"
         return (
             Route("GET", "/", "anyone", PAGES.index, page, True),
             Route("GET", "/ui/{name}", "anyone", PAGES.file, file, True),
-            Route("GET", "/v1/overview", "viewer", self.overview, operation(told, {200: "Overview"})),
+            Route("GET", "/v1/overview", "viewer", self.overview, operation(summary, {200: "Overview"})),
         )
 
     def components(self) -> dict[str, Schema]:
@@ -86,9 +86,9 @@ class ConsolePart(Part):
 
     async def overview(self, request: web.Request) -> web.Response:
         now = self.context.now()
-        if now - self._made_at >= FRESH_S:
-            self._made, self._made_at = self._make(now), now
-        return web.json_response(self._made)
+        if now - self._cached_at >= FRESH_S:
+            self._cached, self._cached_at = self._make(now), now
+        return web.json_response(self._cached)
 
     def _make(self, now: float) -> dict[str, Any]:
         records = list(self.context.fleet.agents.values())

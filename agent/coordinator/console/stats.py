@@ -8,13 +8,16 @@ from agent.coordinator.record import AgentRecord
 from agent.core.histogram import quantile_ms
 
 WINDOW_S: Final = 30.0
-"""Latencies are those of about so long."""
+"""Approximate window for latency quantiles."""
 APART_S: Final = 1.0
 Row = dict[str, Any]
 
 
 class Latencies:
-    """Quantiles of the last half minute, from counts that rise as long as no agent begins anew. bounds_s: where their buckets end."""
+    """Quantiles over the last 30 s, from cumulative counts that fall only when an agent restarts.
+
+    `bounds_s` holds the buckets' upper bounds.
+    """
 
     def __init__(self, bounds_s: tuple[float, ...]) -> None:
         self._bounds_s = bounds_s
@@ -22,7 +25,7 @@ class Latencies:
         self._past: dict[str, deque[tuple[float, list[int]]]] = {}
 
     def quantiles_ms(self, service: str, sums: list[int], now: float) -> tuple[float | None, float | None]:
-        """At most so long half of the requests took, and 99 of 100. None while nothing is known, or beyond the last bound."""
+        """Return upper bounds for p50 and p99. Each is None without data, or if it lies beyond the last bucket bound."""
         past = self._past.setdefault(service, deque())
         while len(past) > 1 and now - past[1][0] >= WINDOW_S:
             past.popleft()
@@ -32,29 +35,29 @@ class Latencies:
         return quantile_ms(self._bounds_s, window, 0.5), quantile_ms(self._bounds_s, window, 0.99)
 
     def keep(self, services: Collection[str]) -> None:
-        """Forget all others."""
+        """Drop the history of all other services."""
         self._past = {name: past for name, past in self._past.items() if name in services}
 
 
 def services(agents: Collection[AgentRecord], latencies: Latencies, now: float) -> list[Row]:
-    """A row for each service that any live agent has."""
+    """Return one row per service reported by a live agent."""
     rows: dict[str, Row] = {}
     sums: dict[str, list[int]] = {}
     for record in agents:
         if record.state not in ("alive", "suspect"):
             continue
-        for name, one in record.sections.get("services", {}).items():
+        for name, stats in record.sections.get("services", {}).items():
             row = rows.setdefault(name, dict.fromkeys(_SUMMED, 0) | {"agents": 0, "answered_per_s": 0.0, "asked_per_s": 0.0, "short": 0})
             row["agents"] += 1
             for field in _SUMMED:
-                row[field] += one.get(field) or 0
-            if one.get("hit_ratio") is not None:
-                row["asked_per_s"] += one["requests_per_s"]
-                row["answered_per_s"] += one["requests_per_s"] * one["hit_ratio"]
-            row["short"] += one.get("endpoints_up", 0) < one.get("endpoints", 0)
-            latency = one.get("latency", ())
+                row[field] += stats.get(field) or 0
+            if stats.get("hit_ratio") is not None:
+                row["asked_per_s"] += stats["requests_per_s"]
+                row["answered_per_s"] += stats["requests_per_s"] * stats["hit_ratio"]
+            row["short"] += stats.get("endpoints_up", 0) < stats.get("endpoints", 0)
+            latency = stats.get("latency", ())
             known = sums.setdefault(name, [0] * latencies.buckets)
-            if len(latency) == latencies.buckets:  # an agent of another version may have others
+            if len(latency) == latencies.buckets:  # other agent versions may use different buckets
                 sums[name] = [old + new for old, new in zip(known, latency, strict=True)]
     latencies.keep(rows)
     return [_service(name, row, latencies.quantiles_ms(name, sums[name], now)) for name, row in sorted(rows.items())]
@@ -64,18 +67,18 @@ _SUMMED: Final = ("requests_per_s", "errors_per_s", "in_flight", "queue")
 
 
 def _service(name: str, row: Row, quantiles: tuple[float | None, float | None]) -> Row:
-    asked, answered = row.pop("asked_per_s"), row.pop("answered_per_s")
+    lookups, hits = row.pop("asked_per_s"), row.pop("answered_per_s")
     return {
         "name": name,
         **{field: round(value, 2) for field, value in row.items()},
-        "hit_ratio": round(answered / asked, 4) if asked else None,
+        "hit_ratio": round(hits / lookups, 4) if lookups else None,
         "p50_ms": quantiles[0],
         "p99_ms": quantiles[1],
     }
 
 
 def agent(record: AgentRecord, now: float) -> Row:
-    """An agent in a line."""
+    """Build an agent's overview row."""
     vitals, state, config, rows = (record.sections.get(name, {}) for name in ("vitals", "state", "config", "services"))
     return {
         "id": record.id,
@@ -93,6 +96,6 @@ def agent(record: AgentRecord, now: float) -> Row:
         "process_memory_bytes": vitals.get("process_memory_bytes"),
         "ingress_per_s": round(rows.get("application", {}).get("requests_per_s") or 0.0, 1),
         "loop_lag_ms": vitals.get("loop_lag_ms"),
-        "requests_per_s": round(sum(one.get("requests_per_s") or 0.0 for one in rows.values()), 1),
+        "requests_per_s": round(sum(stats.get("requests_per_s") or 0.0 for stats in rows.values()), 1),
         "config": str(config.get("hash", "")),
     }

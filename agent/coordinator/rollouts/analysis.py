@@ -11,73 +11,70 @@ from agent.core.rollout.steps import StepObservation, bar
 from agent.core.text import plural
 
 BEGIN_REQUESTS: Final = 100
-"""Of the old version, before what is slow is fixed by what they took."""
+"""Requests to the old version needed to set the slow threshold."""
 ALONE_REQUESTS: Final = 1000
-"""So many, or as many as come in the time of a step, where the old version is to have none from the first step on: this is all that the new
-one can be compared with."""
+"""Baseline size when the first step shifts all traffic, leaving nothing else to compare with. Collected for at most one step's duration."""
 DOUBT: Final = 0.05
-"""That the old version's rate was higher than it is taken for. The evidence has to be beyond that still."""
+"""Probability that the old version's true rate exceeds its estimated upper bound. Evidence is measured against that bound."""
 NAMED_MAX: Final = 5
 SLOW_MIN_S: Final = 0.01
-"""What is quicker is not slow, unless the plan says so: below, it is the kernel's scheduler that decides who waits, and a version with few
-requests waits more often."""
+"""Minimum slow threshold, unless the plan sets one. Below it, kernel scheduling dominates and penalizes the version with less traffic."""
 SLOW_WINDOWS: Final = 8
-"""So many windows have to speak for a version being slow. Slow requests come in bursts: a process that stood still, a burst of work."""
+"""Windows of evidence needed to call a version slow. Slow requests come in bursts, after a process pause or a load spike."""
 SLOW_ALONE: Final = 0.25
-"""Once there is no old version beside it, up to this share of slow requests may be the machine's doing. A version that cannot carry all
-requests has nearly all of them slow."""
+"""Fraction of slow requests attributed to the host once the old version has no traffic. An overloaded version is slow on nearly all."""
 
 
 class CanaryAnalysis:
-    """Of one rollout, on the leader. A new leader begins the step's evidence anew."""
+    """The leader's analysis of one rollout. A new leader restarts the current step's evidence."""
 
     def __init__(self, rollout: Rollout, bounds_s: tuple[float, ...]) -> None:
         self._bounds_s = bounds_s
         self._old = Meter()
         self._new = Meter()
         self._seen = Window()
-        """Of the old version since the rollout began here."""
+        """The old version's totals since this replica began the analysis."""
         self.slow_from = rollout.slow_from
         self.begin(rollout, None)
 
     def begin(self, rollout: Rollout, now: float | None) -> None:
-        """A step. `now`: when every agent had it; None while some have not."""
-        suffices = bar(rollout.plan)
-        self.errors = Evidence(rollout.plan.tolerance, suffices)
-        self.slow = Evidence(rollout.plan.tolerance, suffices, SLOW_WINDOWS)
+        """Start a step. `now` is when the last agent applied it, or None until all have."""
+        threshold = bar(rollout.plan)
+        self.errors = Evidence(rollout.plan.tolerance, threshold)
+        self.slow = Evidence(rollout.plan.tolerance, threshold, SLOW_WINDOWS)
         self.sides = (Window(), Window())
-        """What came at the new and the old version since the step's warm-up…"""
+        """Counts for the (new, old) versions since the step's warm-up ended."""
         self.whole = (Window(), Window())
-        """…and since its beginning."""
+        """Counts for the (new, old) versions since the step began."""
         self.since = now
 
     def fix_slow(self, rollout: Rollout, fleet: Fleet) -> int:
-        """The first bucket that counts as slow; -1 as long as the old version has had too few requests to say."""
+        """Return the first bucket that counts as slow, or -1 while the old version has too few requests."""
         if rollout.plan.slow > 0.0:
             return sum(bound <= rollout.plan.slow for bound in self._bounds_s)
         sums, answered = [0] * (len(self._bounds_s) + 1), 0
         for record in fleet.agents.values():
-            stats = _figures(record, rollout.service)
+            stats = _service_stats(record, rollout.service)
             answered += not_sent(stats)
-            for place, count in enumerate(stats.get("latency") or ()):
-                sums[place] += count
+            for bucket, count in enumerate(stats.get("latency") or ()):
+                sums[bucket] += count
         if sum(sums) - answered < BEGIN_REQUESTS:
             return -1
         return max(slow_bucket(sums, self._bounds_s, answered), sum(bound <= SLOW_MIN_S for bound in self._bounds_s))
 
     def look(self, rollout: Rollout, fleet: Fleet, now: float) -> StepObservation:
-        """Take in what came since the last look."""
+        """Add the requests reported since the last call."""
         if self.slow_from < 0:
             self.slow_from = self.fix_slow(rollout, fleet)
             if self.slow_from >= 0:
-                self._old, self._new = Meter(), Meter()  # so far nothing was slow
+                self._old, self._new = Meter(), Meter()  # earlier totals counted no request as slow
             elif not rollout.share:
                 return StepObservation(hindrance=f"{rollout.service} has had fewer than {BEGIN_REQUESTS} requests: nothing to compare with")
         old, new = Window(), Window()
         alive = {name: record for name, record in fleet.agents.items() if record.state in ("alive", "suspect")}
         for record in alive.values():
-            old += self._came(self._old, record, rollout.service)
-            new += self._came(self._new, record, rollout.plan.to)
+            old += self._delta(self._old, record, rollout.service)
+            new += self._delta(self._new, record, rollout.plan.to)
         self._old.keep(alive)
         self._new.keep(alive)
         self._seen += old
@@ -88,25 +85,30 @@ class CanaryAnalysis:
             return StepObservation(
                 hindrance=f"collecting a baseline of {wanted} requests to {rollout.service}: {self._seen.requests} so far"
             )
-        if now > self.since:  # else they came before the step
-            self._weigh(rollout, new, old, now - self.since >= rollout.plan.warm_s())
+        if now > self.since:  # otherwise the requests predate the step
+            self._add_evidence(rollout, new, old, now - self.since >= rollout.plan.warm_s())
         slow_s = self._bounds_s[min(self._slow(), len(self._bounds_s)) - 1] if self.slow_from else 0.0
         rates = (rollout.old_errors, rollout.old_slow)
         return StepObservation(self.errors.log_value, self.slow.log_value, *self.sides, *self.whole, rates, slow_s, now - self.since)
 
     def _slow(self) -> int:
-        """Nothing is, as long as the old version has not shown what is: somebody took the first step by hand. Errors are judged all the
-        same."""
+        """Return the first slow bucket.
+
+        If an operator took the first step before a baseline existed, nothing counts as slow, but errors still count.
+        """
         return self.slow_from if self.slow_from >= 0 else len(self._bounds_s) + 1
 
-    def _came(self, meter: Meter, record: AgentRecord, service: str) -> Window:
-        """An agent that a new leader knows by name alone has said nothing yet, which is not that it had no requests: all that it ever
-        counted would come with its first report."""
-        stats = _figures(record, service)
+    def _delta(self, meter: Meter, record: AgentRecord, service: str) -> Window:
+        """Return an agent's counts since the last call.
+
+        An agent that has not reported to this leader is skipped. Recording zero would make its lifetime totals look new in its first
+        report.
+        """
+        stats = _service_stats(record, service)
         return meter.take(record.id, record.instance, totals(stats, self._slow())) if stats else Window()
 
-    def _weigh(self, rollout: Rollout, new: Window, old: Window, warm: bool) -> None:
-        """The requests of a window."""
+    def _add_evidence(self, rollout: Rollout, new: Window, old: Window, warm: bool) -> None:
+        """Add one window of requests to the evidence."""
         self.whole = (self.whole[0] + new, self.whole[1] + old)
         if rollout.share < 1.0:
             self.errors.beside(new.errors, new.requests, old.errors, old.requests)
@@ -121,7 +123,7 @@ class CanaryAnalysis:
             self.slow.against(new.slow, new.requests, max(rollout.old_slow, SLOW_ALONE))
 
     def rates(self, rollout: Rollout) -> tuple[float, float]:
-        """What the old version's share of errors and of slow requests is at most; as it was known where this replica saw too few."""
+        """Return upper bounds on the old version's error and slow rates. Uses the stored ones if this replica saw too few requests."""
         old = self._seen
         if old.requests < BEGIN_REQUESTS and rollout.old_errors:
             return rollout.old_errors, rollout.old_slow
@@ -130,17 +132,19 @@ class CanaryAnalysis:
 
 
 def hindrance(rollout: Rollout, fleet: Fleet) -> str:
-    """Why the new version cannot take requests now, if it cannot."""
+    """Return why the new version cannot receive requests, or an empty string."""
     without = sorted(
         name
         for name, record in fleet.agents.items()
-        if record.state == "alive" and _figures(record, rollout.service) and not _figures(record, rollout.plan.to).get("endpoints_up")
+        if record.state == "alive"
+        and _service_stats(record, rollout.service)
+        and not _service_stats(record, rollout.plan.to).get("endpoints_up")
     )
     named = ", ".join(without[:NAMED_MAX]) + (", …" if len(without) > NAMED_MAX else "")
     return f"{plural(len(without), 'agent')} with no usable endpoint of {rollout.plan.to}: {named}" if without else ""
 
 
-def _figures(record: AgentRecord, service: str) -> dict[str, Any]:
+def _service_stats(record: AgentRecord, service: str) -> dict[str, Any]:
     section = record.sections.get("services")
     found = section.get(service) if isinstance(section, dict) else None
     return found if isinstance(found, dict) else {}

@@ -54,15 +54,12 @@ SCHEMAS["Rollouts"] = array(SCHEMAS["Rollout"])
 
 
 class RolloutRoutes:
-    """Of the part."""
-
     def __init__(self, part: "RolloutsPart") -> None:
         self._part = part
 
     def routes(self) -> Iterable[Route]:
-        """All of them."""
-        one = {"service": "the service whose traffic is shifted"}
-        wrong = {400: "ApiError", 409: "ApiError"}
+        path_params = {"service": "the service whose traffic is shifted"}
+        errors = {400: "ApiError", 409: "ApiError"}
         act = f"One of {', '.join(ACTIONS)}"
         return (
             Route("GET", "/v1/rollouts", "viewer", self.all, operation("List rollouts, including finished ones", {200: "Rollouts"})),
@@ -71,21 +68,26 @@ class RolloutRoutes:
                 "/v1/rollouts/{service}",
                 "viewer",
                 self.show,
-                operation("Get a rollout", {200: "Rollout", 404: "ApiError"}, path=one),
+                operation("Get a rollout", {200: "Rollout", 404: "ApiError"}, path=path_params),
             ),
             Route(
                 "PUT",
                 "/v1/rollouts/{service}",
                 "operator",
                 self.start,
-                operation("Start shifting a service's traffic to another service", {200: "Rollout", **wrong}, body="RolloutPlan", path=one),
+                operation(
+                    "Start shifting a service's traffic to another service",
+                    {200: "Rollout", **errors},
+                    body="RolloutPlan",
+                    path=path_params,
+                ),
             ),
             Route(
                 "POST",
                 "/v1/rollouts/{service}/{action}",
                 "operator",
                 self.act,
-                operation("Apply a manual action", {200: "Rollout", 404: "ApiError", **wrong}, path={**one, "action": act}),
+                operation("Apply a manual action", {200: "Rollout", 404: "ApiError", **errors}, path={**path_params, "action": act}),
             ),
             Route("GET", "/v1/restart", "viewer", self.restart, operation("The latest restart of agents", {200: "Restart"})),
             Route(
@@ -93,53 +95,53 @@ class RolloutRoutes:
                 "/v1/restart",
                 "operator",
                 self.begin_restart,
-                operation("Restart agents, a few at a time", {200: "Restart", **wrong}, body="RestartPlan"),
+                operation("Restart agents, a few at a time", {200: "Restart", **errors}, body="RestartPlan"),
             ),
             Route(
                 "POST",
                 "/v1/restart/{action}",
                 "operator",
                 self.act_on_restart,
-                operation("Apply a manual action", {200: "Restart", **wrong}, path={"action": f"One of {', '.join(RESTART_ACTIONS)}"}),
+                operation("Apply a manual action", {200: "Restart", **errors}, path={"action": f"One of {', '.join(RESTART_ACTIONS)}"}),
             ),
         )
 
-    # -- requests that go over
+    # -- traffic shifts
 
     async def all(self, request: web.Request) -> web.Response:
         self._part.fence()
-        return web.json_response([self._shown(rollout) for _, rollout in sorted(self._part.rollouts.items())])
+        return web.json_response([self._describe(rollout) for _, rollout in sorted(self._part.rollouts.items())])
 
     async def show(self, request: web.Request) -> web.Response:
-        return web.json_response(self._shown(self._found(request)))
+        return web.json_response(self._describe(self._find_rollout(request)))
 
     async def start(self, request: web.Request) -> web.Response:
         plan = await read_body(request, Plan)
         async with self._part.turn:
             self._part.fence()
             rollout = await self._part.start(request.match_info["service"], plan, caller(request).name)
-        return web.json_response(self._shown(rollout))
+        return web.json_response(self._describe(rollout))
 
     async def act(self, request: web.Request) -> web.Response:
-        action, who, part = request.match_info["action"], caller(request).name, self._part
+        action, actor, part = request.match_info["action"], caller(request).name, self._part
         if action not in ACTIONS:
             raise ApiError(400, "bad_request", f"found {action!r}, expected one of {', '.join(ACTIONS)}", NO)
         async with part.turn:
-            rollout = self._found(request)
+            rollout = self._find_rollout(request)
             if action not in rollout.actions:
                 raise ApiError(409, "conflict", f"{rollout.service}: the rollout is {rollout.phase}, {action} does not apply", NO)
             if action == "next":
-                await part.step(rollout, "", who)
+                await part.step(rollout, "", actor)
             elif action == "back":
-                await part.change(rollout, "back", 0.0, "back", "", who)
+                await part.change(rollout, "back", 0.0, "back", "", actor)
             elif action == "end":
-                await part.change(rollout, rollout.phase, 0.0, "ended", "routing follows the configuration again", who)
+                await part.change(rollout, rollout.phase, 0.0, "ended", "routing follows the configuration again", actor)
             else:
                 phase: Phase = "paused" if action == "pause" else "running"
-                await part.change(rollout, phase, rollout.share, f"{action}d", "", who)
-        return web.json_response(self._shown(part.rollouts[rollout.service]))
+                await part.change(rollout, phase, rollout.share, f"{action}d", "", actor)
+        return web.json_response(self._describe(part.rollouts[rollout.service]))
 
-    def _found(self, request: web.Request) -> Rollout:
+    def _find_rollout(self, request: web.Request) -> Rollout:
         self._part.fence()
         name = request.match_info["service"]
         if name not in self._part.rollouts:
@@ -147,10 +149,10 @@ class RolloutRoutes:
             raise ApiError(404, "not_found", f"found no rollout of {name!r}; there are: {known}", NO)
         return self._part.rollouts[name]
 
-    def _shown(self, rollout: Rollout) -> dict[str, Any]:
+    def _describe(self, rollout: Rollout) -> dict[str, Any]:
         part, name = self._part, rollout.service
-        look, why = part.looks.get(name, (None, ""))
-        going = rollout.phase in ("running", "paused")
+        observation, reason = part.looks.get(name, (None, ""))
+        active = rollout.phase in ("running", "paused")
         return {
             "service": name,
             "to": rollout.plan.to,
@@ -158,11 +160,11 @@ class RolloutRoutes:
             "share": rollout.share,
             "step": rollout.step + 1 if rollout.share else 0,
             "steps": len(rollout.plan.shares()),
-            "now": why if going and rollout.phase == "running" else rollout.history[-1].why,
-            "requests": look.new.requests if look is not None else 0,
+            "now": reason if active and rollout.phase == "running" else rollout.history[-1].why,
+            "requests": observation.new.requests if observation is not None else 0,
             "evidence": {
-                "errors": round(look.errors, 2) if look is not None else 0.0,
-                "slow": round(look.slow, 2) if look is not None else 0.0,
+                "errors": round(observation.errors, 2) if observation is not None else 0.0,
+                "slow": round(observation.slow, 2) if observation is not None else 0.0,
                 "suffices": round(bar(rollout.plan), 2),
             },
             "missing": part.missing(name),
@@ -172,7 +174,7 @@ class RolloutRoutes:
             "history": msgspec.to_builtins(rollout.history),
         }
 
-    # -- agents that are restarted
+    # -- rolling restarts
 
     async def restart(self, request: web.Request) -> web.Response:
         self._part.fence()
@@ -186,7 +188,7 @@ class RolloutRoutes:
         return web.json_response(_restart(restart))
 
     async def act_on_restart(self, request: web.Request) -> web.Response:
-        action, who = request.match_info["action"], caller(request).name
+        action, actor = request.match_info["action"], caller(request).name
         if action not in RESTART_ACTIONS:
             raise ApiError(400, "bad_request", f"found {action!r}, expected one of {', '.join(RESTART_ACTIONS)}", NO)
         async with self._part.turn:
@@ -195,10 +197,10 @@ class RolloutRoutes:
             if restart is None or restart.phase not in ("running", "paused"):
                 raise ApiError(409, "conflict", f"the restart is {restart.phase if restart else 'none'}, {action} does not apply", NO)
             if action == "stop":
-                changed = replace(restart, phase="failed", why=f"stopped by {who}")
+                changed = replace(restart, phase="failed", why=f"stopped by {actor}")
             else:
                 changed = replace(restart, phase="paused" if action == "pause" else "running", why="")
-            await self._part.keep(changed, who, f"restart.{action}", "")
+            await self._part.keep(changed, actor, f"restart.{action}", "")
         return web.json_response(_restart(changed))
 
 

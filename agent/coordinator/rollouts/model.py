@@ -9,12 +9,12 @@ from agent.core.units import Duration, Positive, Share
 
 Phase = Literal["running", "paused", "done", "back"]
 ROLLOUTS: Final = "rollouts/services/"
-"""Where they are in the store."""
+"""Key prefix in the store."""
 HISTORY_MAX: Final = 200
 
 
 class RolloutEvent(Struct, frozen=True):
-    """at: Unix time. share: of the requests, from then on. who: a person, or the coordinator."""
+    """A history entry. `at` is Unix time, `share` the new version's traffic from then on, and `who` a user or the coordinator."""
 
     at: float
     share: float
@@ -24,29 +24,32 @@ class RolloutEvent(Struct, frozen=True):
 
 
 class Rollout(Struct, frozen=True, kw_only=True):
-    """Of a service's requests. running: judged step by step; paused: waits for a person, the share stays; done: the new version has all;
-    back: the old one has all again."""
+    """A traffic shift for one service.
+
+    Phases: running (analyzed step by step), paused (share held until an operator acts), done (all traffic on the new version), back (rolled
+    back).
+    """
 
     service: str
     plan: Plan
     phase: Phase = "running"
     step: int = 0
     slow_from: int = -1
-    """The first bucket of latency that is slow; -1 as long as the old version's is not known."""
+    """The first latency bucket that counts as slow, or -1 until the baseline is known."""
     old_errors: float = 0.0
     old_slow: float = 0.0
-    """The old version's rates while it had requests: what the new one is judged by once it has all."""
+    """The old version's rates while it had traffic. They are the baseline once the new version has it all."""
     history: tuple[RolloutEvent, ...] = ()
     version: int = 1
 
     @property
     def share(self) -> float:
-        """Of the requests that the new version has now."""
+        """The new version's current fraction of requests."""
         return self.history[-1].share if self.history else 0.0
 
     @property
     def actions(self) -> tuple[str, ...]:
-        """What people can do with it now. One that is done is taken back like any other, as long as nobody has ended it."""
+        """The actions available to operators. A finished rollout can be rolled back until it is ended."""
         if self.phase == "running":
             return ("pause", "next", "back")
         if self.phase == "paused":
@@ -55,25 +58,24 @@ class Rollout(Struct, frozen=True, kw_only=True):
 
 
 class RestartPlan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Which agents are restarted, and how many at a time. Whoever starts the agents' processes (systemd, Kubernetes) has to start them
-    again when they end."""
+    """Which agents to restart, and how many at a time. A supervisor (systemd, Kubernetes) must start them again when they exit."""
 
     agents: tuple[str, ...] = ()
-    """Their ids; all that are alive where empty."""
+    """Agent IDs. Empty selects all live agents."""
     region: str = ""
     zone: str = ""
     at_once: Share = 0.1
-    """Share of them that may be away at the same time; one at least."""
+    """Fraction of the agents that may be down at once, but at least one agent."""
     back_within: Duration = 60.0
-    """An agent that is not back and ready by then stops the restart."""
+    """An agent that is not ready again within this time counts as lost."""
     settle: Duration = 2.0
-    """How long an agent must have been ready before the next one goes."""
+    """How long an agent must be ready before the next one restarts."""
     failures_max: Positive = 1
-    """So many agents that do not come back end it."""
+    """The restart fails once this many agents are lost."""
 
 
 class Restart(Struct, frozen=True, kw_only=True):
-    """of: the agents with the instance that each had. done: those that are back."""
+    """A rolling restart. `of` maps each agent to its instance before the restart; `done` lists those that have returned."""
 
     plan: RestartPlan
     phase: Literal["running", "paused", "done", "failed"] = "running"
@@ -81,8 +83,8 @@ class Restart(Struct, frozen=True, kw_only=True):
     of: dict[str, int] = {}
     done: tuple[str, ...] = ()
     away: dict[str, float] = {}
-    """Since when (Unix time) each of those is that were told to end."""
+    """Agents that were ordered to drain, with the Unix time of the command."""
     lost: tuple[str, ...] = ()
-    """Those that did not come back in time."""
+    """Agents that did not return in time."""
     why: str = ""
     version: int = 1

@@ -29,7 +29,7 @@ RESUMED: Final = "resumed"
 
 
 class RolloutsPart(Part):
-    """bounds_s: where the buckets of latency end that agents report."""
+    """`bounds_s` holds the upper bounds of the latency buckets that agents report."""
 
     name = "rollouts"
 
@@ -40,13 +40,13 @@ class RolloutsPart(Part):
         """Held from a decision until it is published."""
         self.rollouts: dict[str, Rollout] = {}
         self.looks: dict[str, tuple[StepObservation, str]] = {}
-        """What was found at the last look, and what follows."""
+        """Each service's latest observation, and the reason for the resulting decision."""
         self.restart: Restart | None = None
-        self._judges: dict[str, CanaryAnalysis] = {}
-        self._looked_at: dict[str, float] = {}
+        self._analyses: dict[str, CanaryAnalysis] = {}
+        self._evaluated_at: dict[str, float] = {}
         self._versions: dict[str, int] = {}
         self._watch = Watch()
-        self._orders: set[asyncio.Task[None]] = set()
+        self._drain_tasks: set[asyncio.Task[None]] = set()
 
     # -- leading
 
@@ -56,7 +56,7 @@ class RolloutsPart(Part):
         restart = await self.context.store.get(RESTART)
         self.restart = msgspec.json.decode(restart.value, type=Restart) if restart is not None else None
         self._watch = Watch()
-        self.rollouts, self._judges, self.looks = {}, {}, {}
+        self.rollouts, self._analyses, self.looks = {}, {}, {}
         for rollout in found:
             self._install(rollout)
         self.term = term
@@ -64,57 +64,57 @@ class RolloutsPart(Part):
             while True:
                 async with self.turn:
                     for rollout in list(self.rollouts.values()):
-                        await self._look(rollout)
-                    await self._go_on()
+                        await self._evaluate(rollout)
+                    await self._advance_restart()
                 await asyncio.sleep(LOOK_S)
         finally:
             self.term = None
-            for task in self._orders:
+            for task in self._drain_tasks:
                 task.cancel()
 
     def _install(self, rollout: Rollout) -> None:
-        """It is stored: agents may know."""
+        """Activate a stored rollout and publish its shift to agents."""
         before = self.rollouts.get(rollout.service)
         self.rollouts[rollout.service] = rollout
-        if rollout.phase in ("running", "paused") and rollout.service not in self._judges:
-            self._judges[rollout.service] = CanaryAnalysis(rollout, self._bounds_s)
+        if rollout.phase in ("running", "paused") and rollout.service not in self._analyses:
+            self._analyses[rollout.service] = CanaryAnalysis(rollout, self._bounds_s)
         if before is None or before.share != rollout.share or before.plan != rollout.plan:
             shift = Shift(rollout.plan.to, rollout.share, rollout.plan.sticky)
             self._versions[rollout.service] = self.context.fleet.publish(f"shifts/{rollout.service}", msgspec.json.encode(shift))
 
-    # -- requests that go over
+    # -- traffic shifts
 
-    async def _look(self, rollout: Rollout) -> None:
+    async def _evaluate(self, rollout: Rollout) -> None:
         name, now = rollout.service, self.context.now()
-        if rollout.phase not in ("running", "paused") or now - self._looked_at.get(name, 0.0) < rollout.plan.window:
+        if rollout.phase not in ("running", "paused") or now - self._evaluated_at.get(name, 0.0) < rollout.plan.window:
             return
-        self._looked_at[name] = now
-        watcher = self._judges[name]
-        if watcher.since is None and not self.missing(name):
-            watcher.begin(rollout, now)
-        found = watcher.look(rollout, self.context.fleet, now)
+        self._evaluated_at[name] = now
+        analysis = self._analyses[name]
+        if analysis.since is None and not self.missing(name):
+            analysis.begin(rollout, now)
+        found = analysis.look(rollout, self.context.fleet, now)
         if not found.hindrance:
             found = replace(found, hindrance=hindrance(rollout, self.context.fleet))
-        move, why = judge(rollout.plan, found) if rollout.share else self._begins(rollout, found)
-        self.looks[name] = (found, why)
-        if rollout.phase == "paused" and move != "back":  # nobody may be there to see that it fails by now
+        move, reason = judge(rollout.plan, found) if rollout.share else self._first_move(rollout, found)
+        self.looks[name] = (found, reason)
+        if rollout.phase == "paused" and move != "back":  # a paused rollout still rolls back, since it may be unattended
             return
         if move == "next":
-            await self.step(rollout, why, COORDINATOR)
+            await self.step(rollout, reason, COORDINATOR)
         elif move == "back":
-            await self.change(rollout, "back", 0.0, "back", why, COORDINATOR)
+            await self.change(rollout, "back", 0.0, "back", reason, COORDINATOR)
         elif move == "pause":
-            await self.change(rollout, "paused", rollout.share, "paused", why, COORDINATOR)
+            await self.change(rollout, "paused", rollout.share, "paused", reason, COORDINATOR)
 
-    def _begins(self, rollout: Rollout, found: StepObservation) -> tuple[Move, str]:
-        """Before the first request goes over."""
+    def _first_move(self, rollout: Rollout, found: StepObservation) -> tuple[Move, str]:
+        """Decide whether the first step can start."""
         if not found.hindrance:
             return "next", "both versions are available, and the baseline is measured"
         late = self.context.wall() - rollout.history[-1].at > rollout.plan.longest_s()  # since it began, or was resumed
         return ("pause" if late else "stay"), found.hindrance
 
     def missing(self, name: str, *states: AgentState) -> list[str]:
-        """Agents with this service that do not have its latest share yet; those that are alive, or in other states."""
+        """Return agents with this service that have not applied its latest shift. `states` defaults to alive."""
         acked = self.context.fleet.acked(f"shifts/{name}")
         return [
             agent
@@ -125,89 +125,91 @@ class RolloutsPart(Part):
         ]
 
     async def step(self, rollout: Rollout, why: str, who: str) -> None:
-        """To the next share, or to the end. With `turn`, as what follows."""
+        """Advance to the next share, or finish. This method and those below require the `turn` lock."""
         shares = rollout.plan.shares()
         following = rollout.step + 1 if rollout.share else 0
         if following >= len(shares):
             await self.change(rollout, "done", 1.0, "done", why, who)
             return
-        watcher = self._judges[rollout.service]
-        errors, slow = watcher.rates(rollout)
-        rollout = replace(rollout, step=following, slow_from=watcher.slow_from, old_errors=errors, old_slow=slow)
+        analysis = self._analyses[rollout.service]
+        errors, slow = analysis.rates(rollout)
+        rollout = replace(rollout, step=following, slow_from=analysis.slow_from, old_errors=errors, old_slow=slow)
         await self.change(rollout, "running", shares[following], f"step {following + 1} of {len(shares)}", why, who)
 
     async def change(self, rollout: Rollout, phase: Phase, share: float, what: str, why: str, who: str) -> Rollout:
-        """Store it with the reason, then let agents know."""
-        happened = RolloutEvent(self.context.wall(), share, what, why, who)
-        changed = replace(rollout, phase=phase, history=(*rollout.history, happened)[-HISTORY_MAX:])
+        """Store and audit the change, then publish it."""
+        event = RolloutEvent(self.context.wall(), share, what, why, who)
+        changed = replace(rollout, phase=phase, history=(*rollout.history, event)[-HISTORY_MAX:])
         before = self.rollouts.get(rollout.service)
-        note = AuditEvent(who, f"rollout.{what.split()[0]}", rollout.service, _told(before) if before else None, _told(changed), why)
-        await self.context.audit.commit(note, {ROLLOUTS + rollout.service: msgspec.json.encode(changed)}, term=self.fence())
-        anew = before is not None and (before.share != share or what == RESUMED)  # else what paused it would do so again, at once
-        if anew and rollout.service in self._judges:
-            self._judges[rollout.service].begin(changed, None)
+        audit_event = AuditEvent(
+            who, f"rollout.{what.split()[0]}", rollout.service, _summary(before) if before else None, _summary(changed), why
+        )
+        await self.context.audit.commit(audit_event, {ROLLOUTS + rollout.service: msgspec.json.encode(changed)}, term=self.fence())
+        reset = before is not None and (before.share != share or what == RESUMED)  # old evidence would pause it again at once
+        if reset and rollout.service in self._analyses:
+            self._analyses[rollout.service].begin(changed, None)
         if phase in ("done", "back"):
-            self._judges.pop(rollout.service, None)
+            self._analyses.pop(rollout.service, None)
         self._install(changed)
         return changed
 
     async def start(self, service: str, plan: Plan, who: str) -> Rollout:
-        """Begin. Raises ApiError."""
+        """Start a rollout. Raises ApiError."""
         known = self.rollouts.get(service)
         if known is not None and known.phase in ("running", "paused"):
             raise ApiError(
                 409, "conflict", f"{service}: a rollout to {known.plan.to} is {known.phase}: roll it back or finish it first", NO
             )
-        if known is not None and known.share:  # the new one begins with none, and the old version would have all at once
+        if known is not None and known.share:  # a new rollout starts at 0%, which would send all traffic back to the old version at once
             raise ApiError(
                 409,
                 "conflict",
                 f"{service}: {known.plan.to} has received all requests since the last rollout: end it or roll it back first",
                 NO,
             )
-        over = [one for one in self.rollouts.values() if one.phase in ("done", "back") and not one.share]
+        finished = [one for one in self.rollouts.values() if one.phase in ("done", "back") and not one.share]
         full = known is None and len(self.rollouts) >= ROLLOUTS_MAX
-        if full and not over:
+        if full and not finished:
             raise ApiError(409, "conflict", f"the limit of {ROLLOUTS_MAX} rollouts is reached: end the finished ones", NO)
         services = {name for record in self.context.fleet.agents.values() for name in (record.sections.get("services") or {})}
-        wrong = [f"{name}: no agent reports a service of this name" for name in (service, plan.to) if name not in services]
-        wrong += problems(plan)
+        errors = [f"{name}: no agent reports a service of this name" for name in (service, plan.to) if name not in services]
+        errors += problems(plan)
         if service == plan.to:
-            wrong.append("to: found the service itself, expected another one")
-        if wrong:
-            raise ApiError(400, "bad_request", "; ".join(wrong), NO)
+            errors.append("to: found the service itself, expected another one")
+        if errors:
+            raise ApiError(400, "bad_request", "; ".join(errors), NO)
         if full:
-            await self._forget(min(over, key=lambda one: one.history[-1].at))
+            await self._forget(min(finished, key=lambda one: one.history[-1].at))
         rollout = Rollout(service=service, plan=plan)
-        self._judges[service] = CanaryAnalysis(rollout, self._bounds_s)
+        self._analyses[service] = CanaryAnalysis(rollout, self._bounds_s)
         self.looks.pop(service, None)
         return await self.change(rollout, "running", 0.0, "begun", "", who)
 
     async def _forget(self, rollout: Rollout) -> None:
-        """One that is over makes room; what happened is in the audit log."""
+        """Delete a finished rollout to free a slot. Its history stays in the audit log."""
         name = rollout.service
         await self.context.store.commit({}, [ROLLOUTS + name], term=self.fence())
         del self.rollouts[name]
         self.looks.pop(name, None)
 
-    # -- agents that are restarted
+    # -- rolling restarts
 
-    async def _go_on(self) -> None:
+    async def _advance_restart(self) -> None:
         restart = self.restart
         if restart is None or restart.phase not in ("running", "paused"):
             return
         changed, following = advance(restart, self.context.fleet.agents, self._watch, self.context.now(), self.context.wall())
         if changed != restart:
             await self.keep(changed, COORDINATOR, f"restart.{changed.phase}", changed.why)
-        for name in following:  # one that does not answer must not keep the others, nor whoever wants `turn`
+        for name in following:  # an unresponsive agent must not delay the others or hold the lock
             task = asyncio.create_task(self._drain(name))
-            self._orders.add(task)
-            task.add_done_callback(self._orders.discard)
+            self._drain_tasks.add(task)
+            task.add_done_callback(self._drain_tasks.discard)
 
     async def _drain(self, name: str) -> None:
         try:
             await self.context.fleet.order(name, "drain", {})
-        except AgentCommandError as error:  # it is then missing, and found lost if it stays so
+        except AgentCommandError as error:  # it counts as lost if it does not restart in time
             self.context.log.warning("restart order failed", agent=name, text=str(error))
 
     async def begin_restart(self, plan: RestartPlan, who: str) -> Restart:
@@ -222,9 +224,11 @@ class RolloutsPart(Part):
         return await self.keep(Restart(plan=plan, started_at=self.context.wall(), of=of), who, "restart.begun", "")
 
     async def keep(self, restart: Restart, who: str, what: str, why: str) -> Restart:
-        """Store it. In the audit log is what began, ended or stopped, and who went."""
-        note = AuditEvent(who, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why)
-        await self.context.audit.commit(note, {RESTART: msgspec.json.encode(restart)}, term=self.fence())
+        """Store the restart, and audit the action with the agents that are down."""
+        audit_event = AuditEvent(
+            who, what, "agents", None, {"away": sorted(restart.away), "done": len(restart.done), "of": len(restart.of)}, why
+        )
+        await self.context.audit.commit(audit_event, {RESTART: msgspec.json.encode(restart)}, term=self.fence())
         self.restart = restart
         return restart
 
@@ -235,5 +239,5 @@ class RolloutsPart(Part):
         return SCHEMAS
 
 
-def _told(rollout: Rollout) -> dict[str, Any]:
+def _summary(rollout: Rollout) -> dict[str, Any]:
     return {"to": rollout.plan.to, "phase": rollout.phase, "share": rollout.share}

@@ -10,11 +10,11 @@ from agent.core.text import plural
 
 Agents = Mapping[str, AgentRecord]
 AGAIN_S = 5.0
-"""An agent that was told to end says that it does within that time, or is told once more."""
+"""The drain command is resent if the agent has not reported draining within this time."""
 
 
 def chosen(plan: RestartPlan, agents: Agents) -> dict[str, int]:
-    """The agents that a plan is about, with the instance that each is now. Raises ValueError."""
+    """Map the agents that the plan selects to their current instances. Raises ValueError."""
     missing = [name for name in plan.agents if name not in agents]
     if missing:
         raise ValueError(f"agents: found {', '.join(missing)}, expected agents that report")
@@ -32,28 +32,28 @@ def chosen(plan: RestartPlan, agents: Agents) -> dict[str, int]:
 
 
 class Watch:
-    """What a replica that leads has seen of a restart: when agents became ready, by its own clock."""
+    """The leader's in-memory view of a restart: when agents became ready, by its own clock."""
 
     def __init__(self) -> None:
         self._ready_since: dict[str, float] = {}
-        self._told_at: dict[str, float] = {}
+        self._drain_sent_at: dict[str, float] = {}
 
     def told(self, name: str, now: float) -> None:
-        """The agent ends: it has to become ready anew."""
+        """Record a drain command and reset the agent's readiness."""
         self._ready_since.pop(name, None)
-        self._told_at[name] = now
+        self._drain_sent_at[name] = now
 
     def unheard(self, name: str, record: AgentRecord | None, instance: int, now: float) -> bool:
-        """Whether the agent goes on as if nobody had told it to end: the word was lost with its connection, or with the leader."""
+        """Whether to resend the drain command, which may have been lost with a connection or a leader."""
         if record is None or record.state != "alive" or record.draining or record.instance != instance:
             return False
-        if now - self._told_at.setdefault(name, now) < AGAIN_S:
+        if now - self._drain_sent_at.setdefault(name, now) < AGAIN_S:
             return False
-        self._told_at[name] = now
+        self._drain_sent_at[name] = now
         return True
 
     def settled(self, name: str, record: AgentRecord | None, settle_s: float, now: float) -> bool:
-        """Whether the agent has been alive and ready for so long."""
+        """Whether the agent has been alive and ready for `settle_s`."""
         state = record.sections.get("state") if record is not None else None
         if record is None or record.state != "alive" or record.draining or not (isinstance(state, dict) and state.get("ready")):
             self._ready_since.pop(name, None)
@@ -62,9 +62,9 @@ class Watch:
 
 
 def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: float) -> tuple[Restart, list[str]]:
-    """The restart as it stands now, and whom to tell to end: they are in `away` already, which is to be stored before they are told."""
+    """Return the updated restart and the agents to drain. They are already in `away`; store it before sending the commands."""
     plan = restart.plan
-    # Those that left for good meanwhile are no business of a restart.
+    # Skip agents that have left the fleet.
     of = {
         name: instance for name, instance in restart.of.items() if name in restart.away or (name in agents and agents[name].state != "left")
     }
@@ -79,22 +79,22 @@ def advance(restart: Restart, agents: Agents, watch: Watch, now: float, wall: fl
             del away[name]
     restart = replace(restart, of=of, done=tuple(done), away=away, lost=tuple(lost))
     if len(lost) >= plan.failures_max:
-        why = f"{', '.join(lost)} did not come back within {plan.back_within:g} s: nothing more is restarted"
-        return replace(restart, phase="failed", why=why), []
-    again = [name for name in away if watch.unheard(name, agents.get(name), of[name], now)]
+        reason = f"{', '.join(lost)} did not come back within {plan.back_within:g} s: nothing more is restarted"
+        return replace(restart, phase="failed", why=reason), []
+    resend = [name for name in away if watch.unheard(name, agents.get(name), of[name], now)]
     left = [name for name in of if name not in {*done, *away, *lost}]
     if not left and not away:
         return replace(restart, phase="done", why=f"{plural(len(done), 'agent')} restarted"), []
     if restart.phase != "running":
-        return restart, again
-    # Who is missing by itself counts too: a restart must not make a bad hour worse.
-    here = {name for name in of if name not in away and watch.settled(name, agents.get(name), 0.0, now)}
-    missing = len(of) - len(away) - len(lost) - len(here)
-    room = max(int(plan.at_once * len(of)), 1) - len(away) - missing
-    ready = sorted((name for name in left if name in here), key=lambda name: (agents[name].region, agents[name].zone, name))
-    following = ready[: max(room, 0)]  # a zone at a time, as far as it goes
-    why = f"waiting for {plural(missing, 'agent')} not ready for other reasons" if missing and not away and not following else ""
-    for name in following:
+        return restart, resend
+    # Agents that are down for other reasons count against the budget, so a restart cannot worsen an outage.
+    available = {name for name in of if name not in away and watch.settled(name, agents.get(name), 0.0, now)}
+    missing = len(of) - len(away) - len(lost) - len(available)
+    budget = max(int(plan.at_once * len(of)), 1) - len(away) - missing
+    ready = sorted((name for name in left if name in available), key=lambda name: (agents[name].region, agents[name].zone, name))
+    batch = ready[: max(budget, 0)]  # one zone at a time where possible
+    reason = f"waiting for {plural(missing, 'agent')} not ready for other reasons" if missing and not away and not batch else ""
+    for name in batch:
         of[name] = agents[name].instance
         watch.told(name, now)
-    return replace(restart, why=why, away={**away, **dict.fromkeys(following, wall)}), following + again
+    return replace(restart, why=reason, away={**away, **dict.fromkeys(batch, wall)}), batch + resend

@@ -19,11 +19,11 @@ HISTORY_MAX: Final = 50
 NOBODY_KNOWS: Final = -1
 NO_FLOOR: Final = ReplicaFloor(0, "")
 HOURS_MAX: Final = 48
-"""Of loads that are stored in one commit."""
+"""Maximum hours of load history per commit."""
 
 
 class Hour(Struct, frozen=True):
-    """A day's capacity, an hour of it. at: Unix time of its beginning. load, replicas, price_hour: low, expected, high."""
+    """One hour of the capacity plan, starting at Unix time `at`. The other fields are (low, expected, high)."""
 
     at: int
     load: tuple[float, float, float]
@@ -31,8 +31,8 @@ class Hour(Struct, frozen=True):
     price_hour: tuple[float, float, float] | None
 
 
-class _Taught(Forecaster):
-    """Tells each minute to all who learn from it."""
+class _RecordingForecaster(Forecaster):
+    """Feeds each minute's load to the model, the daily forecaster and the history to be stored."""
 
     def __init__(self, autoscaler: "Autoscaler", model: Forecaster, lifecycle: Lifecycle | None = None) -> None:
         self.lifecycle = lifecycle
@@ -52,65 +52,69 @@ class _Taught(Forecaster):
 class Autoscaler:
     """now: monotonic seconds; wall: Unix time."""
 
-    def __init__(self, name: str, policy: ScalingPolicy, standing: ScalingStatus, now: float, train: bool = False) -> None:
+    def __init__(self, name: str, policy: ScalingPolicy, status: ScalingStatus, now: float, train: bool = False) -> None:
         self.name = name
         self.train = train
         """Whether the service gets a learned forecast."""
         self.policy = policy
-        self.standing = standing
+        self.standing = status
         self.day = DailyForecaster()
         self.minutes: dict[int, float] = {}
         """Loads of this hour, and older ones that are not stored yet."""
         self.news = 0
-        """Minutes that are not stored yet."""
+        """Number of minutes not stored yet."""
         self.engine = self.made(policy)
-        self.engine.carried = standing.carried
+        self.engine.carried = status.carried
         self.learnt = False
-        """Whether what the leaders before saw of the load is known."""
-        if standing.at:  # so that agents that have not reported yet are missed for no less than the window
-            self.engine.pace.remember(now, standing.replicas)
-        self.wanted = standing.replicas if standing.at else None
-        """What was recommended last; None: nothing yet."""
-        self.told = standing.told
-        """Replicas that the webhook was told of and that are still to come or go. None: there are as many as are wished for;
-        `NOBODY_KNOWS` after a failure, as it may have been heard all the same."""
+        """Whether the load history stored by earlier leaders has been loaded."""
+        if status.at:  # gives agents a full stabilization window to report before scaling down
+            self.engine.pace.remember(now, status.replicas)
+        self.wanted = status.replicas if status.at else None
+        """The last recommendation, or None before the first."""
+        self.told = status.told
+        """The replica count sent to the webhook and not yet reached, or None if nothing is pending. `NOBODY_KNOWS` after a failed call,
+        which may still have been delivered.
+        """
         self.trouble = ""
-        """What went wrong at the last decision."""
+        """The error from the last decision, if any."""
         self.woken = False
-        """Somebody asked for it while it had no replica."""
-        self._asked_at = now
+        """Whether a wake request arrived while the service had no replicas."""
+        self._active_at = now
         self._count: int | None = None
 
     def made(self, policy: ScalingPolicy) -> Engine:
-        """A new one, whose forecaster tells this keeper what it learns."""
+        """Build an engine whose forecaster also records its samples in this autoscaler."""
         minutes, quantile = horizon(policy), policy.forecast.quantile
         rule = Seasonal(minutes, (quantile,))
         if not self.train or not policy.forecast.enabled:
-            return Engine(policy, _Taught(self, rule))
+            return Engine(policy, _RecordingForecaster(self, rule))
         lifecycle = Lifecycle(forecast_model(self.name, minutes, quantile))
-        return Engine(policy, _Taught(self, LearnedForecast(rule, lifecycle), lifecycle))
+        return Engine(policy, _RecordingForecaster(self, LearnedForecast(rule, lifecycle), lifecycle))
 
     @property
     def lifecycle(self) -> Lifecycle | None:
         """The learned forecast's samples and versions."""
         forecaster = self.engine.forecaster
-        return forecaster.lifecycle if isinstance(forecaster, _Taught) else None
+        return forecaster.lifecycle if isinstance(forecaster, _RecordingForecaster) else None
 
     def unstored(self) -> dict[int, dict[int, float]]:
-        """What is to be stored, by hour: whole hours, as each is stored in one place; the latest of them where the store was long away."""
+        """Return the loads to store, as complete hours because each hour is one key.
+
+        After a long store outage, only the latest `HOURS_MAX`.
+        """
         found: dict[int, dict[int, float]] = {}
         for minute, value in self.minutes.items():
             found.setdefault(minute // 60, {})[minute] = value
         return {hour: found[hour] for hour in sorted(found)[-HOURS_MAX:]}
 
     def stored(self) -> None:
-        """It is."""
+        """Mark the pending loads as stored."""
         latest = max(self.minutes, default=0) // 60
         self.minutes = {minute: value for minute, value in self.minutes.items() if minute // 60 == latest}
         self.news = 0
 
     def follow(self, policy: ScalingPolicy) -> bool:
-        """Another policy. Whether the forecast is to learn anew, as it looks ahead for another time."""
+        """Apply a new policy. Return whether the forecaster must be retrained because its horizon or settings changed."""
         engine = self.made(policy)
         engine.carried, engine.pace = self.engine.carried, self.engine.pace
         same = (policy.start_up, policy.forecast) == (self.policy.start_up, self.policy.forecast)
@@ -124,8 +128,11 @@ class Autoscaler:
     def decide(
         self, now: float, wall: float, observations: Observations, current: int | None, each: float = 1.0, floor: ReplicaFloor = NO_FLOOR
     ) -> Decision:
-        """current: replicas that there should be, as the place where they run has it. None: it does not say; those that report are
-        counted. each: how many of them one that reports counts as. floor: by a rollout."""
+        """Compute the next decision.
+
+        `current` is the platform's desired replica count; if None, reporting replicas are counted. `each` is how many replicas one reporter
+        represents. `floor` is the minimum that a rollout requires.
+        """
         silent = observations.silent(self.name, self.standing.replicas if current is None else whole(current / each))
         if current is None:
             count = observations.count(self.name) + silent
@@ -133,28 +140,31 @@ class Autoscaler:
         load, requests = (observations.load(self.name, metric) for metric in (self.policy.forecast.metric, "requests"))
         if current:
             self.woken = False
-        if load != 0 or requests != 0 or silent:  # who is silent may be asked
-            self._asked_at = now
+        if load != 0 or requests != 0 or silent:  # a silent replica may be receiving requests
+            self._active_at = now
         if self._count is not None:
             self.engine.pace.changed(now, current - self._count)
         self._count = current
-        readings, asked = observations.readings(self.name, self.policy), self.woken or bool(requests)
-        least = current if floor.least is None else floor.least
-        seen = Seen(current, readings, load, now - self._asked_at, silent, each, asked, least, floor.why)
+        readings, has_demand = observations.readings(self.name, self.policy), self.woken or bool(requests)
+        minimum = current if floor.least is None else floor.least
+        seen = Seen(current, readings, load, now - self._active_at, silent, each, has_demand, minimum, floor.why)
         return self.engine.decide(now, wall, seen)
 
     def to_tell(self, decision: Decision, changed: bool | None) -> bool:
-        """Whether the webhook is to be told. changed: whether Kubernetes was; None: it is the webhook that has it done. Then a load that
-        went before the replicas came is news too: they are still to come."""
+        """Whether to call the webhook.
+
+        `changed` is whether Kubernetes was updated, or None if the webhook applies decisions. In that case it is also called when load
+        falls before the requested replicas have started.
+        """
         if changed is not None or self.told == NOBODY_KNOWS:
             return bool(changed) or self.told == NOBODY_KNOWS
         known = decision.before if self.told is None else self.told
         if known == decision.before == decision.replicas:
-            self.told = None  # it is done: whoever changes it from here on, that is to be put right
+            self.told = None  # target reached; later external changes must be corrected
         return known != decision.replicas
 
     def stand(self, decision: Decision, wall: float, told: ScalingDecision | None) -> ScalingStatus:
-        """How it stands after a decision; told: where it is one to remember."""
+        """Update and return the status after a decision. `told`, if given, is appended to the history."""
         chosen = decision.mix
         history = (*self.standing.history, told)[-HISTORY_MAX:] if told is not None else self.standing.history
         self.standing = ScalingStatus(
@@ -175,7 +185,7 @@ class Autoscaler:
         return self.standing
 
     def plan(self) -> list[Hour]:
-        """The next 24 hours; empty before a day is known."""
+        """Return the plan for the next 24 hours. Empty until a day of load is known."""
         return [self._hour(at, band) for at, band in self.day.ahead()]
 
     def _hour(self, at: int, band: tuple[float, float, float]) -> Hour:

@@ -23,7 +23,7 @@ _TERM: Final = re.compile(r"\s*([A-Za-z0-9./_-]+)\s*==?\s*([A-Za-z0-9._-]*)\s*")
 
 
 def application(status_cache: StatusCache, names: tuple[str, ...], closed: bool) -> web.Application:
-    """closed: only who shows a certificate that is believed is served; names: with one of these common names, where there are any."""
+    """Build the app. `closed` requires a trusted client certificate; `names`, if not empty, restricts its common name."""
 
     @web.middleware
     async def admit(request: web.Request, handler: Any) -> web.StreamResponse:
@@ -53,7 +53,7 @@ class _Metrics:
         self._status_cache = status_cache
 
     async def values(self, request: web.Request) -> web.Response:
-        """Raises nothing: what is wrong is a `Status`, and an HPA then leaves its replicas as they are."""
+        """Return metric values. Errors are returned as a `Status`, on which an HPA keeps its replica count."""
         metric = request.match_info["metric"]
         if metric not in (REPLICAS, LOAD):
             return _status(404, "NotFound", f"found metric {metric[:80]!r}, expected {REPLICAS} or {LOAD}")
@@ -64,34 +64,34 @@ class _Metrics:
         if wanted.keys() - {LABEL}:
             return _status(400, "BadRequest", f"found labels {sorted(wanted)}, expected {LABEL}")
         try:
-            standings = await self._status_cache.standings()
+            statuses = await self._status_cache.standings()
         except StoreError as error:
             return _status(503, "ServiceUnavailable", str(error))
-        found = {name: one for name, one in sorted(standings.items()) if wanted.get(LABEL, name) == name}
-        items = [item for name, one in found.items() if (item := _item(metric, name, one)) is not None]
+        found = {name: status for name, status in sorted(statuses.items()) if wanted.get(LABEL, name) == name}
+        items = [item for name, status in found.items() if (item := _item(metric, name, status)) is not None]
         if not items:
             return _status(404, "NotFound", f"no fresh decision of the coordinator for {wanted.get(LABEL, 'any service')}")
-        if len(items) > 1:  # an HPA would take their sum
+        if len(items) > 1:  # an HPA would sum them
             text = f"labelSelector: found none, expected a selector such as {LABEL}={next(iter(found))}: there are {len(items)} services"
             return _status(400, "BadRequest", text)
         return web.json_response({"kind": "ExternalMetricValueList", "apiVersion": VERSION, "metadata": {}, "items": items})
 
 
-def _item(metric: str, service: str, standing: ScalingStatus) -> dict[str, Any] | None:
-    value = standing.replicas if metric == REPLICAS else standing.load_ahead
+def _item(metric: str, service: str, status: ScalingStatus) -> dict[str, Any] | None:
+    value = status.replicas if metric == REPLICAS else status.load_ahead
     if value is None:
         return None
-    at = datetime.fromtimestamp(int(standing.at), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    at = datetime.fromtimestamp(int(status.at), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     return {"metricName": metric, "metricLabels": {LABEL: service}, "timestamp": at, "value": quantity(value)}
 
 
 def quantity(value: float) -> str:
-    """As Kubernetes writes numbers: whole, or in thousandths."""
+    """Format a Kubernetes quantity: an integer, or thousandths."""
     return str(int(value)) if value == int(value) else f"{round(value * 1000)}m"
 
 
 def selector(text: str) -> dict[str, str]:
-    """A label selector of equalities: `service=web`. Raises ValueError for any other."""
+    """Parse an equality label selector such as `service=web`. Raises ValueError for other kinds."""
     found = {}
     for term in text.split(",") if text.strip() else ():
         match = _TERM.fullmatch(term)
@@ -143,5 +143,5 @@ async def _resources(request: web.Request) -> web.Response:
 
 
 async def _openapi(request: web.Request) -> web.Response:
-    """The API server asks each extension for one."""
+    """The API server requests an OpenAPI document from every extension."""
     return web.json_response({"swagger": "2.0", "info": {"title": "Pilotfish", "version": "v1beta1"}, "paths": {}})

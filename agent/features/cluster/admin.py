@@ -94,7 +94,7 @@ class ClusterApi(AdminApi):
             raise RequestError(400, "op: expected one of list, install, use, remove")
         if (op == "list") != (key == "") or (key and not _is_key(key)):
             expected = "none for list" if op == "list" else "base64 of 16, 24 or 32 bytes"
-            raise RequestError(400, f"key: expected {expected}")  # what was found may be a key with a slip in it: it is not repeated
+            raise RequestError(400, f"key: expected {expected}")  # do not echo the value: it may be a mistyped key
         try:
             return json_response(await node.change_keys(op, key))
         except ValueError as error:
@@ -166,7 +166,7 @@ async def _member(request: web.Request) -> str:
 
 
 async def _body(request: web.Request, names: set[str]) -> dict[str, str]:
-    """The texts of a JSON object; raises RequestError."""
+    """Parse a JSON object whose values are strings. Raises RequestError."""
     try:
         body = await read_json(request)
     except ValueError:

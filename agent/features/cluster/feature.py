@@ -68,7 +68,7 @@ class ClusterFeature(Feature):
 
 
 def make_node(agent: AgentContext, settings: Settings) -> ClusterNode:
-    """The agent's part in its cluster, not started yet."""
+    """Build the agent's cluster node without starting it."""
     assert settings.cluster is not None
     node = ClusterNode(settings.cluster, agent.agent_id, settings.agent.region, settings.agent.zone, agent.log)
     if settings.cluster.wan is not None:
@@ -80,23 +80,23 @@ def make_node(agent: AgentContext, settings: Settings) -> ClusterNode:
 
 
 def _cache_use(agent: AgentContext) -> CacheUse:
-    hits = asked = 0
+    hits = lookups = 0
     for name, counters in agent.path.counters.items():
         cluster = agent.path.clusters.get(name)
         if cluster is not None and cluster.service.cache.enabled:
             for index, series in enumerate(counters.table):
                 if series is not None:
-                    asked += series.count
+                    lookups += series.count
                     hits += series.count if index // CLASSES in ANSWERED else 0
     store = agent.path.store
-    return CacheUse(store.count, store.used_bytes, hits, asked)
+    return CacheUse(store.count, store.used_bytes, hits, lookups)
 
 
 def announced_specs(settings: Settings) -> list[tuple[Announcement, EndpointSpec]]:
-    """What (valid) settings announce, with the address made ready."""
+    """Pair each announcement in validated settings with its parsed endpoint."""
     found = []
-    for one in settings.announce:
-        place = parse_address(one.address)
-        if place is not None:
-            found.append((one, EndpointSpec(place[0], place[1], one.weight, one.zone)))
+    for announcement in settings.announce:
+        address = parse_address(announcement.address)
+        if address is not None:
+            found.append((announcement, EndpointSpec(address[0], address[1], announcement.weight, announcement.zone)))
     return found

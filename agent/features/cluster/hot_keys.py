@@ -9,41 +9,41 @@ from agent.core.gossip.bloom import Builder
 from agent.core.gossip.facts import HotKeys
 
 KEYS: Final = 768
-"""960 octets: a filter must fit a packet of gossip."""
+"""Gives a 960-byte filter, which must fit in one gossip packet."""
 LOOK_EVERY: Final = 30
-"""Seconds between two looks at the cache."""
+"""Seconds between cache scans."""
 LOOK_EVERY_NONE: Final = 5
-"""While nothing is hot yet."""
+"""Seconds between cache scans while no key is hot."""
 ADDED_A_SECOND: Final = 128
-"""Half a millisecond."""
+"""Adding this many keys takes about half a millisecond."""
 CHANGED_LEAST: Final = 0.1
-"""Where a smaller share of the keys came or went, the filter that was told stays."""
+"""The published filter is rebuilt only if more than this fraction of the keys changed."""
 
 
 class HotDigest:
-    """`value` is what to tell; None while there is nothing. `tick` each second."""
+    """Call `tick` every second. `value` is the digest to publish, or None if no key is hot."""
 
     def __init__(self) -> None:
         self.value: HotKeys | None = None
         self._keys: frozenset[bytes] = frozenset()
         self._building: Builder | None = None
-        self._left: list[bytes] = []
+        self._pending: list[bytes] = []
         self._wait = 0
 
     def tick(self, store: CacheStore) -> None:
         if self._building is not None:
-            batch, self._left = self._left[:ADDED_A_SECOND], self._left[ADDED_A_SECOND:]
+            batch, self._pending = self._pending[:ADDED_A_SECOND], self._pending[ADDED_A_SECOND:]
             for key in batch:
                 self._building.add(key)
-            if not self._left:
+            if not self._pending:
                 self.value, self._building = self._building.value, None
             return
         self._wait -= 1
         if self._wait <= 0:
-            self._look(store)
+            self._scan(store)
             self._wait = LOOK_EVERY if self._keys else LOOK_EVERY_NONE
 
-    def _look(self, store: CacheStore) -> None:
+    def _scan(self, store: CacheStore) -> None:
         found = hottest(store, time(), KEYS)
         keys = frozenset(found)
         if len(keys ^ self._keys) <= CHANGED_LEAST * len(self._keys):
@@ -52,4 +52,4 @@ class HotDigest:
         if not keys:
             self.value = None
         else:
-            self._building, self._left = Builder(len(found)), found
+            self._building, self._pending = Builder(len(found)), found

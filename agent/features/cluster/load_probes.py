@@ -12,42 +12,42 @@ from agent.core.gossip.facts import Load
 from agent.core.routing.cluster import Cluster
 
 OLD_S: Final = 5.0
-"""A report that is older is asked for; half of the time for which one counts (`advice.FRESH_S`), so that there is time for an answer."""
+"""Age at which a report triggers a probe. Half its lifetime (`advice.FRESH_S`), which leaves time for the response."""
 PROBES_A_SECOND: Final = 8
-"""Some 2 kB a second; 40 members are kept fresh by it."""
+"""About 2 kB/s, enough to keep 40 members fresh."""
 IN_USE_S: Final = 10.0
-"""An endpoint that had no request for so long is not asked about."""
+"""Endpoints idle for this long are not probed."""
 WAIT_S: Final = 1.0
 AGAIN_S: Final = 2.0
-"""A member that was asked is not asked again sooner, answer or none."""
+"""Minimum interval between probes of one member, whether or not it responded."""
 
 
 class LoadProbes:
-    """`ask(member)`: its load; LookupError or TimeoutError. `heard(member, load, now)` is told each answer."""
+    """`ask` fetches a member's load, or raises LookupError or TimeoutError. `heard(member, load, now)` receives each result."""
 
-    def __init__(self, ask: Callable[[str, float], Awaitable[Load]], heard: Callable[[str, Load, float], None]) -> None:
-        self._ask = ask
-        self._heard = heard
-        self._asked_at: dict[str, float] = {}
+    def __init__(self, fetch_load: Callable[[str, float], Awaitable[Load]], on_load: Callable[[str, Load, float], None]) -> None:
+        self._ask = fetch_load
+        self._heard = on_load
+        self._probed_at: dict[str, float] = {}
         self._requests: dict[str, tuple[int, float]] = {}
-        """Address → requests so far, and when they became more."""
+        """Address → (request count, time it last changed)."""
         self._tasks: set[asyncio.Task[None]] = set()
         self.sent = 0
         self.answered = 0
 
     def tick(self, clusters: Iterable[Cluster], members: Mapping[str, list[str]], reported_at: Callable[[str], float], now: float) -> None:
-        """Each second. members: to the addresses that they announce. reported_at: when the load of an address was heard last."""
+        """Call every second. `members` maps names to announced addresses; `reported_at` gives an address's last report time."""
         used = self._used(clusters, now)
-        self._asked_at = {member: at for member, at in self._asked_at.items() if now - at < AGAIN_S}
-        old: list[tuple[float, str]] = []
+        self._probed_at = {member: at for member, at in self._probed_at.items() if now - at < AGAIN_S}
+        stale: list[tuple[float, str]] = []
         for member, addresses in members.items():
-            if member in self._asked_at or not any(address in used for address in addresses):
+            if member in self._probed_at or not any(address in used for address in addresses):
                 continue
             at = min(reported_at(address) for address in addresses)
             if now - at > OLD_S:
-                old.append((at, member))
-        for _, member in sorted(old)[:PROBES_A_SECOND]:
-            self._asked_at[member] = now
+                stale.append((at, member))
+        for _, member in sorted(stale)[:PROBES_A_SECOND]:
+            self._probed_at[member] = now
             self.sent += 1
             task = asyncio.ensure_future(self._probe(member, now))
             self._tasks.add(task)

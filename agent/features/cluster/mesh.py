@@ -32,17 +32,17 @@ if TYPE_CHECKING:
     from agent.cluster.snapshot import Row
 
 LAG_DEGRADED_S: Final = 0.25
-"""An agent whose event loop is so late says that it is degraded."""
+"""Event loop lag above which the agent reports itself as degraded."""
 JUDGED_MAX: Final = 64
 LOOK_MEMBERS_A_SECOND: Final = 200
-"""Members are looked over each second, more seldom where there are more: what is urgent comes by itself."""
+"""Limits the member scan, which runs at most once a second. Urgent changes arrive through callbacks."""
 DEFAULT_POLICY: Final = CachePolicy()
 WITHDRAW_S: Final = 0.5
-"""The least between withdrawing an announcement and closing listeners: rumour reaches a thousand members in less."""
+"""Minimum delay between withdrawing announcements and closing listeners. Gossip reaches 1,000 members sooner."""
 
 
 class MeshNode(Protocol):
-    """What is used of `agent.cluster.node.ClusterNode`; tests bring one of their own."""
+    """The subset of `agent.cluster.node.ClusterNode` that the mesh uses. Tests supply a fake."""
 
     on_endpoints: Callable[[dict[str, tuple[AnnouncedEndpoint, ...]]], None]
     on_invalidation: Callable[[Invalidation], None]
@@ -64,7 +64,7 @@ class MeshNode(Protocol):
 
 
 class Mesh:
-    """Between one agent's data path and its fabric."""
+    """Connects an agent's data path to its cluster node."""
 
     def __init__(self, agent: AgentContext, keep_s: float) -> None:
         self.agent = agent
@@ -73,7 +73,7 @@ class Mesh:
         self.advice = Advice()
         self.remote = RemoteLoads()
         self._predictive: list[PredictiveCluster] = []
-        self.probes = LoadProbes(self._ask_load, self._heard_load)
+        self.probes = LoadProbes(self._fetch_load, self._record_load)
         self.outbox = Outbox()
         self.meter = LoadMeter()
         self.hot = HotDigest()
@@ -83,26 +83,26 @@ class Mesh:
         self.received: dict[str, int] = {}
         self.stale_marks = 0
         self.on_objects: Callable[[str, bytes, bytes], None] = lambda kind, host, value: None
-        """What others say of writes to objects (`core.objects.words`), where there is an object cache."""
+        """Receives peers' object invalidations. Set by the object cache, if there is one."""
         self.on_objects_missed: Callable[[float], None] = lambda older_than: None
-        """What they said before that moment (`time.perf_counter`) may have been missed."""
+        """Called when object invalidations before the given time (`time.perf_counter`) may have been missed."""
         self.refused = 0
-        """Announcements that no request could be sent to: no IP address, or no weight."""
+        """Count of unusable announcements, such as those without an IP address or weight."""
         self._found: dict[str, tuple[AnnouncedEndpoint, ...]] = {}
         self._members: dict[str, list[str]] = {}
         """Addresses that each member announces."""
         self._opened: dict[str, set[str]] = {}
         self._started = False
-        """Whether the fabric has ever run: before, it has no members to ask for."""
+        """Whether the node has ever run. Before that it has no member list."""
         self._look_at = 0.0
         self._classes: dict[str, int] = {}
-        """Regions by class of latency."""
+        """Latency class of each region."""
         self._applying = False
         self._flushing = False
         self._timer: asyncio.TimerHandle | None = None
 
     def attach(self, node: MeshNode) -> None:
-        """Take part; to be called before the fabric starts."""
+        """Register the callbacks. Call before the node starts."""
         self.node = node
         node.on_endpoints = self.on_endpoints
         node.on_invalidation = self.on_invalidation
@@ -113,7 +113,7 @@ class Mesh:
         self.agent.path.tell = self.tell
 
     def install(self, wanted: list[tuple[Announcement, EndpointSpec]]) -> None:
-        """Take what the configuration announces."""
+        """Apply the configured announcements."""
         self.announcer.install(wanted)
 
     def stop(self) -> None:
@@ -126,11 +126,11 @@ class Mesh:
     # -- endpoints
 
     def announced(self, service: str) -> list[EndpointSpec]:
-        """The endpoints of a service that members announce, ourselves included."""
+        """Return the endpoints that members, including this one, announce for a service."""
         return self.directory.endpoints().get(service, [])
 
     def on_endpoints(self, found: dict[str, tuple[AnnouncedEndpoint, ...]]) -> None:
-        """Members announce these now."""
+        """Replace the set of announced endpoints."""
         self._found = found
         self._schedule()
 
@@ -141,7 +141,7 @@ class Mesh:
         self._schedule()
 
     def _schedule(self) -> None:
-        """Once each turn of the loop, however many members came and went in it."""
+        """Coalesce membership changes into one update per event-loop iteration."""
         if not self._applying:
             self._applying = True
             self.agent.loop.call_soon(self._apply)
@@ -161,7 +161,7 @@ class Mesh:
                 self.refused += 1
                 continue
             rows.setdefault(one.fact.service, []).append((one.member, spec))
-            if not one.far:  # what a gateway reports is its own load, not that of other regions' endpoints
+            if not one.far:  # a gateway reports its own load, not that of other regions' endpoints
                 self._members.setdefault(one.member, []).append(spec.address)
         self.directory.update(rows, self._states(self._others()), self.agent.loop.time())
         self._install()
@@ -173,7 +173,7 @@ class Mesh:
                 sources.take_announced(endpoints.get(name, []))
 
     def _states(self, others: list["Row"]) -> dict[str, str]:
-        """Of the other members. Once we have left, we know of none whether it is there: what they announced last is kept for a while."""
+        """Return the other members' states. After this agent leaves, all count as failed, so their endpoints are kept for a while."""
         states = {row.name: row.state for row in others}
         return states if self._running else dict.fromkeys(states, FAILED)
 
@@ -185,7 +185,7 @@ class Mesh:
         rows = self.node.members() if self._started and self.node is not None else []
         return [row for row in rows if row.name != self.agent.agent_id]
 
-    # -- what this agent says
+    # -- published state
 
     def _own(self) -> list[EndpointFact]:
         identity = self.agent.settings.agent
@@ -195,68 +195,68 @@ class Mesh:
         ]
 
     def facts(self) -> LocalFacts:
-        """Asked by the fabric about each second."""
+        """Return the state to gossip. The node calls this about once a second."""
         agent = self.agent
         load = self.meter.read(agent.path, agent.application, agent.loop_lag_s)
-        return LocalFacts(self._health(), load, self._judgements(), tuple(self._own()), self.hot.value)
+        return LocalFacts(self._health(), load, self._endpoint_reports(), tuple(self._own()), self.hot.value)
 
     def report(self, ai: float | None, in_flight: int | None, queue: int | None, metrics: Mapping[str, float], ttl_s: float) -> None:
-        """The application reports its load; what is None it does not say."""
+        """Record the application's load report. None marks a value that it did not report."""
         self.meter.app = AppReport(ai, in_flight, queue, metrics, ttl_s)
 
     def _health(self) -> Health:
         agent = self.agent
         if agent.path.draining:
             return Health(3, "draining")
-        ready, why = agent.ready()
+        ready, reason = agent.ready()
         if not ready:
-            return Health(2, why[:256])
+            return Health(2, reason[:256])
         if agent.loop_lag_s > LAG_DEGRADED_S:
             return Health(1, f"the event loop is {agent.loop_lag_s * 1000:.0f} ms late")
         return Health()
 
-    def _judgements(self) -> dict[str, EndpointReports]:
+    def _endpoint_reports(self) -> dict[str, EndpointReports]:
         now = self.agent.loop.time()
         found: dict[str, EndpointReports] = {}
         for name, cluster in self.agent.path.clusters.items():
-            judged = _judged(cluster, now)
-            if judged and name != "application" and len(name) <= 128:
-                found[name] = EndpointReports(judged)
+            unhealthy = _unhealthy_endpoints(cluster, now)
+            if unhealthy and name != "application" and len(name) <= 128:
+                found[name] = EndpointReports(unhealthy)
         return found
 
     def holders(self, service: str, host: bytes, target: bytes) -> tuple[list[str], int]:
-        """Which other members seem to hold a response as one that is asked for much, and how many tell of theirs at all."""
+        """Return the other members whose hot-key digest probably contains the URL, and how many members publish a digest."""
         table = self.agent.path.table
         keys = {key_of(service, host.lower(), target, DEFAULT_POLICY)}
         keys.update(key_of(shaped, host.lower(), target, policy) for shaped, policy in table.shaped if shaped.startswith(service))
         return self.node.holders(tuple(sorted(keys))) if self.node is not None else ([], 0)
 
     def withdraw(self) -> float:
-        """Announce nothing any more; how long others need to see it."""
+        """Withdraw all announcements. Return the seconds that peers need to notice."""
         return WITHDRAW_S if self.announcer.withdraw() and self.node is not None else 0.0
 
-    # -- what others say
+    # -- state from peers
 
     def on_loads(self, loads: dict[str, ReportedLoad]) -> None:
         """Loads of live members, each as last reported."""
         now = self.agent.loop.time()
         for member, reported in loads.items():
-            self._heard_load(member, reported.load, now - reported.age_s)
+            self._record_load(member, reported.load, now - reported.age_s)
 
-    def _heard_load(self, member: str, load: Load, now: float) -> None:
+    def _record_load(self, member: str, load: Load, now: float) -> None:
         for address in self._members.get(member, ()):
             self.remote.report(address, float(load.in_flight + load.queue), max(load.cpu, load.ai), now)
             for cluster in self._predictive:
                 if (stats := cluster.estimator.stats.get(address)) is not None:
                     stats.set_report({name: float(getattr(load, name)) for name in REPORTED}, now, False)
 
-    async def _ask_load(self, member: str, wait_s: float) -> Load:
+    async def _fetch_load(self, member: str, wait_s: float) -> Load:
         if self.node is None:
             raise LookupError(member)
         return await self.node.ask_load(member, wait_s)
 
     def on_judgements(self, judgements: dict[str, dict[str, EndpointReports]]) -> None:
-        """Live members' judgements, by service."""
+        """Apply the breaker and ejection states that live members report, keyed by member and service."""
         now = self.agent.loop.time()
         for peer in self._opened.keys() - judgements.keys():
             self.advice.forget(peer)
@@ -266,8 +266,8 @@ class Mesh:
                 continue
             opened = {
                 address
-                for judged in services.values()
-                for address, state in judged.endpoints.items()
+                for unhealthy in services.values()
+                for address, state in unhealthy.endpoints.items()
                 if state.breaker == OPEN or state.ejected
             }
             for address in self._opened.get(peer, set()) - opened:
@@ -277,12 +277,12 @@ class Mesh:
             self._opened[peer] = opened
 
     def tick(self, now: float) -> None:
-        """To be called about each second."""
+        """Call about once a second."""
         self._started = self._started or self._running
         self._predictive = [cluster for cluster in self.agent.path.clusters.values() if isinstance(cluster, PredictiveCluster)]
         self.hot.tick(self.agent.path.store)
         if now >= self._look_at:
-            self._look(now)
+            self._scan_members(now)
         if self._running:
             others = {member: addresses for member, addresses in self._members.items() if member != self.agent.agent_id}
             self.probes.tick(self.agent.path.clusters.values(), others, self.remote.reported_at, now)
@@ -292,14 +292,14 @@ class Mesh:
             for endpoint in self.advice.apply(cluster.endpoints, now):
                 cluster.note(now, "cautious", endpoint=endpoint.address)
 
-    def _look(self, now: float) -> None:
-        """See who is there, and how far."""
+    def _scan_members(self, now: float) -> None:
+        """Refresh member states and region latencies."""
         rows = self._others()
         self._look_at = now + len(rows) / LOOK_MEMBERS_A_SECOND
         states = self._states(rows)
         self.advice.members(sum(state in PRESENT for state in states.values()), sum(state == FAILED for state in states.values()))
-        far = self.node.region_round_trips() if self.node is not None else {}
-        nearest = {region: rtt_s * 1000.0 for region, rtt_s in far.items() if rtt_s}
+        region_rtts = self.node.region_round_trips() if self.node is not None else {}
+        nearest = {region: rtt_s * 1000.0 for region, rtt_s in region_rtts.items() if rtt_s}
         for row in rows:
             if row.state in PRESENT and row.rtt_ms and row.region:
                 nearest[row.region] = min(nearest.get(row.region, row.rtt_ms), row.rtt_ms)
@@ -312,7 +312,7 @@ class Mesh:
     # -- purges
 
     def on_invalidation(self, item: Invalidation) -> None:
-        """Another agent purged this."""
+        """Apply another agent's invalidation."""
         if item.kind in OBJECT_KINDS:
             self.on_objects(item.kind, item.host, item.value)
             return
@@ -321,7 +321,7 @@ class Mesh:
         purge(self.agent.path, item.kind, item.host, item.value, item.soft, True)
 
     def on_mark_stale(self, older_than: float, hosts: tuple[bytes, ...]) -> None:
-        """Purges were missed, and cannot be had any more."""
+        """Mark entries stale after missing purges that can no longer be recovered."""
         self.stale_marks += 1
         self.on_objects_missed(older_than)
         if hosts:
@@ -331,7 +331,7 @@ class Mesh:
             self.agent.path.store.mark_stale(older_than)
 
     def tell(self, service: str, host: bytes, target: bytes) -> None:
-        """An unsafe request made a URL stale here."""
+        """Queue a broadcast for a URL that an unsafe request invalidated locally."""
         cluster = self.agent.path.clusters.get(service)
         if cluster is not None and not caches(cluster):
             return
@@ -342,13 +342,13 @@ class Mesh:
 
     def _flush(self) -> None:
         now = self.agent.loop.time()
-        for order in self.outbox.due(now):
+        for pending in self.outbox.due(now):
             try:
-                if order.wide:
-                    self.purge("service", b"", order.service.encode(), True)
+                if pending.wide:
+                    self.purge("service", b"", pending.service.encode(), True)
                 else:
-                    self.purge("url", order.host, order.target, False)
-            except ValueError:  # a name that no packet holds
+                    self.purge("url", pending.host, pending.target, False)
+            except ValueError:  # the name does not fit in a packet
                 self.purge("all", b"", b"", True)
         wait_s = self.outbox.wait_s(now)
         self._flushing = wait_s >= 0.0
@@ -356,21 +356,21 @@ class Mesh:
             self._timer = self.agent.loop.call_later(max(wait_s, 0.005), self._flush)
 
     def purge(self, kind: str, host: bytes, value: bytes, soft: bool) -> str:
-        """Tell everyone what was purged here; the context. ValueError: it cannot be said."""
+        """Broadcast a local purge and return its causal context. Raises ValueError if it cannot be encoded."""
         assert self.node is not None, "attached"
         context = self.node.invalidate(kind, host, value, soft)
         self.sent[kind] = self.sent.get(kind, 0) + 1
         return context
 
     async def purge_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str) -> PurgeResult:
-        """The same, and wait for who acknowledges. ValueError also where `after` is no context."""
+        """Like `purge`, but wait for acknowledgements. Also raises ValueError if `after` is not a valid context."""
         assert self.node is not None, "attached"
         self.sent[kind] = self.sent.get(kind, 0) + 1
         return await self.node.invalidate_and_wait(kind, host, value, soft, wait_s, after)
 
 
 def caches(cluster: Cluster) -> bool:
-    """Whether anything of the service may be stored anywhere."""
+    """Whether the service or any of its routes has caching enabled."""
     service = cluster.service
     return service.cache.enabled or any(route.cache is not None and route.cache.enabled for route in service.routes)
 
@@ -383,8 +383,8 @@ def _spec(one: AnnouncedEndpoint) -> EndpointSpec | None:
     return EndpointSpec(fact.address, fact.port, fact.weight, fact.zone, fact.region, origin)
 
 
-def _judged(cluster: Cluster, now: float) -> dict[str, EndpointState]:
-    """The endpoints that are not as they should be."""
+def _unhealthy_endpoints(cluster: Cluster, now: float) -> dict[str, EndpointState]:
+    """Return the endpoints that are ejected or whose breaker is not closed."""
     found: dict[str, EndpointState] = {}
     for endpoint in cluster.endpoints:
         ejected = endpoint.ejected_until > now

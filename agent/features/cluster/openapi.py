@@ -60,7 +60,7 @@ _ONE_PEER: Final = fields(member=TEXT, breaker=one_of("closed", "open", "half-op
 
 
 def _components(clusters: Schema) -> dict[str, Schema]:
-    """clusters: the schema of `/clusters`, whose endpoints the mesh shows with more."""
+    """Build the schemas. `clusters` is the `/clusters` schema, whose endpoints the mesh view extends."""
     service = clusters["items"]
     endpoint = service["properties"]["endpoints"]["items"]
     known = fields(**endpoint["properties"], announced_by=TEXT, peers_say=array(_ONE_PEER))

@@ -8,12 +8,12 @@ if TYPE_CHECKING:
 
 STATES: Final = ("alive", "suspect", "dead", "left")
 MATRIX_MAX: Final = 24
-"""More members than this are shown by zone: a matrix that grows with the square of them is read by nobody."""
+"""Larger clusters are shown by zone, because a per-member matrix would be unreadable."""
 
 SAMPLE: Final = 8
-"""Members of a zone whose round trips stand for it: enough for a median, and a thousand members cost no more than a few zones."""
+"""Members sampled per zone. Enough for a median, and it makes the cost depend on the number of zones."""
 INNER: Final = ("announced", "judgements", "peers_ms")
-"""What the mesh shows elsewhere than at its members."""
+"""Fields omitted from member rows because the mesh view shows them elsewhere."""
 
 
 def member(row: dict[str, Any]) -> dict[str, Any]:
@@ -25,7 +25,7 @@ def member(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def counts(rows: list[dict[str, Any]]) -> dict[str, int]:
-    """Members by state."""
+    """Count members by state."""
     found = dict.fromkeys(STATES, 0)
     for row in rows:
         found[row["state"]] += 1
@@ -33,7 +33,7 @@ def counts(rows: list[dict[str, Any]]) -> dict[str, int]:
 
 
 def unwell(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Members that are suspect or dead, or say themselves that they are not well, with the reason."""
+    """List members that are suspect, dead or report themselves unhealthy, with the reason."""
     found = []
     for row in rows:
         health = row["health"] or {"level": "", "reason": ""}
@@ -44,12 +44,12 @@ def unwell(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def withheld(own: "Mesh | None") -> list[str]:
-    """What this agent would announce if it passed its check."""
+    """List announcements withheld because their health check is failing."""
     return [f"{one.service} at {one.address}" for one in own.announcer.failing()] if own is not None else []
 
 
 def cache_use(path: "DataPath") -> dict[str, int]:
-    """What this agent's store holds, and how much it was asked and answered."""
+    """Return the local cache's size, hit count and lookup count."""
     from agent.proxy.telemetry.counters import CLASSES, OUTCOMES
 
     found: dict[str, int] = {}
@@ -59,12 +59,12 @@ def cache_use(path: "DataPath") -> dict[str, int]:
                 name = OUTCOMES[index // CLASSES]
                 found[name] = found.get(name, 0) + series.count
     hits = found.get("hit", 0) + found.get("stale", 0)
-    asked = hits + found.get("miss", 0) + found.get("revalidated", 0)
-    return {"entries": path.store.count, "bytes": path.store.used_bytes, "hits": hits, "asked": asked}
+    lookups = hits + found.get("miss", 0) + found.get("revalidated", 0)
+    return {"entries": path.store.count, "bytes": path.store.used_bytes, "hits": hits, "asked": lookups}
 
 
 def latency(own: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
-    """The matrix of round trips, from (rows) to (columns), milliseconds; None where nobody measured."""
+    """Build the round-trip matrix in milliseconds. Rows are sources, columns targets; None means not measured."""
     live = [row for row in rows if row["state"] in ("alive", "suspect")]
     if len(live) > MATRIX_MAX:
         return _by_zone(live)
@@ -80,43 +80,43 @@ def latency(own: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _by_zone(live: list[dict[str, Any]]) -> dict[str, Any]:
-    place = {row["name"]: "/".join(part for part in (row["region"], row["zone"]) if part) or "(no zone)" for row in live}
+    zone_of = {row["name"]: "/".join(part for part in (row["region"], row["zone"]) if part) or "(no zone)" for row in live}
     taken: dict[str, int] = {}
     pairs: dict[tuple[str, str], list[float]] = {}
     for row in live:
-        here = place[row["name"]]
+        here = zone_of[row["name"]]
         if not row["peers_ms"] or taken.get(here, 0) == SAMPLE:
             continue
         taken[here] = taken.get(here, 0) + 1
         for name, rtt_ms in row["peers_ms"].items():
-            if name in place:
-                pairs.setdefault((here, place[name]), []).append(rtt_ms)
-    zones = sorted(set(place.values()))[:MATRIX_MAX]
-    middle = [[_median(pairs[a, b]) if (a, b) in pairs else None for b in zones] for a in zones]
-    return {"by": "zone", "names": zones, "ms": middle}
+            if name in zone_of:
+                pairs.setdefault((here, zone_of[name]), []).append(rtt_ms)
+    zones = sorted(set(zone_of.values()))[:MATRIX_MAX]
+    medians = [[_median(pairs[a, b]) if (a, b) in pairs else None for b in zones] for a in zones]
+    return {"by": "zone", "names": zones, "ms": medians}
 
 
 def _median(values: list[float]) -> float:
-    """The upper one where there are two; `statistics` is a megabyte for an agent to have in memory."""
+    """Return the upper median. Importing `statistics` would add a megabyte to the agent's memory."""
     return round(sorted(values)[len(values) // 2], 3)
 
 
 def services(clusters: list[dict[str, Any]], rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The services as `/clusters` has them, each endpoint with who announces it and what peers have come to think of it."""
+    """Extend each `/clusters` endpoint with the member that announces it and peers' breaker and ejection states."""
     announced: dict[tuple[str, str], str] = {}
-    judged: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    reports: dict[tuple[str, str], list[dict[str, Any]]] = {}
     for row in rows:
         if row["state"] in ("alive", "suspect"):
             for one in row["announced"]:
                 announced[one["service"], one["address"]] = row["name"]
             for one in row["judgements"]:
-                told = {"member": row["name"], "breaker": one["breaker"], "ejected": one["ejected"]}
-                judged.setdefault((one["service"], one["address"]), []).append(told)
+                report = {"member": row["name"], "breaker": one["breaker"], "ejected": one["ejected"]}
+                reports.setdefault((one["service"], one["address"]), []).append(report)
     found = []
     for cluster in clusters:
         endpoints = []
         for endpoint in cluster["endpoints"]:
             key = (cluster["name"], endpoint["address"])
-            endpoints.append({**endpoint, "announced_by": announced.get(key, ""), "peers_say": judged.get(key, [])})
+            endpoints.append({**endpoint, "announced_by": announced.get(key, ""), "peers_say": reports.get(key, [])})
         found.append({**cluster, "endpoints": endpoints})
     return found

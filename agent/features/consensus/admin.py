@@ -35,17 +35,17 @@ class ConsensusApi(AdminApi):
 
     async def change_member(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
-        what = request.path.rpartition("/")[2]
+        action = request.path.rpartition("/")[2]
         name = await _name(request, "agent")
-        if not name and what != "transfer":
+        if not name and action != "transfer":
             raise RequestError(400, "agent: expected an agent's name")
         try:
-            await consensus.orders.give(what, name)
+            await consensus.orders.give(action, name)
         except consensus.orders.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(504, "the leader did not respond in time; check the outcome with `pilotfish consensus members`") from None
-        return json_response({"status": "accepted", "order": what, "agent": name})
+        return json_response({"status": "accepted", "order": action, "agent": name})
 
     def _hierarchy(self) -> "Hierarchy":
         self._consensus()
@@ -55,24 +55,24 @@ class ConsensusApi(AdminApi):
         return hierarchy
 
     async def regions(self, request: web.Request) -> web.StreamResponse:
-        """The group of all regions."""
+        """Return the status of the cross-region group."""
         return json_response(self._hierarchy().status())
 
     async def change_region(self, request: web.Request) -> web.StreamResponse:
         hierarchy = self._hierarchy()
-        what = request.path.rpartition("/")[2]
+        action = request.path.rpartition("/")[2]
         region = await _name(request, "region")
-        if not region and what in ("add", "remove"):
+        if not region and action in ("add", "remove"):
             raise RequestError(400, "region: expected a region's name")
         try:
-            await hierarchy.orders.give(what, region)
+            await hierarchy.orders.give(action, region)
         except hierarchy.orders.Error as error:
             raise RequestError(409, str(error)) from None
         except TimeoutError:
             raise RequestError(
                 504, "the leading region did not respond in time; check the outcome with `pilotfish consensus regions`"
             ) from None
-        return json_response({"status": "accepted", "order": what, "region": region})
+        return json_response({"status": "accepted", "order": action, "region": region})
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
@@ -85,7 +85,7 @@ class ConsensusApi(AdminApi):
         return json_response({"index": index})
 
     async def mode(self, request: web.Request) -> web.StreamResponse:
-        """Which protocol decides, and why; with what the leader's rules want, where the mode is theirs to choose."""
+        """Return the active protocol and the reason for it, plus the leader's recommendation in automatic mode."""
         consensus = self._consensus()
         found = consensus.modes.status()
         if found["rules"] is not None and not consensus.leads and found["mode"] != "byzantine":
@@ -109,7 +109,7 @@ class ConsensusApi(AdminApi):
         )
 
     async def limits(self, request: web.Request) -> web.StreamResponse:
-        """Of the replicated state; with a body: set some first."""
+        """Return the replicated state's limits. A POST updates them first."""
         from agent.features.consensus import limits
 
         consensus = self._consensus()
@@ -118,7 +118,7 @@ class ConsensusApi(AdminApi):
 
 
 async def _name(request: web.Request, field: str) -> str:
-    """Whom a body `{"<field>": "name"}` names. Raises RequestError."""
+    """Parse the name from a body `{"<field>": "name"}`. Raises RequestError."""
     try:
         body = await read_json(request) if request.can_read_body else {}
     except ValueError:
@@ -129,7 +129,7 @@ async def _name(request: web.Request, field: str) -> str:
 
 
 async def _mode(request: web.Request) -> tuple[str, bool]:
-    """What a body `{"mode": "fast", "pinned": true}` wants. Raises RequestError."""
+    """Parse a body such as `{"mode": "fast", "pinned": true}`. Raises RequestError."""
     try:
         body = await read_json(request)
     except ValueError:

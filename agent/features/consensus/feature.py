@@ -33,8 +33,9 @@ if TYPE_CHECKING:
     from agent.runtime.api.server import ApiServer
 
 SWITCH_S: Final = 0.0005
-"""The log's writer gets the interpreter's lock back from a busy loop within this, where Python's own 5 ms would be most of a commit:
-64 clients' writes a second rose by a third (docs/design/consensus.md)."""
+"""GIL switch interval, so the log writer does not wait long for a busy event loop. Python's default of 5 ms would dominate commit latency:
+this raised write throughput with 64 clients by a third (docs/design/consensus.md).
+"""
 
 
 class ConsensusFeature(Feature):
@@ -74,7 +75,7 @@ class ConsensusFeature(Feature):
 async def start_consensus(
     agent: AgentContext, config: "ConsensusConfig", node: "ClusterNode", server: "ApiServer"
 ) -> tuple[Consensus, StateApi]:
-    """This agent's part in its group, on its way, and what applications see of it. Raises OSError where it cannot listen."""
+    """Start the replica and its application-facing state API. Raises OSError if it cannot listen."""
     cluster = node.config
     tls = None
     if cluster.tls is not None:
@@ -82,10 +83,10 @@ async def start_consensus(
         tls = node.tls or MutualTls(files, cluster.tls.trust_domain, cluster.tls.paths)
     place, own_place = places(node, config.bind, config.advertise)
     directory = GossipDirectory(node)
-    wide = config.hierarchy
+    hierarchy_config = config.hierarchy
     own = config
     registry: Registry | None = None
-    if wide is not None:
+    if hierarchy_config is not None:
         from agent.core.hierarchy.part import global_part
 
         own = replace(config, group=f"{config.group}-{node.region}")
@@ -117,11 +118,11 @@ async def start_consensus(
     except OSError as error:
         raise OSError(f"consensus.bind: {error}") from None
     state_api = StateApi(consensus, server, agent.agent_id)
-    if wide is not None:
+    if hierarchy_config is not None:
         from agent.cluster.hierarchy.service import Hierarchy
 
-        place, own_place = places(node, wide.bind, wide.advertise)
-        hierarchy = Hierarchy(consensus, wide, config.group, cluster.name, node.region, directory, own_place, keys, tls)
+        place, own_place = places(node, hierarchy_config.bind, hierarchy_config.advertise)
+        hierarchy = Hierarchy(consensus, hierarchy_config, config.group, cluster.name, node.region, directory, own_place, keys, tls)
         try:
             await hierarchy.start(place)
         except OSError as error:
@@ -133,16 +134,16 @@ async def start_consensus(
 
 
 def places(node: "ClusterNode", bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
-    """Where to listen, and what others are told of it once the port is known."""
+    """Return the bind address, and a function from the bound port to the advertised address."""
     host, _, port = bind.rpartition(":")
     bound = host.strip("[]")
 
-    def own_place(listening: int) -> Place:
+    def own_place(bound_port: int) -> Place:
         if advertise:
-            return advertised(advertise, (bound, listening))
+            return advertised(advertise, (bound, bound_port))
         if bound not in WILDCARDS:
-            return bound, listening
-        told = node.swim.member(node.name)
-        return (place_of(told.address, told.port)[0] if told is not None else advertised("", (bound, listening))[0]), listening
+            return bound, bound_port
+        member = node.swim.member(node.name)
+        return (place_of(member.address, member.port)[0] if member is not None else advertised("", (bound, bound_port))[0]), bound_port
 
     return (parse_place(bind, 0) if port != "0" else (bound, 0)), own_place

@@ -16,7 +16,7 @@ _DECODER: Final = msgspec.json.Decoder(dict[str, Count])
 
 
 def parse(body: bytes) -> dict[str, int]:
-    """Limits by name. Raises RequestError."""
+    """Parse a JSON object of limits. Raises RequestError."""
     try:
         found = _DECODER.decode(body or b"{}")
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -28,15 +28,15 @@ def parse(body: bytes) -> dict[str, int]:
 
 
 async def update(consensus: "Consensus", bounds: dict[str, int]) -> dict[str, int]:
-    """Set these for the whole group, and tell all of them as they are then. What is there already stays. Raises RequestError."""
+    """Set the given limits for the whole group and return all limits. Existing data is kept. Raises RequestError."""
     if consensus.client_only:
         raise RequestError(409, "this agent holds no state: ask one that does")
     try:
         if bounds:
-            await consensus.propose(encode_command(SetLimits(bounds)), safe=True)  # twice is once
+            await consensus.propose(encode_command(SetLimits(bounds)), safe=True)  # idempotent
         await consensus.wait_read()
     except consensus.Failed as error:
         raise RequestError(504 if error.reason in ("timeout", "unknown") else 409, f"the group did not answer: {error.reason}") from None
     assert consensus.machine is not None
-    told: dict[str, int] = msgspec.structs.asdict(consensus.machine.shared.limits)
-    return told
+    limits: dict[str, int] = msgspec.structs.asdict(consensus.machine.shared.limits)
+    return limits

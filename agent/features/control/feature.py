@@ -60,12 +60,12 @@ class ControlFeature(Feature):
 
 
 def make_control(agent: AgentContext, config: "ControlConfig") -> ControlClient:
-    """The agent's end of the stream, to be started once the agent's addresses are known. Raises OSError where a file cannot be read."""
+    """Build the control client. Start it once the agent's addresses are known. Raises OSError if a file is unreadable."""
     node = agent.get(CLUSTER)
     keys, tls = secured(config.security, node)
     directory = GossipDirectory(node) if node is not None else None
     named = [parse_place(text, 1) for text in config.coordinators]
-    shuffle(named)  # not everybody at the first one
+    shuffle(named)  # spread agents across the coordinators
 
     def places() -> list[Place]:
         own = [parse_place(text, 1) for text in agent.addresses.get("agents", ())]  # gossip lists only other members' coordinators

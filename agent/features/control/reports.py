@@ -15,15 +15,15 @@ from agent.proxy.telemetry.counters import CLASSES, HIT, LATENCY_BOUNDS_S, LOCAL
 from agent.runtime.resource_usage import ProcessUsage
 
 SERVICES_MAX: Final = 128
-"""What fits a section, whatever their names and figures are."""
+"""This many services always fit in one report section."""
 ANSWERED: Final = frozenset((HIT, STALE, REVALIDATED, SHARED))
 SERVER_ERROR: Final = 5
 APPLICATION: Final = "application"
-"""What the counters call the ingress's service."""
+"""The name of the ingress service in the counters."""
 
 
 class _Totals:
-    """Of one service since the agent's start."""
+    """One service's counters since the agent started."""
 
     __slots__ = ("answered", "asked", "duration_s", "errors", "latency", "own", "requests")
 
@@ -41,12 +41,12 @@ class _Totals:
             self.asked += series.count if outcome in ANSWERED or outcome == MISS else 0
             self.answered += series.count if outcome in ANSWERED else 0
             self.own += series.count if outcome == LOCAL and index % CLASSES != SERVER_ERROR else 0
-            for place, count in enumerate(series.buckets):
-                self.latency[place] += count
+            for bucket, count in enumerate(series.buckets):
+                self.latency[bucket] += count
 
 
 class Reports:
-    """Each method is a section. `load`: shares of processor and memory in use."""
+    """Each method builds one report section. `load` returns CPU and memory use as fractions."""
 
     def __init__(self, agent: AgentContext, load: Callable[[], tuple[float, float]]) -> None:
         self._agent = agent
@@ -54,7 +54,7 @@ class Reports:
         self._process = ProcessUsage()
         self._before: dict[str, _Totals] = {}
         self._application: ServiceReport | None = None
-        """At the last report, where its requests come through the ingress."""
+        """The application's stats in the last report, if its requests pass through the ingress."""
         self._read_at = perf_counter()
         self._settings: Settings | None = None
         self._hash = ""
@@ -75,19 +75,19 @@ class Reports:
     def services(self) -> dict[str, ServiceReport]:
         path = self._agent.path
         now = perf_counter()
-        passed_s, self._read_at = max(now - self._read_at, 0.001), now
-        totals = {name: _Totals(path.counters.get(name)) for name in path.clusters}  # also of services that had no request yet
+        elapsed_s, self._read_at = max(now - self._read_at, 0.001), now
+        totals = {name: _Totals(path.counters.get(name)) for name in path.clusters}  # includes services without requests
         before, self._before = self._before, totals
         busiest = sorted(totals, key=lambda name: (-totals[name].requests, name))[:SERVICES_MAX]
         stats = {
-            name: _figures(totals[name], before.get(name) or _Totals(), passed_s, path.clusters[name], path.counters.get(name))
+            name: _service_report(totals[name], before.get(name) or _Totals(), elapsed_s, path.clusters[name], path.counters.get(name))
             for name in sorted(busiest)
         }
         self._application = stats.get(APPLICATION)
         return stats
 
     def replica(self) -> ReplicaReport:
-        """To be read after `services`."""
+        """Call after `services`."""
         agent, settings = self._agent, self._agent.settings
         service = settings.control.service if settings.control is not None else ""
         cpu, memory = self._load()
@@ -114,19 +114,19 @@ class Reports:
         return Configuration(hash=self._hash, generation=agent.reload["generation"], result=agent.reload["result"])
 
     def state(self) -> State:
-        ready, why = self._agent.ready()
-        return State(ready=ready, draining=self._agent.draining or self._agent.retired, why="" if ready else why)
+        ready, reason = self._agent.ready()
+        return State(ready=ready, draining=self._agent.draining or self._agent.retired, why="" if ready else reason)
 
 
-def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceReport:
+def _service_report(now: _Totals, before: _Totals, elapsed_s: float, cluster: Cluster, counters: ServiceCounters | None) -> ServiceReport:
     window = [new - old for new, old in zip(now.latency, before.latency, strict=True)]
-    asked = now.asked - before.asked
+    lookups = now.asked - before.asked
     return ServiceReport(
-        requests_per_s=_rounded((now.requests - before.requests) / passed_s),
-        errors_per_s=_rounded((now.errors - before.errors) / passed_s),
+        requests_per_s=_rounded((now.requests - before.requests) / elapsed_s),
+        errors_per_s=_rounded((now.errors - before.errors) / elapsed_s),
         p50_ms=quantile_ms(LATENCY_BOUNDS_S, window, 0.5),
         p99_ms=quantile_ms(LATENCY_BOUNDS_S, window, 0.99),
-        hit_ratio=round((now.answered - before.answered) / asked, 3) if asked else None,
+        hit_ratio=round((now.answered - before.answered) / lookups, 3) if lookups else None,
         in_flight=counters.in_flight if counters is not None else 0,
         queue=sum(map(waiting, cluster.endpoints)),
         endpoints=len(cluster.endpoints),
@@ -141,5 +141,5 @@ def _figures(now: _Totals, before: _Totals, passed_s: float, cluster: Cluster, c
 
 
 def _rounded(value: float) -> float:
-    """To three digits."""
+    """Round to three significant digits."""
     return float(f"{value:.3g}")

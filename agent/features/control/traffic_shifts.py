@@ -15,32 +15,32 @@ if TYPE_CHECKING:
 
 
 class TrafficShifts:
-    """Of one agent that has a coordinator. follow: `ControlClient.follow`."""
+    """Tracks one agent's traffic splits. `follow` is `ControlClient.follow`."""
 
     def __init__(self, agent: AgentContext, follow: Callable[[str, Callable[[bytes], None]], None]) -> None:
         self._agent = agent
         self._follow = follow
         self._followed: set[str] = set()
-        """Services; without those whose shift was refused, so that a reload, which may have changed that, asks for it again."""
+        """Subscribed services. A rejected shift removes its service, so a reload, which may fix the cause, fetches it again."""
         self.shifts: dict[str, Shift] = {}
 
     def table(self, services: "Mapping[str, Service]") -> RouteTable:
-        """The routes of these services, as the shifts have them. From here on the coordinator is listened to about each."""
+        """Build the route table with the shifts applied, and subscribe to each service's shifts."""
         for name in sorted(services.keys() - self._followed):
             self._followed.add(name)
-            self._follow(f"shifts/{name}", self._taker(name))
+            self._follow(f"shifts/{name}", self._subscriber(name))
         return self._agent.route_table(shifted(services, self.shifts))
 
-    def _taker(self, name: str) -> Callable[[bytes], None]:
-        return lambda document: self._take(name, msgspec.json.decode(document, type=Shift))
+    def _subscriber(self, name: str) -> Callable[[bytes], None]:
+        return lambda document: self._apply(name, msgspec.json.decode(document, type=Shift))
 
-    def _take(self, name: str, shift: Shift) -> None:
-        """Raises ValueError, which the coordinator is told, where the services here cannot follow it; then nothing changes."""
+    def _apply(self, name: str, shift: Shift) -> None:
+        """Apply a shift. If the local services cannot support it, change nothing and raise ValueError, which goes to the coordinator."""
         agent = self._agent
-        why = obstacle(agent.settings.services, name, shift)
-        if why:
+        error = obstacle(agent.settings.services, name, shift)
+        if error:
             self._followed.discard(name)
-            raise ValueError(why)
+            raise ValueError(error)
         if self.shifts.get(name) == shift:
             return
         self.shifts[name] = shift

@@ -66,7 +66,7 @@ def feature_parts(specs: Iterable[FeatureSpec]) -> list[Callable[[Context], Part
 
 
 async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> Coordinator:
-    """A replica on its way. Raises OSError where it cannot listen, or read a file that it needs."""
+    """Start a replica. Raises OSError if it cannot listen or read a required file."""
     api = agent.get(API)
     store = make_store(config.store, api.address if api is not None else "", agent.get(SYSTEM_TOKEN) or "")
     fleet = Fleet(config.agents_max, Timings(config.agents.heartbeat), name=agent.agent_id)
@@ -92,7 +92,7 @@ async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> C
 
 
 async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: Fleet) -> AgentStream:
-    """Where agents report, and the cluster's members told of it. Raises OSError."""
+    """Start the listener for agents and advertise it to the cluster. Raises OSError."""
     node = agent.get(CLUSTER)
     keys, tls = secured(config.security, node)
     # The handshake refuses a peer with its own name, and this process may report to its own coordinator.
@@ -101,20 +101,20 @@ async def start_stream(agent: AgentContext, config: "CoordinatorAgents", fleet: 
     host, _, port = config.bind.rpartition(":")
     try:
         await stream.start((host.strip("[]"), int(port)))
-        told = advertised(config.advertise, stream.transport.place)
+        address = advertised(config.advertise, stream.transport.place)
     except OSError as error:
         await stream.stop()
         raise OSError(f"coordinator.agents: {error}") from None
-    stream.address = f"[{told[0]}]:{told[1]}" if ":" in told[0] else f"{told[0]}:{told[1]}"
+    stream.address = f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
     if node is not None:
         directory = GossipDirectory(node)
-        stream.announce = lambda leads: directory.advertise_coordinator(told, leads)
+        stream.announce = lambda leads: directory.advertise_coordinator(address, leads)
     agent.addresses["agents"] = [stream.address]
     return stream
 
 
 def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
-    """What decides in this coordinator."""
+    """Return the factories of the built-in parts."""
     return [
         AgentsPart,
         ShardsPart,
@@ -135,7 +135,7 @@ def document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
 
 
 def endpoints(specs: Iterable[FeatureSpec]) -> str:
-    """docs/reference/coordinator-api.md, made of the routes that a coordinator has."""
+    """Generate docs/reference/coordinator-api.md from the coordinator's routes."""
     lines = [
         "# The coordinator's API",
         "",
@@ -146,5 +146,5 @@ def endpoints(specs: Iterable[FeatureSpec]) -> str:
         "|---|---|---|---|",
     ]
     for path, methods in document(specs)["paths"].items():
-        lines += [f"| `{method.upper()}` | `{path}` | {told['x-role']} | {told['summary']} |" for method, told in methods.items()]
+        lines += [f"| `{method.upper()}` | `{path}` | {spec['x-role']} | {spec['summary']} |" for method, spec in methods.items()]
     return "\n".join(lines) + "\n"

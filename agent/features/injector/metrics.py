@@ -29,7 +29,7 @@ METRICS: Final[MetricDefinitions] = {
 
 
 def render_injector(stats: "WebhookStats") -> tuple[bytes, str]:
-    """Prometheus' text, and its type. figures: of `agent.injector.server`."""
+    """Return the metrics in Prometheus text format, and the content type."""
 
     class Injector(Collector):
         def collect(self) -> Iterable[Metric]:

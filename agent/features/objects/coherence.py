@@ -19,15 +19,15 @@ if TYPE_CHECKING:
 
 
 def start_coherence(agent: AgentContext, config: "ObjectsConfig", service: ObjectService, region: str, origin: str) -> Coherence:
-    """To be called before the tiers start: their connections ask for word of changes as they are made."""
+    """Call before the tiers start, because their connections enable invalidation tracking when they open."""
     mesh, node, state = agent.get(MESH), agent.get(CLUSTER), agent.get(STATE)
     tiers = agent.get(TIERS) or []
 
-    def tell(kind: str, host: bytes, value: bytes) -> None:
+    def broadcast(kind: str, host: bytes, value: bytes) -> None:
         if node is not None:
             node.invalidate(kind, host, value, True)
 
-    coherence = Coherence(service, tell if node is not None and config.coherence.gossip else None)
+    coherence = Coherence(service, broadcast if node is not None and config.coherence.gossip else None)
     if mesh is not None:
         mesh.on_objects = coherence.heard
         mesh.on_objects_missed = coherence.missed
@@ -61,17 +61,17 @@ def _join_regions(
     l3 = tiers["l3"]
     stats = coherence.far = StreamStats()
 
-    def told(event: str) -> None:
+    def log_event(event: str) -> None:
         if event == "gap":
             agent.log.warning("regions' writes may have been missed: L2 is swept of what they share", region=region, place=stats.place)
         else:
             agent.log.info("reads other regions' writes", region=region)
 
-    stats.told = told
+    stats.told = log_event
     coherence.speaker = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, stats)
     l2 = tiers.get("l2")
     if l2 is None:
-        return  # every agent's reads are of L3 itself, which tells of changes
+        return  # every agent reads L3 directly and receives its invalidations
     near = l2
 
     async def sweep_near() -> None:

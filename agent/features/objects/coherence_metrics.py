@@ -46,10 +46,10 @@ COHERENCE: Final[MetricDefinitions] = {
 def coherence_metrics(families: Families, coherence: "Coherence") -> None:
     stats = coherence.stats
     for metric, counts in (("invalidations_sent", stats.sent), ("invalidations_received", stats.received)):
-        for way, count in sorted(counts.items()):
-            families.add(PREFIX + metric, (way,), count)
-    for way, histogram in sorted(stats.lags.items()):
-        families.add_histogram(PREFIX + "invalidation_lag_seconds", (way,), histogram.cumulative(), histogram.total)
+        for channel, count in sorted(counts.items()):
+            families.add(PREFIX + metric, (channel,), count)
+    for channel, histogram in sorted(stats.lags.items()):
+        families.add_histogram(PREFIX + "invalidation_lag_seconds", (channel,), histogram.cumulative(), histogram.total)
     families.add(PREFIX + "invalidations_malformed", (), stats.malformed)
     families.add(PREFIX + "doubted", (), stats.doubted)
     for watch in coherence.watches:
@@ -78,7 +78,7 @@ def coherence_metrics(families: Families, coherence: "Coherence") -> None:
 
 
 def coherence_row(coherence: "Coherence") -> dict[str, Any]:
-    """For `/status`."""
+    """Return the coherence fields of `/status`."""
     far, listener = coherence.far, coherence.listener
     return {
         "sent": dict(sorted(coherence.stats.sent.items())),
@@ -91,7 +91,7 @@ def coherence_row(coherence: "Coherence") -> dict[str, Any]:
     }
 
 
-def _seconds(place: str) -> float:
-    """Of a stream's id: milliseconds, a dash, a number."""
-    head = place.partition("-")[0]
+def _seconds(stream_id: str) -> float:
+    """Extract the time from a Redis stream ID (`<milliseconds>-<sequence>`)."""
+    head = stream_id.partition("-")[0]
     return int(head) / 1000.0 if head.isdigit() else 0.0

@@ -56,8 +56,8 @@ class ObjectsFeature(Feature):
 
 
 def start_objects(agent: AgentContext, config: "ObjectsConfig", server: "ApiServer") -> tuple[ObjectService, "Coherence"]:
-    """The service over the agent's tiers, and its operations at the API."""
-    region, writer = _fitting(agent.settings.agent.region, REGION_BYTES), origin(agent.agent_id)
+    """Start the object service on the agent's tiers and register its API routes."""
+    region, writer = _truncate(agent.settings.agent.region, REGION_BYTES), origin(agent.agent_id)
     tiers = agent.get(TIERS)
     service = ObjectService(config, tiers or [], region, writer)
     coherence = start_coherence(agent, config, service, region, writer)
@@ -75,9 +75,9 @@ def start_objects(agent: AgentContext, config: "ObjectsConfig", server: "ApiServ
 
 
 def origin(agent_id: str) -> str:
-    """Who writes: this agent in this life. Stamps of an earlier one, whose clock is forgotten, are another's."""
-    return f"{_fitting(agent_id, ORIGIN_BYTES)}.{os.urandom(4).hex()}"
+    """Return a writer ID unique to this process. The clock is lost on restart, so earlier stamps must count as another writer's."""
+    return f"{_truncate(agent_id, ORIGIN_BYTES)}.{os.urandom(4).hex()}"
 
 
-def _fitting(text: str, size_bytes: int) -> str:
+def _truncate(text: str, size_bytes: int) -> str:
     return text.encode("utf-8", "replace")[:size_bytes].decode("utf-8", "ignore")

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 1.0
 LOOK_MEMBERS_A_SECOND: Final = 500
-"""What members say is read so often; each is some ten microseconds."""
+"""Rate at which members' hot-key reports are read. Each takes about ten microseconds."""
 
 
 def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService") -> HotObjects:
-    """Counts the service's reads, and treats what is hot, until the service stops."""
+    """Count reads and replicate hot objects until the service stops."""
     hot = HotObjects(service, config, agent.random)
     service.observers.append(lambda namespace, key, layer, size, cost_ms: hot.observe(namespace, key, layer))
     node = agent.get(CLUSTER)
@@ -35,10 +35,10 @@ def start_hot(agent: AgentContext, config: "HotConfig", service: "ObjectService"
 
 
 def _listen(agent: AgentContext, node: "ClusterNode", hot: HotObjects) -> None:
-    def look() -> None:
+    def poll() -> None:
         if hot.stopped:
             return
         hot.hear(objects_asked(node))
-        agent.loop.call_later(max(LOOK_S, len(node.peers.live) / LOOK_MEMBERS_A_SECOND), look)
+        agent.loop.call_later(max(LOOK_S, len(node.peers.live) / LOOK_MEMBERS_A_SECOND), poll)
 
-    agent.loop.call_later(LOOK_S, look)
+    agent.loop.call_later(LOOK_S, poll)

@@ -97,7 +97,7 @@ def object_metrics(families: Families, service: "ObjectService") -> None:
 
 
 def _parts(store: "ObjectStore") -> dict[tuple[str, str], dict[str, int]]:
-    """Counts of the agent's memory, by label: namespaces that are not configured are one."""
+    """Return in-memory cache counters by label. Unconfigured namespaces share one label."""
     found: dict[tuple[str, str], dict[str, int]] = {}
     for part in store.parts.values():
         counts = found.setdefault((part.label, part.policy.data_type), {})
@@ -132,7 +132,7 @@ def _totals(service: "ObjectService") -> dict[str, int]:
 
 
 def object_row(service: "ObjectService") -> dict[str, Any]:
-    """For `/status`."""
+    """Return the object cache fields of `/status`."""
     reads: dict[str, int] = {}
     for space in service.stats.spaces.values():
         for layer, count in space.reads.items():

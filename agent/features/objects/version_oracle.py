@@ -18,12 +18,12 @@ from agent.state.remote_reads import ReadResponse
 PREFIX: Final = b"pilotfish/objects/"
 TIMEOUT_S: Final = 5.0
 RAISES_MAX: Final = 8
-"""Tries to raise a floor; each further one needs another writer's success meanwhile."""
+"""Maximum attempts to raise a floor. A retry happens only if another writer succeeded in between."""
 KNOWN_MAX: Final = 1_024
 
 
 class VersionFloor:
-    """What the group said of a key. revision: of its entry; 0: there is none."""
+    """A key's floor as read from the group. `revision` is its entry's revision, or 0 if there is no entry."""
 
     __slots__ = ("revision", "version")
 
@@ -33,14 +33,14 @@ class VersionFloor:
 
 
 class ConsensusOracle:
-    """`objects.faces.Oracle`. Reads rest on the leader's lease; those of one turn of the loop ask the group once."""
+    """A version oracle backed by consensus. Reads use the leader lease and are batched per event-loop iteration."""
 
     def __init__(self, state: StateApi) -> None:
         self._state = state
         self._service = state.service
         self._loop = asyncio.get_running_loop()
         self._known: dict[bytes, VersionFloor] = {}
-        """Of keys that were read a moment ago: where a write of them begins."""
+        """Recently read floors, which let a write skip its initial read."""
         self._reading: list[tuple[bytes, asyncio.Future[VersionFloor]]] = []
 
     async def floor(self, namespace: str, key: bytes) -> Version | None:
@@ -62,11 +62,11 @@ class ConsensusOracle:
         return known.version == floor and await self._put(name, known, version)
 
     async def _put(self, name: bytes, known: VersionFloor, version: Version) -> bool:
-        """In place of what is known. False: there is something else now. Raises Refused."""
+        """Compare-and-set against `known`. Return False if the entry has changed. Raises Refused."""
         check = Check(MOD_REVISION, number=known.revision)
         outcome = await self._write(Put(name, v.text(version).encode(), checks=(check,)))
         if outcome.error == "compare_failed":
-            self._know(name, _of_item(outcome.value))
+            self._remember(name, _floor_from_item(outcome.value))
         elif outcome.error:
             raise Refused("consensus_unavailable", f"the group rejected the version: {outcome.error} {outcome.value or ''}")
         return not outcome.error
@@ -74,15 +74,15 @@ class ConsensusOracle:
     # -- reading
 
     async def _read(self, name: bytes) -> VersionFloor:
-        asked: asyncio.Future[VersionFloor] = self._loop.create_future()
+        future: asyncio.Future[VersionFloor] = self._loop.create_future()
         if self._service.client_only:
-            self._state.questions.say("GET /v1/kv/{name}", name, {}, TIMEOUT_S, lambda reason, told: _heard(asked, reason, told))
+            self._state.questions.say("GET /v1/kv/{name}", name, {}, TIMEOUT_S, lambda reason, response: _heard(future, reason, response))
         else:
             if not self._reading:
                 self._loop.call_soon(self._ask)
-            self._reading.append((name, asked))
-        floor = await asked
-        self._know(name, floor)
+            self._reading.append((name, future))
+        floor = await future
+        self._remember(name, floor)
         return floor
 
     def _ask(self) -> None:
@@ -90,18 +90,18 @@ class ConsensusOracle:
 
         def ready(reason: str, index: int) -> None:
             machine = self._service.machine
-            for name, asked in batch:
-                if asked.done():
+            for name, future in batch:
+                if future.done():
                     continue
                 if reason or machine is None:
-                    asked.set_exception(_unavailable(reason))
+                    future.set_exception(_unavailable(reason))
                     continue
                 record = machine.kv.records.get(name)
-                asked.set_result(_of_entry(record.value, record.mod) if record is not None else VersionFloor(None, 0))
+                future.set_result(_floor_from_entry(record.value, record.mod) if record is not None else VersionFloor(None, 0))
 
         self._service.read("lease", ready, TIMEOUT_S)
 
-    def _know(self, name: bytes, floor: VersionFloor) -> None:
+    def _remember(self, name: bytes, floor: VersionFloor) -> None:
         if len(self._known) >= KNOWN_MAX:
             self._known.clear()
         self._known[name] = floor
@@ -111,7 +111,7 @@ class ConsensusOracle:
     async def _write(self, command: Put) -> Outcome:
         done: asyncio.Future[Outcome] = self._loop.create_future()
 
-        def heard(reason: str, outcome: Outcome | None) -> None:
+        def on_result(reason: str, outcome: Outcome | None) -> None:
             if done.done():
                 return
             if outcome is None:
@@ -120,7 +120,7 @@ class ConsensusOracle:
                 done.set_result(outcome)
 
         try:
-            self._state.writes.say(encode_command(command), heard, TIMEOUT_S)
+            self._state.writes.say(encode_command(command), on_result, TIMEOUT_S)
         except ApiError as error:
             raise Refused("consensus_unavailable", error.detail) from None
         return await done
@@ -130,31 +130,31 @@ def _name(namespace: str, key: bytes) -> bytes:
     return PREFIX + namespace.encode() + b"/" + key
 
 
-def _of_entry(value: bytes, revision: int) -> VersionFloor:
-    """An entry that somebody else put there is none of ours: what is written next replaces it."""
+def _floor_from_entry(value: bytes, revision: int) -> VersionFloor:
+    """Parse an entry. A value that is not a version counts as no floor, and the next write replaces it."""
     try:
         return VersionFloor(v.parse(value.decode("ascii")), revision)
     except (VersionError, UnicodeDecodeError):
         return VersionFloor(None, revision)
 
 
-def _of_item(item: Any) -> VersionFloor:
-    """Of a comparison that failed: (key, value, create, mod, version, lease), or None."""
-    return VersionFloor(None, 0) if item is None else _of_entry(bytes(item[1]), int(item[3]))
+def _floor_from_item(item: Any) -> VersionFloor:
+    """Parse the result of a failed comparison: (key, value, create, mod, version, lease), or None."""
+    return VersionFloor(None, 0) if item is None else _floor_from_entry(bytes(item[1]), int(item[3]))
 
 
-def _heard(asked: "asyncio.Future[VersionFloor]", reason: str, told: ReadResponse | None) -> None:
-    if asked.done():
+def _heard(future: "asyncio.Future[VersionFloor]", reason: str, response: ReadResponse | None) -> None:
+    if future.done():
         return
-    if told is None or told.status not in (200, 404):
-        asked.set_exception(_unavailable(reason or f"status {told.status}" if told is not None else reason))
+    if response is None or response.status not in (200, 404):
+        future.set_exception(_unavailable(reason or f"status {response.status}" if response is not None else reason))
         return
-    if told.status == 404:
-        asked.set_result(VersionFloor(None, 0))
+    if response.status == 404:
+        future.set_result(VersionFloor(None, 0))
         return
-    body = json.loads(told.body)
+    body = json.loads(response.body)
     value = b64decode(body["value_base64"]) if "value_base64" in body else str(body.get("value", "")).encode()
-    asked.set_result(_of_entry(value, int(body["mod_revision"])))
+    future.set_result(_floor_from_entry(value, int(body["mod_revision"])))
 
 
 def _unavailable(reason: str) -> Refused:

@@ -13,7 +13,7 @@ from agent.features.prefetch.spec import PREFETCHER
 
 MODEL_BYTES_MAX: Final = 4 * 1024 * 1024
 ROWS_AT_ONCE: Final = 250
-"""Half a millisecond."""
+"""Encoding this many rows takes about half a millisecond."""
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -33,17 +33,17 @@ class PrefetchApi(AdminApi):
         if prefetcher is None or service not in prefetcher.services:
             known = ", ".join(sorted(prefetcher.services)) if prefetcher is not None else ""
             return error_response(f"service: found {service!r}, expected one with prefetch enabled ({known or 'there is none'})")
-        # A piece at a time: ten thousand rows at once would hold up every request for a tenth of a second.
-        answer = web.StreamResponse(headers={"Content-Type": "application/json; charset=utf-8"})
-        await answer.prepare(request)
-        await answer.write(_encode({"service": service, "features": FEATURES})[:-1] + b',"rows":[')
-        rows, between = prefetcher.samples(service), b""
+        # Encode in batches: 10,000 rows at once would block all requests for 100 ms.
+        response = web.StreamResponse(headers={"Content-Type": "application/json; charset=utf-8"})
+        await response.prepare(request)
+        await response.write(_encode({"service": service, "features": FEATURES})[:-1] + b',"rows":[')
+        rows, separator = prefetcher.samples(service), b""
         for at in range(0, len(rows), ROWS_AT_ONCE):
-            await answer.write(between + _encode(rows[at : at + ROWS_AT_ONCE])[1:-1])
-            between = b","
+            await response.write(separator + _encode(rows[at : at + ROWS_AT_ONCE])[1:-1])
+            separator = b","
             await asyncio.sleep(0)
-        await answer.write(b"]}")
-        return answer
+        await response.write(b"]}")
+        return response
 
     async def model(self, request: web.Request) -> web.StreamResponse:
         from agent.core.modes.forest import ModelError
@@ -54,8 +54,8 @@ class PrefetchApi(AdminApi):
         if prefetcher is None or service not in prefetcher.services:
             return error_response(f"service: found {service!r}, expected one with prefetch enabled")
         data = bytearray()
-        async for piece in request.content.iter_any():
-            data += piece
+        async for chunk in request.content.iter_any():
+            data += chunk
             if len(data) > MODEL_BYTES_MAX:
                 return error_response(f"body: found more than {MODEL_BYTES_MAX} bytes, expected a ranker")
         try:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 PREFIX: Final = "pilotfish_prefetch_"
 _SERVICE: Final = ("service",)
 OBJECTS_LABEL: Final = "objects:"
-"""In a service's place: the cache of objects."""
+"""The `service` label value used for the object cache."""
 METRICS: Final[MetricDefinitions] = {
     PREFIX + "visits": ("counter", _SERVICE, "Requests observed by the prefetch predictor"),
     PREFIX + "guesses": (
@@ -45,7 +45,6 @@ METRICS: Final[MetricDefinitions] = {
 
 
 def prefetch_metrics(families: Families, agent: AgentContext) -> None:
-    """Of an agent's services that fetch ahead, and of its cache of objects."""
     for name, planner in _planners(agent).items():
         stats = planner.stats
         families.add(PREFIX + "visits", (name,), stats.visits)

@@ -14,7 +14,7 @@ PREFETCHER: "ServiceKey[Prefetcher]" = ServiceKey("prefetcher")
 
 
 def policies(settings: "Settings") -> dict[str, "PrefetchPolicy"]:
-    """By service: its own, or that of the first of its routes which has one."""
+    """Return each service's prefetch policy: its own, or else the first one among its routes."""
     from agent.core.routing.effective import cache_policies  # most commands import the spec but read no config
 
     found = {}

@@ -9,7 +9,7 @@ from agent.framework.config import Settings
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    """What is wrong with the models that are named."""
+    """Return (config path, message) for each model that cannot be loaded."""
     found = []
     for name, policy in policies(settings).items():
         if policy.model:

@@ -17,15 +17,15 @@ from agent.proxy.shards.shard_set import ShardSet, ShardUse
 
 APPLICATION: Final = "application"
 LEARNED_MAX: Final = 256
-"""Owners' addresses that other agents told of, and no map has yet."""
+"""Maximum owner addresses learned from other agents and not yet in a map."""
 FIRST_MAP_S: Final = 10.0
-"""A new agent says so long that it is not ready, as long as it has no map."""
+"""How long a new agent reports not ready while it has no map."""
 HAND_OVER_S: Final = 10.0
-"""An agent that leaves waits so long for others to take its shards."""
+"""How long a departing agent waits for others to take over its shards."""
 
 
 class ShardSetState:
-    """This agent's end of one shard set."""
+    """This agent's state for one shard set."""
 
     def __init__(self, name: str, now: float) -> None:
         self.shards = ShardSet(name)
@@ -35,7 +35,7 @@ class ShardSetState:
         self.rates = Rates(now)
         self.learned: list[str] = []
         self.told: tuple[Any, ...] = ()
-        """What the coordinator was last told at once."""
+        """The state that last triggered an immediate report to the coordinator."""
 
 
 class Sharding:
@@ -51,7 +51,7 @@ class Sharding:
     # -- configuration
 
     def uses(self, settings: Settings, clusters: Mapping[str, Cluster]) -> dict[str, ShardUse]:
-        """What each service has to do with which set; new sets are followed from here on."""
+        """Map each sharded service to its shard set, and subscribe to new sets."""
         found = {}
         services = dict(settings.services)
         if settings.application is not None:
@@ -67,16 +67,16 @@ class Sharding:
         control = self._control
         if member is None:
             member = self.members[name] = ShardSetState(name, self._agent.loop.time())
-            taker = member
-            member.shards.meet = lambda address: self._meet(taker, address)
+            state = member
+            member.shards.meet = lambda address: self._learn_owner(state, address)
             if control is not None:
                 member.shards.lease_until = lambda: control.lease_until
-                control.follow(f"shards/{name}", lambda document: self._take(taker, document))
+                control.follow(f"shards/{name}", lambda document: self._apply_map(state, document))
         return member
 
     @property
     def waiting(self) -> str:
-        """Why this agent is not ready yet: without a map requests would wait, or fail. After a while it is ready all the same."""
+        """Why the agent is not ready, or empty. Requests would wait or fail without a map. Applies for at most `FIRST_MAP_S`."""
         now = self._agent.loop.time()
         missing = [name for name, member in self.members.items() if member.map is None and now - member.since < FIRST_MAP_S]
         return f"waiting for the map of {', '.join(missing)}" if missing and self._control is not None else ""
@@ -85,9 +85,9 @@ class Sharding:
         """Give each service the owners' addresses as endpoints."""
         for name, use in self._agent.path.shard_uses.items():
             if not use.owner:
-                self._place(name, self.members[use.shards.name])
+                self._update_endpoints(name, self.members[use.shards.name])
 
-    def _place(self, service: str, member: ShardSetState) -> None:
+    def _update_endpoints(self, service: str, member: ShardSetState) -> None:
         specs = []
         known = member.map.places if member.map is not None else ()
         zones = {place.address: place.zone for place in known if place.address}
@@ -99,8 +99,8 @@ class Sharding:
 
     # -- from the coordinator
 
-    def _take(self, member: ShardSetState, document: bytes) -> None:
-        """A newer map. One that cannot be read leaves this agent without a say in what is exclusive, until one comes that can."""
+    def _apply_map(self, member: ShardSetState, document: bytes) -> None:
+        """Install a new map. After an unreadable map, the agent gives up exclusive ownership until a valid one arrives."""
         try:
             found = decode(document)
             table = table_of(found, self._agent.agent_id)
@@ -113,12 +113,12 @@ class Sharding:
         shards.hold_s, shards.drain_s, shards.doubtful = found.hold_s, found.drain_s, False
         for name, use in self._agent.path.shard_uses.items():
             if use.shards is shards and not use.owner:
-                self._place(name, member)
+                self._update_endpoints(name, member)
         shards.install(table)
-        self._agent.loop.call_soon(self._tell, member)
+        self._agent.loop.call_soon(self._report_changes, member)
 
-    def _meet(self, member: ShardSetState, address: str) -> None:
-        """An owner that no map has named here."""
+    def _learn_owner(self, member: ShardSetState, address: str) -> None:
+        """Add an owner address that is not in the local map."""
         if address in member.learned or len(member.learned) >= LEARNED_MAX:
             return
         member.learned.append(address)
@@ -127,7 +127,7 @@ class Sharding:
     # -- to the coordinator
 
     def read(self) -> dict[str, Any]:
-        """The section `shards` of this agent's reports: by set, where its instance can own some."""
+        """Build the `shards` report section, with an entry for each set in which this instance can own shards."""
         now = self._agent.loop.time()
         found: dict[str, Any] = {}
         for use in self._agent.path.shard_uses.values():
@@ -137,13 +137,13 @@ class Sharding:
                 counts, shards.counts = shards.counts, {}
                 member.rates.take(counts, now)
                 up, version, busy = self._state(member)
-                address, weight = self._reached()
-                told = member.rates.told(shards.table)
-                found[shards.name] = {"up": up, "version": version, "busy": busy, "address": address, "weight": weight, **told}
+                address, weight = self._advertised_endpoint()
+                rates = member.rates.told(shards.table)
+                found[shards.name] = {"up": up, "version": version, "busy": busy, "address": address, "weight": weight, **rates}
         return found
 
-    def _reached(self) -> tuple[str, int]:
-        """Where other agents send requests for this one's application, and what part of them it can take beside others."""
+    def _advertised_endpoint(self) -> tuple[str, int]:
+        """Return the application's advertised ingress address and its relative weight."""
         application = self._agent.settings.application
         bound = self._agent.addresses.get("ingress", [""])[0]
         if application is None or application.shards is None or not bound or bound.startswith("unix:"):
@@ -159,8 +159,8 @@ class Sharding:
         table = member.shards.table
         return up, table.version if table is not None else 0, member.shards.busy()
 
-    def _tell(self, member: ShardSetState) -> None:
-        """Somebody may wait for this agent to let go of a slice, or its application has gone or come back: that is told at once."""
+    def _report_changes(self, member: ShardSetState) -> None:
+        """Report at once when the application's health or a slice's release state changes, since a new owner may be waiting."""
         control = self._control
         if control is None or not any(use.owner and use.shards is member.shards for use in self._agent.path.shard_uses.values()):
             return
@@ -172,7 +172,7 @@ class Sharding:
             control.tell()
 
     def tick(self, now: float) -> None:
-        """Each tenth of a second: end what this agent may not answer any more, and tell what changed."""
+        """Abort requests that this agent may no longer serve, and report changes. Called every 100 ms."""
         for member in self.members.values():
             shards = member.shards
             if shards.tickets:
@@ -183,10 +183,10 @@ class Sharding:
                     busy = set(shards.busy())
                     for ticket in [ticket for ticket in shards.tickets if ticket.slot in busy]:
                         ticket.cut(f"the shard moved, and no response arrived within {shards.drain_s:g} s")
-            self._tell(member)
+            self._report_changes(member)
 
     async def hand_over(self) -> None:
-        """The agent leaves: wait until others have its shards, where there is a coordinator to give them to somebody."""
+        """Before shutdown, wait for the coordinator, if connected, to reassign this agent's shards."""
         control = self._control
         if control is None or not control.connected:
             return

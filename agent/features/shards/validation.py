@@ -6,8 +6,8 @@ from agent.framework.config import Settings
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    """What contradicts itself: (path in the file, what was found and expected)."""
-    found: list[tuple[str, str]] = []
+    """Return (config path, message) for each inconsistency."""
+    errors: list[tuple[str, str]] = []
     for name, service in [
         *((f"services.{name}", service) for name, service in settings.services.items()),
         ("application", settings.application),
@@ -15,20 +15,20 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
         if service is None or service.shards is None:
             continue
         if settings.control is None:
-            found.append((f"{name}.shards", "is set, but `control` is not: maps of shards come from a coordinator"))
+            errors.append((f"{name}.shards", "is set, but `control` is not: maps of shards come from a coordinator"))
         if not service.shards.key:
-            found.append((f"{name}.shards.key", "found none, expected at least one place"))
-        for index, place in enumerate(service.shards.key):
-            problem = key_problem(place)
+            errors.append((f"{name}.shards.key", "found none, expected at least one place"))
+        for index, source in enumerate(service.shards.key):
+            problem = key_problem(source)
             if problem:
-                found.append((f"{name}.shards.key[{index}]", problem))
+                errors.append((f"{name}.shards.key[{index}]", problem))
         if PLAIN_NAME.fullmatch(service.shards.set) is None:
-            found.append((f"{name}.shards.set", f"found {service.shards.set!r}, expected up to 64 letters, digits, ., _ and -"))
+            errors.append((f"{name}.shards.set", f"found {service.shards.set!r}, expected up to 64 letters, digits, ., _ and -"))
         if name == "application" and (service.cache.enabled or any(route.cache for route in service.routes)):
-            found.append(
+            errors.append(
                 (
                     "application.cache",
                     "cannot be enabled with shards: a former owner must not serve a shard's responses. Cache on the calling side",
                 )
             )
-    return found
+    return errors

@@ -30,7 +30,7 @@ class SharedCacheApi(AdminApi):
 
 
 def _describe(sharing: "SharedCache", service: str, url: str) -> dict[str, Any]:
-    """What `GET /cluster/cache` answers. Raises ValueError where the URL is none."""
+    """Build the response to `GET /cluster/cache`. Raises ValueError for an invalid URL."""
     fleet = sharing.fleet
     found: dict[str, Any] = {"spaces": {}, "peers": {}, "owner": "", "warm": sharing.warm}
     if fleet is None:

@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from agent.runtime.redis.interfaces import Tier
 
 DIGEST_MEMBERS_MAX: Final = 64
-"""In a larger fleet the digests of hot keys are not looked through at a miss."""
+"""In larger fleets, a miss does not search the hot-key digests."""
 FLUSH_S: Final = 2.0
-"""What waits to be written to tiers gets so long at the end."""
+"""Time allowed at shutdown to flush queued tier writes."""
 
 
 class SharedCache:
-    """The parts, and when they begin and end."""
+    """Owns the shared cache's components, and starts and stops them."""
 
     def __init__(self, agent: AgentContext, settings: Settings, node: "ClusterNode | None") -> None:
         self._agent = agent
@@ -43,7 +43,9 @@ class SharedCache:
         self.tiers: list[Tier] = list(agent.get(TIERS) or ())
         self._objects = agent.get(OBJECTS)
         self.fleet = (
-            PeerCache(self.peers, node, self._own_place, random.SystemRandom()) if self.peers is not None and node is not None else None
+            PeerCache(self.peers, node, self._advertised_address, random.SystemRandom())
+            if self.peers is not None and node is not None
+            else None
         )
         origin = f"{agent.agent_id[:48]}~{random.SystemRandom().getrandbits(40):x}"
         self.remote_cache = RemoteCache(agent.path, agent.log, self.fleet, self.tiers, settings.agent.region, origin, self._holders)
@@ -51,7 +53,7 @@ class SharedCache:
             self.remote_cache.remote.lease_ms = int(self.peers.lease * 1000)
         region = settings.agent.region
         self._hot_list = (
-            HotList(self.remote_cache.copies, self.tiers[0], region, origin, self.remote_cache.services, self._lists)
+            HotList(self.remote_cache.copies, self.tiers[0], region, origin, self.remote_cache.services, self._writes_hot_list)
             if self.tiers
             else None
         )
@@ -59,7 +61,7 @@ class SharedCache:
         self._warming: CacheWarmer | None = None
 
     async def start(self) -> None:
-        """Raises OSError where it cannot listen."""
+        """Raises OSError if it cannot listen."""
         self.install()
         if self.fleet is not None and self.peers is not None:
             bind = self.peers.bind
@@ -70,29 +72,29 @@ class SharedCache:
                 raise OSError(f"cluster.peers.bind: {error}") from None
         warm = self.peers.warm if self.peers is not None else ClusterWarm()
         if warm.enabled and (self.remote_cache.services() or (self.fleet is not None and self.fleet.spaces)):
-            self._warming = CacheWarmer(self.fleet, warm, self._agent.log, self._hopes_for_peers, self._hot_list)
+            self._warming = CacheWarmer(self.fleet, warm, self._agent.log, self._expects_peers, self._hot_list)
             self._warming.start()
         if self._hot_list is not None:
             self._listing = asyncio.get_running_loop().create_task(self._hot_list.run())
 
     def install(self) -> None:
-        """The configuration has changed, or is there for the first time."""
-        shelves = self.remote_cache.shelves()
-        self._agent.path.remote_cache = self.remote_cache if shelves else None
+        """Apply the initial or reloaded configuration."""
+        stores = self.remote_cache.shelves()
+        self._agent.path.remote_cache = self.remote_cache if stores else None
         if self.fleet is not None and self.peers is not None:
-            spaces: dict[str, CacheSpace] = dict(shelves)
+            spaces: dict[str, CacheSpace] = dict(stores)
             objects = self._objects
             if objects is not None:
                 from agent.objects.peer_store import PeerObjectStore
                 from agent.objects.peers import SPACE, PeerTier
 
-                shelf = spaces[SPACE] = PeerObjectStore(objects)
-                objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), shelf.came)
+                store = spaces[SPACE] = PeerObjectStore(objects)
+                objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), store.came)
             self.fleet.share(spaces)
 
     @property
     def warm(self) -> dict[str, Any] | None:
-        """How the warm start went, or goes; None where there is none."""
+        """Warm-up progress or result. None if there is no warm-up."""
         warming = self._warming
         if warming is None:
             return None
@@ -111,11 +113,11 @@ class SharedCache:
 
     @property
     def warming(self) -> str:
-        """Why the agent is not ready yet; empty: not for this."""
+        """Why warm-up is delaying readiness, or empty if it is not."""
         return self._warming.reason if self._warming is not None else ""
 
     def withdraw(self) -> None:
-        """The agent is about to leave."""
+        """Withdraw from the peer cache before shutdown."""
         if self.fleet is not None:
             self.fleet.withdraw()
 
@@ -130,7 +132,7 @@ class SharedCache:
             self._listing.cancel()
             await asyncio.gather(self._listing, return_exceptions=True)
         if self._hot_list is not None and self._agent.path.remote_cache is not None:
-            await self._hot_list.write_all()  # the last to go leaves it to the first to come
+            await self._hot_list.write_all()  # lets the next agent warm up even if no peer is left
         self._agent.path.remote_cache = None
         if self._objects is not None and self._objects.peers is not None:
             self._objects.peers.stop()
@@ -140,9 +142,9 @@ class SharedCache:
         if self.fleet is not None:
             await self.fleet.stop()
 
-    # -- what the parts ask
+    # -- callbacks
 
-    def _own_place(self, listening: int) -> Place:
+    def _advertised_address(self, listening: int) -> Place:
         node, peers = self._node, self.peers
         assert node is not None and peers is not None
         bound = peers.bind.rpartition(":")[0].strip("[]")
@@ -150,11 +152,11 @@ class SharedCache:
             return advertised(peers.advertise, (bound, listening))
         if bound not in WILDCARDS:
             return bound, listening
-        told = node.swim.member(node.name)
-        return (place_of(told.address, told.port)[0] if told is not None else advertised("", (bound, listening))[0]), listening
+        member = node.swim.member(node.name)
+        return (place_of(member.address, member.port)[0] if member is not None else advertised("", (bound, listening))[0]), listening
 
-    def _lists(self, service: str) -> bool:
-        """Whether the list of a service's hottest is ours to write: of those that share it, one does."""
+    def _writes_hot_list(self, service: str) -> bool:
+        """Whether this agent is the one member that writes the service's hot-key list."""
         return self.fleet is None or self.fleet.owner(f"http.{service}", PLACE) in ("", self.fleet.name)
 
     def _holders(self, key: bytes) -> list[str]:
@@ -168,8 +170,8 @@ class SharedCache:
                 found.append(name)
         return found
 
-    def _hopes_for_peers(self) -> bool:
-        """Whether there may be others at all."""
+    def _expects_peers(self) -> bool:
+        """Whether any seeds or discovery sources are configured."""
         node = self._node
         if node is None or self.fleet is None:
             return False

@@ -18,21 +18,25 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 0.05
 PEERS_MAX: Final = 3
-"""Peers that are asked: the hottest keys of one are mostly those of the others."""
+"""Maximum peers to query. Their hot keys mostly overlap."""
 
 
 class CacheWarmer:
-    """`reason` says why the agent waits, and is empty once it does not any more."""
+    """Runs the warm-up. `reason` explains why the agent is not ready, and is empty afterwards."""
 
     def __init__(
-        self, fleet: "PeerCache | None", config: "ClusterWarm", log: Logger, hopes: Callable[[], bool], hot_list: "HotList | None" = None
+        self,
+        fleet: "PeerCache | None",
+        config: "ClusterWarm",
+        log: Logger,
+        expects_peers: Callable[[], bool],
+        hot_list: "HotList | None" = None,
     ) -> None:
-        """fleet: None where agents do not ask each other; hopes: whether there may be peers at all; hot_list: where to look if none is
-        there."""
+        """`fleet` is None without a peer cache. `expects_peers` returns whether peers may exist. `hot_list` is the fallback source."""
         self._fleet = fleet
         self._config = config
         self._log = log
-        self._hopes = hopes
+        self._expects_peers = expects_peers
         self._hot_list = hot_list
         self.things = 0
         self.bytes = 0
@@ -40,7 +44,7 @@ class CacheWarmer:
         self.seconds = 0.0
         self.outcome = ""
         """done, alone, timeout, full or fault, once it is over."""
-        self.reason = "warming up: looking for peers" if hopes() else "warming up: reading l2" if hot_list is not None else ""
+        self.reason = "warming up: looking for peers" if expects_peers() else "warming up: reading l2" if hot_list is not None else ""
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -52,7 +56,7 @@ class CacheWarmer:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        began = time.monotonic()
+        started = time.monotonic()
         try:
             async with asyncio.timeout(self._config.timeout):
                 self.outcome = await self._warm()
@@ -63,13 +67,13 @@ class CacheWarmer:
             self._log.error("warm_fault", text=traceback.format_exc(limit=-4))
         finally:
             self.reason = ""
-            self.seconds = time.monotonic() - began
+            self.seconds = time.monotonic() - started
         self._log.info("warm", outcome=self.outcome, things=self.things, bytes=self.bytes, peers=self.peers, took_s=round(self.seconds, 3))
 
     async def _warm(self) -> str:
-        """From one peer after another, a page of each space in turn, so that none uses up what there is for all."""
+        """Fetch from each peer in turn. Pages alternate between spaces, so no space uses the whole budget."""
         fleet = self._fleet
-        if fleet is None or not self._hopes() or not await self._peers_come(fleet):
+        if fleet is None or not self._expects_peers() or not await self._wait_for_peers(fleet):
             return await self._from_tier()
         for rank in range(PEERS_MAX):
             peers = ((space, fleet.others(space)[rank : rank + 1]) for space in sorted(fleet.spaces))
@@ -86,53 +90,53 @@ class CacheWarmer:
                     wanted.append((space, peer, start))
         return "done"
 
-    async def _peers_come(self, fleet: "PeerCache") -> bool:
-        until = time.monotonic() + self._config.peers_timeout
+    async def _wait_for_peers(self, fleet: "PeerCache") -> bool:
+        deadline = time.monotonic() + self._config.peers_timeout
         while not any(fleet.others(space) for space in fleet.spaces):
-            if time.monotonic() >= until:
+            if time.monotonic() >= deadline:
                 return False
             await asyncio.sleep(LOOK_S)
         return True
 
     async def _from_tier(self) -> str:
-        """Nobody is there to be asked: what the last ones to be there wrote down."""
+        """With no peers available, load the hot-key lists that earlier agents stored in the tier."""
         hot_list = self._hot_list
         if hot_list is None:
             return "alone"
         self.reason = "warming up: reading l2"
-        until = time.monotonic() + self._config.peers_timeout
+        deadline = time.monotonic() + self._config.peers_timeout
         while True:
             try:
-                full = not await self._listed(hot_list)
+                full = not await self._load_hot_lists(hot_list)
                 break
             except TierError:
-                if self.things or time.monotonic() >= until:
+                if self.things or time.monotonic() >= deadline:
                     return "done" if self.things else "alone"
                 await asyncio.sleep(LOOK_S)  # it may not be connected yet
         if self.things:
             self.peers.append("l2")
         return "full" if full else "done" if self.things else "alone"
 
-    async def _listed(self, hot_list: "HotList") -> bool:
-        """False: no more fits. Raises TierError."""
+    async def _load_hot_lists(self, hot_list: "HotList") -> bool:
+        """Return False when the size budget is used up. Raises TierError."""
         for service in sorted(hot_list.services()):
-            if not await hot_list.fetch(service, self._config.size - self.bytes, self._took):
+            if not await hot_list.fetch(service, self._config.size - self.bytes, self._count_entry):
                 return False
         return True
 
-    def _took(self, size_bytes: int) -> None:
+    def _count_entry(self, size_bytes: int) -> None:
         self.things += 1
         self.bytes += size_bytes
 
     def _keep(self, fleet: "PeerCache", peer: str, space: str, page: list[tuple[bytes, bytes]], shift_s: float) -> bool:
-        """False: no more fits."""
-        shelf = fleet.spaces.get(space)
+        """Store a page of entries. Return False when the size budget is used up."""
+        store = fleet.spaces.get(space)
         if peer not in self.peers and page:
             self.peers.append(peer)
         for key, body in page:
             if self.bytes + len(body) > self._config.size:
                 return False
-            if shelf is not None and shelf.take(key, body, shift_s):
-                self._took(len(body))
+            if store is not None and store.take(key, body, shift_s):
+                self._count_entry(len(body))
         self.reason = f"warming up: {self.things} entries, {self.bytes} bytes so far, from {', '.join(self.peers)}"
         return True

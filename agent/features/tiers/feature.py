@@ -33,13 +33,12 @@ class TiersFeature(Feature):
 
 
 def make_tiers(config: TiersConfig, log: Logger) -> list[RedisTier]:
-    """Those that are configured, the near one first; not started. What their nodes go through is logged, and
-    that nobody tells which they are."""
+    """Build the configured tiers, L2 first, without starting them. Breaker changes and discovery failures are logged."""
     tiers = []
     for name in ("l2", "l3"):
-        one = getattr(config, name)
-        if one is not None:
-            tier = RedisTier(name, one)
+        tier_config = getattr(config, name)
+        if tier_config is not None:
+            tier = RedisTier(name, tier_config)
             journal = _TierLogger(name, log)
             tier.client.roster.changed = journal.changed
             tier.client.roster.asked = journal.asked
@@ -49,28 +48,28 @@ def make_tiers(config: TiersConfig, log: Logger) -> list[RedisTier]:
 
 
 class _TierLogger:
-    """Says once what a breaker did, however often it is asked."""
+    """Logs tier events, ignoring repeated notifications of the same breaker state."""
 
     def __init__(self, tier: str, log: Logger) -> None:
         self._tier = tier
         self._log = log
-        self._said: dict[tuple[str, str], int] = {}
+        self._logged_states: dict[tuple[str, str], int] = {}
 
     def changed(self, node: Node) -> None:
         for calls, breaker in (("reads", node.reads), ("writes", node.writes)):
             key = (node.name, calls)
-            if self._said.get(key, 0) == breaker.state:
+            if self._logged_states.get(key, 0) == breaker.state:
                 continue
-            self._said[key] = breaker.state
+            self._logged_states[key] = breaker.state
             write = self._log.info if breaker.why is None else self._log.warning
-            why = node.refused or breaker.why or ""
-            write("tier breaker " + STATE_NAMES[breaker.state], tier=self._tier, node=node.name, calls=calls, why=why)
+            reason = node.refused or breaker.why or ""
+            write("tier breaker " + STATE_NAMES[breaker.state], tier=self._tier, node=node.name, calls=calls, why=reason)
 
     def script_failed(self, error: str) -> None:
         self._log.warning("tier rejected a write", tier=self._tier, error=error)
 
     def asked(self, trouble: TierError | None) -> None:
-        """The Sentinels or the cluster do not say who is primary (None: they do again)."""
+        """Log that Sentinel or Redis Cluster cannot name the primary, or (None) that it can again."""
         if trouble is None:
             self._log.info("tier primary known", tier=self._tier)
         else:

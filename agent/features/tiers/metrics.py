@@ -62,7 +62,7 @@ def tier_metrics(families: Families, tiers: "list[RedisTier]") -> None:
 
 
 def tier_rows(tiers: "list[RedisTier]") -> list[dict[str, Any]]:
-    """For `/status`."""
+    """Return the tier rows of `/status`."""
     return [
         {
             "name": tier.name,

@@ -17,7 +17,7 @@ class TracingFeature(Feature):
     exporter: Exporter | None = None
 
     def reconfigure(self, settings: Settings) -> None:
-        """Trace as the settings say from now on. What waits for an earlier collector still goes there."""
+        """Apply the tracing settings. Spans that are already queued still go to the previous collector."""
         agent, config = self.agent, settings.tracing
         old = self.exporter
         if old is not None and old.config == config:

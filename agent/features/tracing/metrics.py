@@ -24,7 +24,6 @@ METRICS: Final[MetricDefinitions] = {
 
 
 def tracing_metrics(families: Families, exporter: "Exporter") -> None:
-    """Of an agent that traces."""
     for result, count in (("sent", exporter.sent), ("dropped", exporter.dropped), ("failed", exporter.failed)):
         families.add(PREFIX + "requests", (result,), count)
     families.add(PREFIX + "waiting", (), len(exporter.waiting))
