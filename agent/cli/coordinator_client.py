@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from agent.cli import http_client
 from agent.cli.responses import objects_of
-from agent.coordinator.etag import edition
+from agent.coordinator.etag import policy_etag
 from agent.runtime.trust import client_context
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
@@ -91,7 +91,7 @@ class Coordinator:
         """PUT the policy that `read` finds (empty: there is none) after `changed` has had it; anew where somebody else was quicker."""
         for _ in range(TRIES_MAX):
             policy = read()
-            match = {"If-Match": edition(policy)} if policy else {}
+            match = {"If-Match": policy_etag(policy)} if policy else {}
             changed(policy)
             try:
                 return self.call("PUT", path, policy, match)

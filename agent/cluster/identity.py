@@ -66,7 +66,7 @@ def decode_profile(meta: bytes) -> Profile:
     return Profile(roles=roles, gossip=tags.pop("pilotfish", ""), tags=tags, **known)
 
 
-def address_octets(host: str) -> bytes:
+def address_bytes(host: str) -> bytes:
     """Pack an IP address into 4 or 16 bytes. Raises OSError if it is invalid."""
     return socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from agent.cluster.keys import fingerprint
 from agent.cluster.state import ClusterState
 from agent.cluster.wan_rpc import RegionKeys, WanRpc, far_name
-from agent.core.security import key_octets
+from agent.core.security import key_bytes
 from agent.core.swim.keyring import KeyRingError
 from agent.core.swim.messages import DEAD
 
@@ -66,7 +66,7 @@ class KeyRotation:
     async def _check(self, operation: str, key: str) -> None:
         """Refuse an operation that would cut off responsive members that missed an earlier step."""
         own = [str(each["fingerprint"]) for each in self._cluster.keys.fingerprints()]
-        name = key if key in own else fingerprint(key_octets(key))
+        name = key if key in own else fingerprint(key_bytes(key))
         if name not in own or (operation == "remove" and name == own[0]):
             return  # the local key ring will refuse it
         found = await self.give("list", "")

@@ -9,7 +9,7 @@ from typing import Final
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.validate import KEYS_MAX
-from agent.core.security import key_octets
+from agent.core.security import key_bytes
 from agent.core.swim.keyring import KeyRing
 from agent.runtime import atomic_file
 
@@ -33,7 +33,7 @@ def read_file(path: str) -> tuple[bytes, ...]:
         raise ValueError(f"{path}: is not JSON") from None
     if not isinstance(found, list) or not found or not all(isinstance(key, str) for key in found) or len(found) > KEYS_MAX:
         raise ValueError(f"{path}: expected a list of 1 to {KEYS_MAX} keys in base64")
-    return tuple(dict.fromkeys(key_octets(key) for key in found))
+    return tuple(dict.fromkeys(key_bytes(key) for key in found))
 
 
 def write_file(path: str, keys: tuple[bytes, ...]) -> None:
@@ -46,7 +46,7 @@ class Keys:
 
     def __init__(self, config: ClusterConfig) -> None:
         self.path = config.keyring_file
-        keys = read_file(self.path) if self.path else tuple(key_octets(key) for key in config.keys)
+        keys = read_file(self.path) if self.path else tuple(key_bytes(key) for key in config.keys)
         self.ring = KeyRing(keys, os.urandom) if keys else None
         self._seen = self._file_signature()
         self.last_error = ""
@@ -66,7 +66,7 @@ class Keys:
         if ring is None:
             raise ValueError("this cluster uses plaintext: it has no keys")
         known = {fingerprint(key): key for key in ring.keys}
-        key = known.get(text) or key_octets(text)
+        key = known.get(text) or key_bytes(text)
         if operation == "install":
             ring.install(key)
         elif operation == "use":

@@ -15,7 +15,7 @@ from agent.cluster.diagnostics import Diagnostics
 from agent.cluster.events import Event, Events
 from agent.cluster.frame import ANSWER, ASK, GOSSIP
 from agent.cluster.gossiper import Gossiper
-from agent.cluster.identity import address_octets, advertised, decode_profile, encode_profile, own_profile, place_to_bind
+from agent.cluster.identity import address_bytes, advertised, decode_profile, encode_profile, own_profile, place_to_bind
 from agent.cluster.key_rotation import KeyRotation
 from agent.cluster.keys import Keys
 from agent.cluster.local_health import MemoryTrimmer
@@ -38,7 +38,7 @@ from agent.core.gossip.facts import CacheUse, EndpointReports, Health, Load
 from agent.core.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
 from agent.core.gossip.invalidation import FENCE
 from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
-from agent.core.security import key_octets
+from agent.core.security import key_bytes
 from agent.core.swim import io as swim
 from agent.core.swim.config import PRESETS
 from agent.core.swim.core import Swim
@@ -170,7 +170,7 @@ class ClusterNode(ClusterState):
         towards = next((host for host in seeds if host.replace(".", "").isdecimal() or ":" in host), "")
         host, port = advertised(self.config.advertise, self.throttle.place, towards)
         incarnation = max(int(time.time()) - INCARNATION_EPOCH, 1)
-        return NodeState(self.name, address_octets(host), port, incarnation, 0, encode_profile(self._profile))
+        return NodeState(self.name, address_bytes(host), port, incarnation, 0, encode_profile(self._profile))
 
     async def leave(self) -> None:
         """Leave gracefully within the preset's timeout and stop gossiping. The rest of the agent keeps running."""
@@ -273,7 +273,7 @@ class ClusterNode(ClusterState):
     def reconfigure(self, config: ClusterConfig) -> None:
         """Apply the reloadable settings: keys and tags."""
         before, self.config = self.config, config
-        if config.keys != before.keys and self.keys.take(tuple(key_octets(key) for key in config.keys)):
+        if config.keys != before.keys and self.keys.take(tuple(key_bytes(key) for key in config.keys)):
             self.note_keys("the configuration")
         if config.tags != before.tags:
             self._profile = replace(self._profile, tags=config.tags)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from agent.cluster.state import ClusterState
 from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, encode
 
-DOORS_MAX: Final = 8
+REGION_ENDPOINTS_MAX: Final = 8
 """Endpoints relayed per region. The regional leader's is always included."""
 REGIONS_MAX: Final = 16
 EndpointsByRegion = dict[str, dict[str, RegionEndpoint]]
@@ -21,7 +21,7 @@ EndpointsByRegion = dict[str, dict[str, RegionEndpoint]]
 
 def chosen(endpoints: Iterable[RegionEndpoint]) -> tuple[RegionEndpoint, ...]:
     """Select the endpoints to relay, the leader's first."""
-    return tuple(sorted(endpoints, key=lambda endpoint: (not endpoint.leads, endpoint.name))[:DOORS_MAX])
+    return tuple(sorted(endpoints, key=lambda endpoint: (not endpoint.leads, endpoint.name))[:REGION_ENDPOINTS_MAX])
 
 
 class EndpointRelay:

@@ -6,7 +6,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from agent.cluster.config import ClusterConfig
-from agent.core.security import key_octets
+from agent.core.security import key_bytes
 
 NAME_BYTES_MAX: Final = 64
 """The label is in every packet."""
@@ -96,7 +96,7 @@ def _keys(config: ClusterConfig) -> list[tuple[str, str]]:
     errors = []
     for index, text in enumerate(config.keys):
         try:
-            key_octets(text)
+            key_bytes(text)
         except ValueError as error:
             errors.append((f"keys[{index}]", str(error)))
     if len(config.keys) > KEYS_MAX:

@@ -5,7 +5,7 @@ import hashlib
 import msgspec
 
 
-def edition(policy: object) -> str:
+def policy_etag(policy: object) -> str:
     """For `If-Match`, from the policy or from its JSON as it was read."""
     plain = msgspec.json.encode(msgspec.to_builtins(policy), order="deterministic")
     return f'"{hashlib.sha256(plain).hexdigest()}"'

@@ -96,7 +96,7 @@ class Fleet:
         self.timings = timings
         self.judge = LivenessDetector(timings)
         self._now = now
-        self._seats: dict[str, _StreamState] = {}
+        self._stream_states: dict[str, _StreamState] = {}
         self.topics = Topics()
         self._watchers: list[Callable[[Happening, AgentRecord], None]] = []
         self._waiting: dict[str, Register] = {}
@@ -173,8 +173,8 @@ class Fleet:
                 continue
             another = here.instance != record.instance
             here.restarts = max(here.restarts, record.restarts + another)
-            if another and record.id in self._seats:
-                self._seats[record.id].free_at = self._ends(record, now)
+            if another and record.id in self._stream_states:
+                self._stream_states[record.id].free_at = self._ends(record, now)
 
     def follow(self, leader: str, place: str, term: int = 0) -> None:
         """Another replica leads, and hears agents there; empty: nobody does, as far as is known."""
@@ -193,12 +193,12 @@ class Fleet:
         """It leads no more: agents are sent to who does, and everything here is forgotten."""
         self.term = 0
         farewell = encode(Redirect("not_leader", self.places))
-        for name, seat in self._seats.items():
+        for name, seat in self._stream_states.items():
             if seat.entered:
                 self.say(name, farewell)
         self.agents.clear()
         self.withheld.clear()
-        self._seats.clear()
+        self._stream_states.clear()
         self.topics.clear()
 
     def look(self) -> None:
@@ -235,7 +235,7 @@ class Fleet:
 
     def on_message(self, name: str, message: FromAgent, size_bytes: int) -> None:
         """An agent says something. Raises Unreadable for what none would say."""
-        seat = self._seats.get(name)
+        seat = self._stream_states.get(name)
         if isinstance(message, Register):
             self._enter(name, message)
         elif seat is None or not seat.entered:
@@ -258,7 +258,7 @@ class Fleet:
 
     def on_gone(self, name: str) -> None:
         """Nothing leads to the agent any more. Whether it is dead, time will tell."""
-        seat = self._seats.get(name)
+        seat = self._stream_states.get(name)
         if seat is not None:
             seat.entered = False
         self._waiting.pop(name, None)
@@ -275,8 +275,8 @@ class Fleet:
             self.say(name, encode(Redirect(why, self.places if why == "not_leader" else (), after_s)))
             return
         record = self.agents.get(name)
-        new = name not in self._seats or record is None or record.instance != enter.instance
-        seat = self._seats.setdefault(name, _StreamState())
+        new = name not in self._stream_states or record is None or record.instance != enter.instance
+        seat = self._stream_states.setdefault(name, _StreamState())
         if record is None or record.instance != enter.instance:
             seat.former = record.instance if record is not None else 0
             seat.free_at = self._ends(record, record.heard_at) if record is not None else 0.0
@@ -311,7 +311,7 @@ class Fleet:
         """Whether the agent's lease may be extended now. It covers what the agent's documents give it: so it is never ahead of them, and an
         agent that was taken for dead hears what became of its shards before it has a lease again."""
         now = self._now()
-        free_at = self._seats[name].free_at and max(self._seats[name].free_at, self.judge.sure_at)
+        free_at = self._stream_states[name].free_at and max(self._stream_states[name].free_at, self.judge.sure_at)
         free = not self._awaited and name not in self.withheld and not self.topics.owes(name) and now >= free_at
         return free and self.judge.extends(now) and self._stands()
 
@@ -324,7 +324,7 @@ class Fleet:
             return "stale", 1.0  # another leads by now, and this one has not heard
         if name not in self.agents and len(self.agents) >= self.agents_max and not self._make_room():
             return "full", TWICE_S
-        seat = self._seats.get(name)
+        seat = self._stream_states.get(name)
         if seat is not None and seat.former == enter.instance != 0:
             return "twice", TWICE_S
         return "", 0.0
@@ -337,7 +337,7 @@ class Fleet:
 
     def _forget(self, name: str) -> None:
         del self.agents[name]
-        self._seats.pop(name, None)
+        self._stream_states.pop(name, None)
         self.topics.forget(name)
 
     def _heard(self, record: AgentRecord) -> None:
@@ -349,7 +349,7 @@ class Fleet:
     def _left(self, record: AgentRecord) -> None:
         record.state = "left"
         record.heard_at = self._now()
-        self._seats[record.id].entered = False
+        self._stream_states[record.id].entered = False
         self._tell("left", record)
 
     def _report(self, name: str, seat: _StreamState, report: Report, size_bytes: int) -> None:
@@ -377,7 +377,7 @@ class Fleet:
 
     def _pace(self) -> ReportInterval:
         """Rises in steps with the fleet, so that it is seldom said."""
-        step = 2 ** (len(self._seats) - 1).bit_length() if self._seats else 1
+        step = 2 ** (len(self._stream_states) - 1).bit_length() if self._stream_states else 1
         return ReportInterval(step / REPORTS_A_SECOND, step / ENTRIES_A_SECOND)
 
     def _done(self, name: str, done: CommandAck) -> None:

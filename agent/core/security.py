@@ -35,7 +35,7 @@ class StreamSecurity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Use neither keys nor mTLS. Anyone who can reach the port can impersonate an agent or coordinator."""
 
 
-def key_octets(text: str) -> bytes:
+def key_bytes(text: str) -> bytes:
     """The key that a base64 text is. Raises ValueError, which never holds the key."""
     try:
         key = base64.b64decode(text, validate=True)
@@ -51,7 +51,7 @@ def security_problems(config: StreamSecurity, may_be_plain: bool) -> list[tuple[
     found = []
     for index, text in enumerate(config.keys):
         try:
-            key_octets(text)
+            key_bytes(text)
         except ValueError as error:
             found.append((f"keys[{index}]", str(error)))
     named = [name for name, there in (("keys", config.keys), ("tls", config.tls), ("plaintext", config.plaintext)) if there]

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from agent.core.security import StreamSecurity, key_octets
+from agent.core.security import StreamSecurity, key_bytes
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
@@ -23,5 +23,5 @@ def secured(config: StreamSecurity, node: "ClusterNode | None") -> "tuple[Callab
         from agent.runtime.transport.tls import MutualTls, TlsFiles
 
         return tuple, MutualTls(TlsFiles(tls.certificate, tls.key, tls.authorities), tls.trust_domain, tls.paths)
-    keys = tuple(key_octets(text) for text in config.keys)
+    keys = tuple(key_bytes(text) for text in config.keys)
     return lambda: keys, None

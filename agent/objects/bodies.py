@@ -11,9 +11,9 @@ from agent.core.objects.record import JSON, MSGPACK, NEGATIVE
 from agent.objects.interfaces import ReadResult, WriteResult
 from agent.objects.put_request import PutRequest
 from agent.objects.request_options import checked_affinity, checked_key, checked_tags, checked_type, checked_value
-from agent.runtime.api.bodies import Body, Duration, Text, octets
+from agent.runtime.api.bodies import Body, Duration, Text, bytes_field
 from agent.runtime.api.errors import bad
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.runtime.api.plan import duration
 
 BATCH_MAX: Final = 256
@@ -28,7 +28,7 @@ class KeyBody(Body):
     key_base64: Text = None
 
     def to_bytes(self) -> bytes:
-        return checked_key(octets("key", self.key, self.key_base64))
+        return checked_key(bytes_field("key", self.key, self.key_base64))
 
 
 class PutBody(KeyBody, kw_only=True):
@@ -54,7 +54,7 @@ class PutBody(KeyBody, kw_only=True):
         elif self.json is not UNSET:
             payload, flags = _encoder.encode(self.json), JSON
         else:
-            payload = octets("value", self.value, self.value_base64)
+            payload = bytes_field("value", self.value, self.value_base64)
         return PutRequest(
             checked_value(payload, value_bytes_max),
             flags,
@@ -89,7 +89,7 @@ def key_of(item: str | KeyBody) -> bytes:
 
 def answer_json(key: bytes, result: ReadResult, now_ms: int) -> dict[str, Any]:
     """Format one read result, with `value` if it was found."""
-    document: dict[str, Any] = octets_json("key", key)
+    document: dict[str, Any] = bytes_json("key", key)
     record = result.record
     document["cache"] = result.layer
     document["found"] = result.found
@@ -100,7 +100,7 @@ def answer_json(key: bytes, result: ReadResult, now_ms: int) -> dict[str, Any]:
             document["negative"] = True
         else:
             document["kind"] = kind_of(record.flags)
-            document.update(octets_json("value", record.payload))
+            document.update(bytes_json("value", record.payload))
     if result.degraded:
         document["degraded"] = result.degraded
     return document

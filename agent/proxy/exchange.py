@@ -10,7 +10,7 @@ from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import without_identity
-from agent.proxy.cache.cache_writer import CacheWriter, keeper_of
+from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.interfaces import ExchangeWaiter
 from agent.proxy.listener_context import Plan
@@ -170,7 +170,7 @@ class Exchange(Reply):
                 self.record.storage_at = self.path.now
                 self.record.storage = storage
         elif policy is not None and policy.cache.enabled:
-            cache_writer = keeper_of(self, policy, head, self.epoch, self.started, self.cache_suffix)
+            cache_writer = cache_writer_for(self, policy, head, self.epoch, self.started, self.cache_suffix)
             after_response(self.path, policy, self.head, head, self.plan.key)
             if cache_writer is not None:
                 cache_writer.epoch = self.path.store.epoch  # the response must survive the invalidation that it caused
@@ -340,7 +340,7 @@ class Exchange(Reply):
         if self.cache_writer is not None:
             self.cache_writer.drop()
         if self.body_copy is not None:
-            self.body_copy.let_go()
+            self.body_copy.release()
         path = self.path
         elapsed = path.clock() - self.started
         policy = self.policy

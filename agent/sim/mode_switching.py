@@ -23,7 +23,7 @@ from agent.core.raft.config import RaftConfig
 from agent.core.replica import io
 from agent.core.replica.log import COMMAND, EPOCH, Entry, Members, Peer, Recovered, SnapshotMeta
 from agent.sim.byzantine import keys as fast_keys
-from agent.sim.byzantine.adversaries import LIARS, Adversary
+from agent.sim.byzantine.adversaries import ADVERSARIES, Adversary
 from agent.sim.byzantine.node import Machine, Node
 from agent.sim.byzantine.oracle import LIARS_OWN, Violation
 from agent.sim.engine import Engine
@@ -126,7 +126,7 @@ class Group:
         if epoch not in self.liars:
             context = context_of(GROUP, self.nodes[1].core.state)
             signers = {1: self.keys.signer(1)}
-            self.liars[epoch] = LIARS[self.plan.liar](1, self.members.voters, context, signers, Random(self.engine.random.random()))
+            self.liars[epoch] = ADVERSARIES[self.plan.liar](1, self.members.voters, context, signers, Random(self.engine.random.random()))
         return self.liars[epoch]
 
     def _carry(self, source: int, to: int, message: wire.Message, delay_s: float) -> None:

@@ -11,7 +11,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.runtime.api.plan import duration
 from agent.state.bodies import BarrierBody
 from agent.state.context import StateContext
@@ -177,7 +177,7 @@ def one(api: StateContext, call: Call) -> None:
 def _describe(machine: Machine, call: Call) -> None:
     name = call.plan.name
     barrier = machine.barriers.table.get(name)
-    document: dict[str, Any] = {**octets_json("name", name), "parties": 0, "inside": [], "state": "none", "generation": 0}
+    document: dict[str, Any] = {**bytes_json("name", name), "parties": 0, "inside": [], "state": "none", "generation": 0}
     if barrier is not None:
         inside = list(barrier.inside)[:INSIDE_TOLD_MAX]
         document["parties"] = barrier.parties

@@ -10,7 +10,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.state.bodies import CounterBody
 from agent.state.context import StateContext
 from agent.state.outcomes import answer_outcome
@@ -48,7 +48,7 @@ def get(api: StateContext, call: Call) -> None:
 
 def _got(machine: Machine, call: Call) -> None:
     name = call.plan.name
-    call.answer({**octets_json("name", name), "value": machine.counters.table.get(name, 0)}, machine.revision)
+    call.answer({**bytes_json("name", name), "value": machine.counters.table.get(name, 0)}, machine.revision)
 
 
 def delete(api: StateContext, call: Call) -> None:

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.state.record_encoding import item_json
 
 _REASONS: Final[dict[str, tuple[int, str, str]]] = {
@@ -74,7 +74,7 @@ def of_outcome(outcome: Outcome) -> ApiError:
     if code == "compare_failed":
         extra["current"] = item_json(value) if isinstance(value, (tuple, list)) else None
     elif code in ("locked", "not_owner") and isinstance(value, (tuple, list)) and len(value) == 4:
-        extra["holder"] = {"lease": value[0], "owner": value[1], "token": value[2], **octets_json("value", value[3])}
+        extra["holder"] = {"lease": value[0], "owner": value[1], "token": value[2], **bytes_json("value", value[3])}
     elif code == "conflict" and isinstance(value, (tuple, list)):
         extra["parties"], extra["inside"] = value
     elif code == "invalid":

@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from agent.core.machine.records import Event
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.runtime.api.wire import to_json
 from agent.state.record_encoding import record_json
 
@@ -15,7 +15,7 @@ def event_json(event: Event, values: bool, kind: bool = False) -> dict[str, Any]
     """Convert an event to JSON. `kind` adds a `type` field, put or delete."""
     document: dict[str, Any] = {"type": "delete" if event.record is None else "put"} if kind else {}
     if event.record is None:
-        document.update(octets_json("key", event.key))
+        document.update(bytes_json("key", event.key))
         if event.expired:
             document["expired"] = True
     else:

@@ -13,7 +13,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.records import Record
 from agent.core.machine.sorted_keys import end_of_prefix
-from agent.runtime.api.bodies import octets
+from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError, bad
 from agent.runtime.api.json_bytes import from_base64
@@ -71,13 +71,13 @@ def cas(api: StateContext, call: Call) -> None:
     if condition.version is not None:
         checks.append(c.Check(c.VERSION, number=counted("if.version", condition.version)))
     if condition.value is not None or condition.value_base64 is not None:
-        checks.append(c.Check(c.VALUE, octets=octets("if.value", condition.value, condition.value_base64)))
+        checks.append(c.Check(c.VALUE, octets=bytes_field("if.value", condition.value, condition.value_base64)))
     if condition.absent is not None:
         checks.append(c.Check(c.VERSION, c.EQUAL if condition.absent else c.UNEQUAL))
     if not checks:
         raise bad("if", "nothing", "revision, version, value or absent")
-    key = octets("key", body.key, body.key_base64)
-    value = octets("value", body.value, body.value_base64)
+    key = bytes_field("key", body.key, body.key_base64)
+    value = bytes_field("value", body.value, body.value_base64)
     ttl_ms = ttl_of(body.ttl) if body.ttl is not None else 0
     api.writes.submit(call, c.Put(key, value, counted("lease", body.lease), ttl_ms, tuple(checks)), _put_done)
 

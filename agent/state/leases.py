@@ -12,7 +12,7 @@ from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.runtime.api.plan import whole
 from agent.state.bodies import LeaseBody, SessionBody
 from agent.state.context import StateContext
@@ -88,7 +88,7 @@ def _lease(machine: Machine, call: Call) -> None:
         raise ApiError(404, "lease_not_found", "the lease does not exist or has expired", revision=machine.revision)
     keys = sorted(attached_keys(machine, lease.id))
     document = _lease_json(machine, lease)
-    document["keys"] = [octets_json("key", key) for key in keys[:KEYS_MAX]]
+    document["keys"] = [bytes_json("key", key) for key in keys[:KEYS_MAX]]
     document["more"] = len(keys) > KEYS_MAX
     call.answer(document, machine.revision)
 

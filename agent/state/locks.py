@@ -11,10 +11,10 @@ from agent.core.machine.envelope import encode_command
 from agent.core.machine.locks import ELECTIONS, LOCKS, LockState, LockTable
 from agent.core.machine.machine import Machine
 from agent.core.machine.outcome import Outcome
-from agent.runtime.api.bodies import octets
+from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 from agent.runtime.api.plan import duration
 from agent.state.bodies import BarrierBody, HoldBody
 from agent.state.context import StateContext
@@ -58,7 +58,7 @@ class LockRequest:
         self.body = body
         self.wait_s = wait_s
         self.lease = 0
-        self.value = octets("value", body.value, body.value_base64, b"")
+        self.value = bytes_field("value", body.value, body.value_base64, b"")
         self.wait: Wait | None = None
         self._ttl_s = 0.0
         """TTL of a lease created for this request. The client does not know its ID while waiting, so the agent renews it."""
@@ -169,11 +169,11 @@ class LockRequest:
 
     def _respond_acquired(self, token: int, value: bytes, outcome: Outcome | None) -> None:
         document = {
-            **octets_json("name", self.call.plan.name),
+            **bytes_json("name", self.call.plan.name),
             "lease": self.lease,
             "owner": self.body.owner,
             "token": token,
-            **octets_json("value", value),
+            **bytes_json("value", value),
         }
         if outcome is not None:
             answer_outcome(self.call, document, outcome)
@@ -287,11 +287,11 @@ def _resigned(call: Call, outcome: Outcome) -> None:
 def proclaim(api: StateContext, call: Call) -> None:
     body = call.read_body(_HOLD)
     lease, _ = lease_of(call, body)
-    value = octets("value", body.value, body.value_base64)
+    value = bytes_field("value", body.value, body.value_base64)
 
     def done(call: Call, outcome: Outcome) -> None:
-        document = {**octets_json("name", call.plan.name), "lease": lease, "owner": body.owner, "token": outcome.value}
-        answer_outcome(call, {**document, **octets_json("value", value)}, outcome)
+        document = {**bytes_json("name", call.plan.name), "lease": lease, "owner": body.owner, "token": outcome.value}
+        answer_outcome(call, {**document, **bytes_json("value", value)}, outcome)
 
     api.writes.submit(call, c.Proclaim(call.plan.name, lease, body.owner, value), done)
 
@@ -300,19 +300,19 @@ def holder_json(lock: LockState | None) -> dict[str, Any] | None:
     if lock is None:
         return None
     lease, owner = lock.holder
-    return {"lease": lease, "owner": owner, "token": lock.token, **octets_json("value", lock.value)}
+    return {"lease": lease, "owner": owner, "token": lock.token, **bytes_json("value", lock.value)}
 
 
 def lock_json(machine: Machine, name: bytes) -> dict[str, Any]:
     lock = machine.locks.table.get(name)
     waiting = list(lock.waiting)[:WAITERS_TOLD_MAX] if lock is not None else []
     waiters = [{"lease": lease, "owner": owner} for lease, owner in waiting]
-    return {**octets_json("name", name), "holder": holder_json(lock), "waiters": waiters, "waiting": len(lock.waiting) if lock else 0}
+    return {**bytes_json("name", name), "holder": holder_json(lock), "waiters": waiters, "waiting": len(lock.waiting) if lock else 0}
 
 
 def election_json(machine: Machine, name: bytes) -> dict[str, Any]:
     lock = machine.elections.table.get(name)
-    return {**octets_json("name", name), "leader": holder_json(lock), "candidates": len(lock.waiting) if lock else 0}
+    return {**bytes_json("name", name), "leader": holder_json(lock), "candidates": len(lock.waiting) if lock else 0}
 
 
 def one_lock(api: StateContext, call: Call) -> None:

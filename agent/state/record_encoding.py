@@ -3,13 +3,13 @@
 from typing import Any
 
 from agent.core.machine.records import Record
-from agent.runtime.api.json_bytes import octets_json
+from agent.runtime.api.json_bytes import bytes_json
 
 
 def record_json(key: bytes, record: Record, values: bool = True) -> dict[str, Any]:
-    document: dict[str, Any] = octets_json("key", key)
+    document: dict[str, Any] = bytes_json("key", key)
     if values:
-        document.update(octets_json("value", record.value))
+        document.update(bytes_json("value", record.value))
     document["create_revision"] = record.create
     document["mod_revision"] = record.mod
     document["version"] = record.version

@@ -8,7 +8,7 @@ import msgspec
 from agent.core.machine import commands as c
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.sorted_keys import end_of_prefix
-from agent.runtime.api.bodies import octets
+from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 from agent.state.bodies import NUMBERS, OPERATORS, CompareBody, OpBody, RangeOp, TxnBody
@@ -63,13 +63,13 @@ def _compare(where: str, body: CompareBody) -> c.Compare:
     op = OPERATORS.get(body.op)
     if op is None:
         raise bad(f"{where}.op", body.op, "one of " + " ".join(OPERATORS))
-    key = octets(f"{where}.key", body.key, body.key_base64)
+    key = bytes_field(f"{where}.key", body.key, body.key_base64)
     numbers = [(name, getattr(body, name)) for name in NUMBERS if getattr(body, name) is not None]
     with_value = body.value is not None or body.value_base64 is not None
     if len(numbers) + with_value != 1:
         raise bad(where, f"{len(numbers) + with_value} things to compare", f"one of value, {', '.join(NUMBERS)}")
     if with_value:
-        return c.Compare(key, c.Check(c.VALUE, op, octets=octets(f"{where}.value", body.value, body.value_base64)))
+        return c.Compare(key, c.Check(c.VALUE, op, octets=bytes_field(f"{where}.value", body.value, body.value_base64)))
     name, number = numbers[0]
     return c.Compare(key, c.Check(NUMBERS[name], op, counted(f"{where}.{name}", number)))
 
@@ -80,12 +80,12 @@ def _operation(where: str, body: OpBody) -> c.Op:
         raise bad(where, ", ".join(given) or "nothing", "one of put, get, delete, range")
     if body.put is not None:
         put = body.put
-        key = octets(f"{where}.put.key", put.key, put.key_base64)
-        return c.OpPut(key, octets(f"{where}.put.value", put.value, put.value_base64), counted(f"{where}.put.lease", put.lease))
+        key = bytes_field(f"{where}.put.key", put.key, put.key_base64)
+        return c.OpPut(key, bytes_field(f"{where}.put.value", put.value, put.value_base64), counted(f"{where}.put.lease", put.lease))
     if body.get is not None:
-        return c.OpGet(octets(f"{where}.get.key", body.get.key, body.get.key_base64))
+        return c.OpGet(bytes_field(f"{where}.get.key", body.get.key, body.get.key_base64))
     if body.delete is not None:
-        return c.OpDelete(octets(f"{where}.delete.key", body.delete.key, body.delete.key_base64))
+        return c.OpDelete(bytes_field(f"{where}.delete.key", body.delete.key, body.delete.key_base64))
     assert body.range is not None
     start, end = range_of(f"{where}.range", body.range)
     return c.OpRange(start, end, counted(f"{where}.range.limit", body.range.limit))
@@ -94,9 +94,9 @@ def _operation(where: str, body: OpBody) -> c.Op:
 def range_of(where: str, body: RangeOp) -> tuple[bytes, bytes]:
     """Return the range [start, end)."""
     if body.prefix is not None or body.prefix_base64 is not None:
-        prefix = octets(f"{where}.prefix", body.prefix, body.prefix_base64)
+        prefix = bytes_field(f"{where}.prefix", body.prefix, body.prefix_base64)
         return prefix, end_of_prefix(prefix)
-    return octets(f"{where}.start", body.start, body.start_base64, b""), octets(f"{where}.end", body.end, body.end_base64, b"")
+    return bytes_field(f"{where}.start", body.start, body.start_base64, b""), bytes_field(f"{where}.end", body.end, body.end_base64, b"")
 
 
 def _result(operation: c.Op, result: Any) -> dict[str, Any]:

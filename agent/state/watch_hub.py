@@ -37,8 +37,9 @@ class Watch:
 
     __slots__ = ("cursor", "end", "id", "live", "sink", "start", "values")
 
-    def __init__(self, sink: Sink, id: int, start: bytes, end: bytes, cursor: int, values: bool) -> None:
-        self.sink = sink
+    def __init__(self, sink: Sink | None, id: int, start: bytes, end: bytes, cursor: int, values: bool) -> None:
+        if sink is not None:  # otherwise the caller sets it before `WatchHub.add`
+            self.sink = sink
         self.id = id
         self.start = start
         self.end = end

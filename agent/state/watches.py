@@ -68,7 +68,7 @@ def watch(api: StateContext, call: Call) -> None:
     if api.service.client_only:
         remote_watches.stream(api, call, after)
         return
-    api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(_NO_SINK, 0, start, end, after, values)))
+    api.reads.add(call, lambda machine, call: _stream(api, machine, call, Watch(None, 0, start, end, after, values)))
 
 
 def _stream(api: StateContext, machine: Machine, call: Call, watch: Watch) -> None:
@@ -125,9 +125,6 @@ class Poll:
         self.api.hub.drop(watch)
 
 
-_NO_SINK: Final[Any] = None
-
-
 def events(api: StateContext, call: Call) -> None:
     plan = call.plan
     watched(plan)
@@ -147,7 +144,7 @@ def _events(api: StateContext, machine: Machine, call: Call) -> None:
     start, end = watched(plan)
     after = plan.number("after", 0)
     limit = max(plan.number("limit", EVENTS, EVENTS_MAX), 1)
-    watch = Watch(_NO_SINK, 0, start, end, after, plan.flag("values", True))
+    watch = Watch(None, 0, start, end, after, plan.flag("values", True))
     matching: list[Event] = []
     cursor = after
     scanned = 0

@@ -6,7 +6,7 @@ import msgspec
 
 from agent.core.machine.machine import Machine
 from agent.core.machine.records import Event
-from agent.runtime.api.bodies import octets
+from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.websocket import WebSocket
@@ -79,7 +79,7 @@ class WatchSocket(WebSocket):
     def _query(self, body: WatchBody) -> Query:
         after = counted("after", body.after) if body.after is not None else -1
         if body.key is not None or body.key_base64 is not None:
-            key = octets("key", body.key, body.key_base64)
+            key = bytes_field("key", body.key, body.key_base64)
             return key, key + b"\0", after, body.values
         start, end = range_of("watch", body)
         return start, end, after, body.values

@@ -27,7 +27,7 @@ from agent.runtime.log import Logger
 from agent.runtime.wal.folder import WalInUse
 from agent.runtime.wal.store import Wal
 
-ASIDE: Final = "wal.lost-"
+LOST_WAL_PREFIX: Final = "wal.lost-"
 
 
 def recover(folder_text: str, name: str, *, sure: bool) -> int:
@@ -53,7 +53,7 @@ def recover(folder_text: str, name: str, *, sure: bool) -> int:
         )
         return 1
     machine.kv.rise(floor_now())
-    aside = folder / f"{ASIDE}{int(time.time())}"
+    aside = folder / f"{LOST_WAL_PREFIX}{int(time.time())}"
     os.rename(folder / kept.WAL, aside)
     write_group(folder, fresh, machine, meta.index, meta.term)
     print(

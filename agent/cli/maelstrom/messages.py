@@ -22,7 +22,7 @@ class RequestError(Exception):
         self.code = code
 
 
-def octets(value: Any) -> bytes:
+def encode_value(value: Any) -> bytes:
     """The one JSON text of a value, as which keys and values go into the state machine: equal values have equal octets."""
     return json.dumps(value, sort_keys=True, separators=(",", ":")).encode()
 

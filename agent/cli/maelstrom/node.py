@@ -12,7 +12,7 @@ import msgspec
 
 from agent.cli.maelstrom import messages as texts
 from agent.cli.maelstrom.broadcast import GossipBroadcast
-from agent.cli.maelstrom.messages import RequestError, field, octets
+from agent.cli.maelstrom.messages import RequestError, encode_value, field
 from agent.cli.maelstrom.replica import MemoryReplica, WireError
 from agent.cli.maelstrom.transactions import TRANSACTIONS, completed, transact
 from agent.core.machine.commands import EQUAL, VALUE, Check, Put
@@ -141,10 +141,10 @@ class Node:
     # -- lin-kv, txn
 
     def _write(self, body: dict[str, Any], reply: Reply) -> None:
-        self._propose(Put(octets(field(body, "key")), octets(field(body, "value"))), reply, lambda _: {"type": "write_ok"})
+        self._propose(Put(encode_value(field(body, "key")), encode_value(field(body, "value"))), reply, lambda _: {"type": "write_ok"})
 
     def _cas(self, body: dict[str, Any], reply: Reply) -> None:
-        check = Check(VALUE, EQUAL, 0, octets(field(body, "from")))
+        check = Check(VALUE, EQUAL, 0, encode_value(field(body, "from")))
 
         def then(outcome: Outcome) -> dict[str, Any]:
             if outcome.error == "compare_failed" and outcome.value is None:
@@ -153,7 +153,7 @@ class Node:
                 return _error(texts.PRECONDITION_FAILED, "the value does not match")
             return {"type": "cas_ok"}
 
-        self._propose(Put(octets(field(body, "key")), octets(field(body, "to")), checks=(check,)), reply, then)
+        self._propose(Put(encode_value(field(body, "key")), encode_value(field(body, "to")), checks=(check,)), reply, then)
 
     def _txn(self, body: dict[str, Any], reply: Reply) -> None:
         operations = field(body, "txn", list)
@@ -169,7 +169,7 @@ class Node:
         if "key" not in body:
             reply({"type": "read_ok", "messages": [texts.value(message) for message in self._gossip.messages]})
             return
-        key = octets(body["key"])
+        key = encode_value(body["key"])
 
         def ready(so: bool) -> None:
             record = self._core.machine.kv.records.get(key)
@@ -219,7 +219,7 @@ class Node:
 
     def _broadcast(self, body: dict[str, Any], reply: Reply) -> None:
         try:
-            self._gossip.broadcast(octets(field(body, "message")))
+            self._gossip.broadcast(encode_value(field(body, "message")))
         except ValueError as error:
             raise RequestError(texts.MALFORMED_REQUEST, str(error)) from None
         reply({"type": "broadcast_ok"})

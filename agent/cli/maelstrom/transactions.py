@@ -6,7 +6,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from agent.cli.maelstrom.messages import MALFORMED_REQUEST, RequestError, octets
+from agent.cli.maelstrom.messages import MALFORMED_REQUEST, RequestError, encode_value
 from agent.core.machine.outcome import Outcome
 from agent.core.machine.registry import CommandType, Footprint, Part, PartType
 from agent.core.machine.shared import SharedState
@@ -65,7 +65,7 @@ def transact(micro_operations: list[Any]) -> Transact:
     for one in micro_operations:
         if not (isinstance(one, list) and len(one) == 3 and one[0] in (READ, WRITE, APPEND)):
             raise RequestError(MALFORMED_REQUEST, f"txn: found {one!r}, expected [r|w|append, key, value]")
-        made.append((one[0], octets(one[1]), octets(one[2])))
+        made.append((one[0], encode_value(one[1]), encode_value(one[2])))
     return Transact(tuple(made))
 
 

@@ -7,7 +7,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Struct
 
-from agent.coordinator.etag import edition
+from agent.coordinator.etag import policy_etag
 from agent.core.units import with_numbers
 from agent.runtime.api.errors import NO, ApiError
 
@@ -17,10 +17,10 @@ WANTED: Final = {"float": "a number (a duration may be written as 10s, a fractio
 BOUNDS: Final = {"<=": "at most", ">=": "at least", "<": "less than", ">": "more than"}
 
 
-def check_edition(request: web.Request, policy: Struct | None) -> None:
+def check_etag(request: web.Request, policy: Struct | None) -> None:
     """Raises ApiError (412) where the request names another policy than there is now. With what keeps others from changing it."""
     read = request.headers.get("If-Match")
-    if read is not None and (policy is None or read != edition(policy)):
+    if read is not None and (policy is None or read != policy_etag(policy)):
         raise ApiError(412, "changed", "the policy has changed since it was read", NO)
 
 

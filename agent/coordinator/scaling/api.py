@@ -7,7 +7,7 @@ import msgspec
 from aiohttp import web
 
 from agent.coordinator.access_control import caller
-from agent.coordinator.api.body import check_edition, read_body
+from agent.coordinator.api.body import check_etag, read_body
 from agent.coordinator.part import Route
 from agent.coordinator.scaling.autoscaler import Autoscaler
 from agent.coordinator.scaling.policy import ScalingPolicy, contradictions
@@ -77,24 +77,24 @@ class ScalingRoutes:
         )
 
     async def all(self, request: web.Request) -> web.Response:
-        return web.json_response([_shown(autoscaler) for _, autoscaler in sorted(self._keepers().items())])
+        return web.json_response([_shown(autoscaler) for _, autoscaler in sorted(self._autoscalers().items())])
 
     async def show(self, request: web.Request) -> web.Response:
         return web.json_response(_shown(self._found(request)))
 
     async def change(self, request: web.Request) -> web.Response:
         policy = await read_body(request, ScalingPolicy)
-        keepers, name = self._keepers(), request.match_info["service"]
-        if PLAIN_NAME.fullmatch(name) is None or (name not in keepers and len(keepers) >= SERVICES_MAX):
+        autoscalers, name = self._autoscalers(), request.match_info["service"]
+        if PLAIN_NAME.fullmatch(name) is None or (name not in autoscalers and len(autoscalers) >= SERVICES_MAX):
             raise ApiError(400, "bad_request", f"found {name[:80]!r}, expected up to 64 letters, digits, ., _, -; {SERVICES_MAX} at most")
         wrong = contradictions(policy)
         if wrong:
             raise ApiError(400, "bad_request", "; ".join(f"{path}: {message}" for path, message in wrong))
         async with self._part.saying:
-            known = keepers.get(name)
-            check_edition(request, known.policy if known is not None else None)
+            known = autoscalers.get(name)
+            check_etag(request, known.policy if known is not None else None)
             await self._part.say(name, policy, caller(request).name)
-        return web.json_response(_shown(keepers[name]))
+        return web.json_response(_shown(autoscalers[name]))
 
     async def remove(self, request: web.Request) -> web.Response:
         name = self._found(request).name
@@ -114,16 +114,16 @@ class ScalingRoutes:
         autoscaler.woken = True
         return web.json_response(_shown(autoscaler))
 
-    def _keepers(self) -> dict[str, Autoscaler]:
-        term, keepers = self._part.fence(), self._part.keepers
-        assert keepers is not None, f"there in term {term.number}"
-        return keepers
+    def _autoscalers(self) -> dict[str, Autoscaler]:
+        term, autoscalers = self._part.fence(), self._part.autoscalers
+        assert autoscalers is not None, f"there in term {term.number}"
+        return autoscalers
 
     def _found(self, request: web.Request) -> Autoscaler:
-        keepers, name = self._keepers(), request.match_info["service"]
-        if name not in keepers:
-            raise ApiError(404, "not_found", f"found no policy for {name!r}; there are: {', '.join(sorted(keepers)) or 'none'}")
-        return keepers[name]
+        autoscalers, name = self._autoscalers(), request.match_info["service"]
+        if name not in autoscalers:
+            raise ApiError(404, "not_found", f"found no policy for {name!r}; there are: {', '.join(sorted(autoscalers)) or 'none'}")
+        return autoscalers[name]
 
 
 def _shown(autoscaler: Autoscaler) -> dict[str, Any]:

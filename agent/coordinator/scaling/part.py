@@ -48,13 +48,13 @@ MODELS_MAX: Final = 16
 
 
 class ScalingPart(Part):
-    """`keepers`: by service, while this replica leads."""
+    """`autoscalers`: by service, while this replica leads."""
 
     name = "scaling"
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self.keepers: dict[str, Autoscaler] | None = None
+        self.autoscalers: dict[str, Autoscaler] | None = None
         self.scaler_servers = ScalerServers(context)
         self.decisions: dict[str, int] = {}
         """By service, as failures."""
@@ -75,19 +75,19 @@ class ScalingPart(Part):
 
     async def lead(self, term: Term) -> None:
         context = self.context
-        keepers = await self._read()
-        self.keepers, self.term = keepers, term
+        autoscalers = await self._read()
+        self.autoscalers, self.term = autoscalers, term
         actuator = Actuator(context.config.scaling)
-        self._learning = asyncio.create_task(self._learn(list(keepers.values())))
+        self._learning = asyncio.create_task(self._learn(list(autoscalers.values())))
         work = self._work = {}
         self._stored = StoredStatuses()
         heartbeat = asyncio.create_task(self._stored.send_heartbeats(context.store, term))
         try:
             await asyncio.sleep(GATHER_S)
             while True:
-                observations = Observations(context.fleet.agents.values() if keepers else ())
-                under = await self._floors(keepers, observations) if keepers else {}
-                for name, autoscaler in keepers.items():
+                observations = Observations(context.fleet.agents.values() if autoscalers else ())
+                under = await self._floors(autoscalers, observations) if autoscalers else {}
+                for name, autoscaler in autoscalers.items():
                     # A service whose Kubernetes or webhook is slow keeps no other waiting.
                     if autoscaler.learnt and (name not in work or work[name].done()):
                         if name in work:
@@ -95,21 +95,21 @@ class ScalingPart(Part):
                         work[name] = asyncio.create_task(self._look(autoscaler, observations, actuator, under.get(name, NO_FLOOR)))
                 await asyncio.sleep(context.config.scaling.interval)
         finally:
-            self.keepers = self.term = None
-            for name in keepers:
+            self.autoscalers = self.term = None
+            for name in autoscalers:
                 self._set_model(name, None)
             tasks = (self._learning, heartbeat, *work.values())
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            await self._keep_loads(keepers.values(), term)
+            await self._keep_loads(autoscalers.values(), term)
             await actuator.close()
 
-    async def _keep_loads(self, keepers: Iterable[Autoscaler], term: Term) -> None:
+    async def _keep_loads(self, autoscalers: Iterable[Autoscaler], term: Term) -> None:
         """What was seen of the load since it was last stored, for whoever leads next; as far as the store takes it now."""
         with suppress(StoreError, TimeoutError):
             async with asyncio.timeout(LAST_S):
-                for autoscaler in keepers:
+                for autoscaler in autoscalers:
                     if autoscaler.learnt and autoscaler.news:
                         await self.context.store.commit(_loads(autoscaler), term=term)
 
@@ -132,11 +132,11 @@ class ScalingPart(Part):
                 self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it again: {error}")
         return found
 
-    async def _learn(self, keepers: list[Autoscaler], after: "asyncio.Task[None] | None" = None) -> None:
+    async def _learn(self, autoscalers: list[Autoscaler], after: "asyncio.Task[None] | None" = None) -> None:
         """What was seen of the load before this leader or this policy; after others have learnt theirs."""
         if after is not None:
             await asyncio.gather(after, return_exceptions=True)
-        for autoscaler in keepers:
+        for autoscaler in autoscalers:
             try:
                 known: dict[int, float] = {}
                 for entry in (await self.context.store.list(f"{LOADS}{autoscaler.name}/"))[0]:
@@ -149,11 +149,11 @@ class ScalingPart(Part):
             except (StoreError, msgspec.MsgspecError) as error:
                 self._trouble(autoscaler, f"continuing without its load history: {error}")
             autoscaler.learnt = True
-            if self.keepers is not None and self.keepers.get(autoscaler.name) is autoscaler:
+            if self.autoscalers is not None and self.autoscalers.get(autoscaler.name) is autoscaler:
                 self._set_model(autoscaler.name, autoscaler.lifecycle)
 
-    def _may_train(self, keepers: dict[str, Autoscaler]) -> bool:
-        return self.context.config.models.mode != "disabled" and sum(autoscaler.train for autoscaler in keepers.values()) < MODELS_MAX
+    def _may_train(self, autoscalers: dict[str, Autoscaler]) -> bool:
+        return self.context.config.models.mode != "disabled" and sum(autoscaler.train for autoscaler in autoscalers.values()) < MODELS_MAX
 
     def _set_model(self, service: str, lifecycle: Lifecycle | None) -> None:
         """Hand a service's forecast to the trainer, or withdraw it."""
@@ -164,12 +164,12 @@ class ScalingPart(Part):
 
     # -- deciding
 
-    async def _floors(self, keepers: dict[str, Autoscaler], observations: Observations) -> dict[str, ReplicaFloor]:
+    async def _floors(self, autoscalers: dict[str, Autoscaler], observations: Observations) -> dict[str, ReplicaFloor]:
         """What rollouts ask for; as they were when the store last said it."""
         with suppress(StoreError):
             entries, _ = await self.context.store.list(ROLLOUTS)
             self._rollouts = [msgspec.json.decode(entry.value, type=Rollout) for entry in entries]
-        return floors(self._rollouts, lambda name: keepers[name].standing.current if name in keepers else observations.count(name))
+        return floors(self._rollouts, lambda name: autoscalers[name].standing.current if name in autoscalers else observations.count(name))
 
     async def _look(self, autoscaler: Autoscaler, observations: Observations, actuator: Actuator, floor: ReplicaFloor) -> None:
         """Raises TermOver. Whatever else fails is this service's own trouble."""
@@ -253,29 +253,29 @@ class ScalingPart(Part):
 
     async def say(self, name: str, policy: ScalingPolicy | None, actor: str) -> None:
         """Another policy; None: none any more. To be called with `saying`. Raises as `Store.commit`."""
-        term, keepers = self.fence(), self.keepers
-        assert keepers is not None, f"there in term {term.number}"
-        autoscaler = keepers.get(name)
+        term, autoscalers = self.fence(), self.autoscalers
+        assert autoscalers is not None, f"there in term {term.number}"
+        autoscaler = autoscalers.get(name)
         before = msgspec.to_builtins(autoscaler.policy) if autoscaler is not None else None
         after = msgspec.to_builtins(policy) if policy is not None else None
         note = AuditEvent(actor, "scaling.policy", name, before, after)
         if policy is None:
             if autoscaler is not None:
-                await self._forget(keepers, name, note, term)
+                await self._forget(autoscalers, name, note, term)
             return
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=term)
         if autoscaler is None:
-            autoscaler = keepers[name] = Autoscaler(
-                name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now(), self._may_train(keepers)
+            autoscaler = autoscalers[name] = Autoscaler(
+                name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now(), self._may_train(autoscalers)
             )
         elif not autoscaler.follow(policy):
             return
         self._learning = asyncio.create_task(self._learn([autoscaler], self._learning))
 
-    async def _forget(self, keepers: dict[str, Autoscaler], name: str, note: AuditEvent, term: Term) -> None:
+    async def _forget(self, autoscalers: dict[str, Autoscaler], name: str, note: AuditEvent, term: Term) -> None:
         """All that is stored of a service. What is being decided on it ends first: it would store it anew."""
         store = self.context.store
-        autoscaler = keepers.pop(name)
+        autoscaler = autoscalers.pop(name)
         try:
             work = self._work.pop(name, None)
             if work is not None:
@@ -287,7 +287,7 @@ class ScalingPart(Part):
                 await store.commit({}, loads[start : start + AT_A_TIME], term=term)
             await self.context.audit.commit(note, {}, [POLICIES + name, STANDINGS + name, f"models/{MODEL_PREFIX}{name}"], term=term)
         except BaseException:
-            keepers[name] = autoscaler
+            autoscalers[name] = autoscaler
             raise
         self._set_model(name, None)
         for table in (self.decisions, self.failures):
@@ -297,7 +297,7 @@ class ScalingPart(Part):
         return ScalingRoutes(self).routes()
 
     def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
-        for name, autoscaler in sorted((self.keepers or {}).items()):
+        for name, autoscaler in sorted((self.autoscalers or {}).items()):
             yield "scaling_replicas", (name, "current"), autoscaler.standing.current
             yield "scaling_replicas", (name, "recommended"), autoscaler.standing.replicas
         for kind, counts in (("decisions", self.decisions), ("failures", self.failures)):

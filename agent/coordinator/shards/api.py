@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from agent.coordinator.access_control import caller
-from agent.coordinator.api.body import check_edition, read_body
+from agent.coordinator.api.body import check_etag, read_body
 from agent.coordinator.part import Route
 from agent.coordinator.shards.controller import ShardController
 from agent.coordinator.shards.planner import ShardPlanner
@@ -112,7 +112,7 @@ class ShardRoutes:
 
     async def sets(self, request: web.Request) -> web.Response:
         controller = self._controller()
-        rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.keepers.items())]
+        rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.planners.items())]
         return web.json_response(
             {"sets": rows, "drained": sorted(controller.overrides.drained), "buried": sorted(controller.overrides.buried)}
         )
@@ -147,7 +147,7 @@ class ShardRoutes:
         policy = await read_body(request, ShardPolicy)
         async with self._part.turn:
             controller, name = self._controller(), request.match_info["set"]
-            check_edition(request, controller.keepers[name].policy if name in controller.keepers else None)
+            check_etag(request, controller.planners[name].policy if name in controller.planners else None)
             await self._part.say(controller, name, policy, caller(request).name)
         return web.json_response(msgspec.to_builtins(policy))
 
@@ -192,10 +192,10 @@ class ShardRoutes:
     def _found(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
         controller = self._controller()
         name = request.match_info["set"]
-        if name not in controller.keepers:
-            known = ", ".join(sorted(controller.keepers)) or "none"
+        if name not in controller.planners:
+            known = ", ".join(sorted(controller.planners)) or "none"
             raise ApiError(404, "not_found", f"found no shard set {name!r}; there are: {known}")
-        return controller, controller.keepers[name]
+        return controller, controller.planners[name]
 
     def _whole(self, controller: ShardController, planner: ShardPlanner, key: str | None) -> web.Response:
         document = whole(controller, planner, self._part.context.wall(), self._part.plans.get(planner.name, []))

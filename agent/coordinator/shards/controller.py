@@ -24,7 +24,7 @@ class ShardController:
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
-        self.keepers: dict[str, ShardPlanner] = {}
+        self.planners: dict[str, ShardPlanner] = {}
         self.overrides = OperatorOverrides()
         self._versions: dict[str, dict[int, int]] = {}
         self._loads: dict[str, Loads] = {}
@@ -33,7 +33,7 @@ class ShardController:
 
     def know(self, name: str, policy: ShardPolicy, known: ShardMap | None, remembered: PlacementHistory) -> ShardPlanner:
         """A set, as the store has it."""
-        planner = self.keepers[name] = ShardPlanner(name, policy, known, remembered)
+        planner = self.planners[name] = ShardPlanner(name, policy, known, remembered)
         if known is not None:
             self._publish(known)
         return planner
@@ -45,18 +45,18 @@ class ShardController:
 
     def unknown(self) -> list[str]:
         """Sets that agents name, and nobody has said anything of."""
-        return sorted(sets(self.fleet.agents.values()) - self.keepers.keys())
+        return sorted(sets(self.fleet.agents.values()) - self.planners.keys())
 
     def owners(self, name: str) -> dict[str, Owner]:
         """Who can own shards of the set."""
         versions = self._versions.get(name, {})
         acked = self.fleet.acked(topic(name))
         knows = {agent: versions.get(version, 0) for agent, version in acked.items()}
-        return owners(self.fleet.agents, self.keepers[name].map, name, knows)
+        return owners(self.fleet.agents, self.planners[name].map, name, knows)
 
     def has_place(self, agent: str) -> bool:
         """Whether some set's map names it, as it may for an owner that the fleet has forgotten."""
-        return any(place.id == agent for planner in self.keepers.values() if planner.map is not None for place in planner.map.places)
+        return any(place.id == agent for planner in self.planners.values() if planner.map is not None for place in planner.map.places)
 
     def loads(self, name: str, anew: bool) -> Loads:
         """What the set's owners are asked for; as it was last read, unless `anew`."""
@@ -64,7 +64,7 @@ class ShardController:
             return self._loads[name]
         there = [record for record in self.fleet.agents.values() if record.state in ("alive", "suspect")]
         reports = [report for record in there if (report := told(record, name)) is not None]
-        base = base_rate(self.keepers[name].policy.tolerance) * len(reports)
+        base = base_rate(self.planners[name].policy.tolerance) * len(reports)
         found = self._loads[name] = Loads(gathered(reports), base)
         return found
 
@@ -80,7 +80,7 @@ class ShardController:
         """The set's next map, where it needs one (`ShardPlanner.next`). To be stored, and then `publish`ed. anew: read the load again,
         as is done in any case to even it out."""
         loads = self.loads(name, spread or anew)
-        return self.begun(self.keepers[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.sure(), spread))
+        return self.begun(self.planners[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.sure(), spread))
 
     def begun(self, change: Change | None) -> Change | None:
         """Somebody is about to store the change."""
@@ -90,7 +90,7 @@ class ShardController:
 
     def publish(self, change: Change) -> None:
         """It is stored: agents may know."""
-        self.keepers[change.map.name].map = change.map
+        self.planners[change.map.name].map = change.map
         self._publish(change.map)
         self.fleet.withheld.difference_update(change.taken)
 

@@ -82,7 +82,7 @@ class ShardsPart(Part):
                 for agent in filter(self._is_heard, tuple(controller.overrides.buried)):  # before it may own anything again
                     async with self.turn:
                         await self.hand(controller, agent, None, False, "coordinator")
-                for name in [*controller.keepers, *self._new(controller)]:
+                for name in [*controller.planners, *self._new(controller)]:
                     async with self.turn:
                         await self._look(controller, name)
                 await asyncio.sleep(APART_S)
@@ -107,7 +107,7 @@ class ShardsPart(Part):
             controller.know(name, policy, decode(maps[name]) if name in maps else None, past)
 
     def _new(self, controller: ShardController) -> list[str]:
-        found = controller.unknown()[: max(SETS_MAX - len(controller.keepers), 0)]
+        found = controller.unknown()[: max(SETS_MAX - len(controller.planners), 0)]
         for name in found:
             controller.know(name, ShardPolicy(), None, PlacementHistory())
         return found
@@ -141,7 +141,7 @@ class ShardsPart(Part):
             if change is not None:
                 await self.carry_out(controller, change, "coordinator")
             elif name in self._mourned:
-                await self._store(controller.keepers[name], {})
+                await self._store(controller.planners[name], {})
         except TooLarge as error:
             self._leave_alone(name, error)
 
@@ -150,7 +150,7 @@ class ShardsPart(Part):
         self.context.log.error("shard set is not placed", set=name, text=f"{type(error).__name__}: {error}")
 
     def _decided(self, controller: ShardController, name: str, now: float) -> Change | None:
-        planner = controller.keepers[name]
+        planner = controller.planners[name]
         owners = controller.owners(name)
         if planner.map is None and not self._gathered(name, len(owners), now):
             return None
@@ -178,7 +178,7 @@ class ShardsPart(Part):
         """Store the change, then publish it. To be called with `turn`. Raises TermOver, and TooLarge where the store does not take it."""
         name = change.map.name
         try:
-            await self._store(controller.keepers[name], {MAPS + name: encode(change.map)}, _note(change, actor))
+            await self._store(controller.planners[name], {MAPS + name: encode(change.map)}, _note(change, actor))
         except TooLarge:  # nobody has stored it: those it would have taken something from keep it
             controller.fleet.withheld.difference_update(change.taken)
             raise
@@ -212,13 +212,13 @@ class ShardsPart(Part):
 
     async def say(self, controller: ShardController, name: str, policy: ShardPolicy, actor: str) -> None:
         """How a set is placed from now on. To be called with `turn`, as what follows."""
-        if name not in controller.keepers:
-            if PLAIN_NAME.fullmatch(name) is None or len(controller.keepers) >= SETS_MAX:
+        if name not in controller.planners:
+            if PLAIN_NAME.fullmatch(name) is None or len(controller.planners) >= SETS_MAX:
                 raise ApiError(
                     400, "bad_request", f"found {name[:80]!r}, expected up to 64 letters, digits, ., _ and -; {SETS_MAX} sets at most"
                 )
             controller.know(name, ShardPolicy(), None, PlacementHistory())
-        planner = controller.keepers[name]
+        planner = controller.planners[name]
         note = AuditEvent(actor, "shards.policy", name, msgspec.to_builtins(planner.policy), msgspec.to_builtins(policy))
         await self.context.audit.commit(note, {POLICIES + name: msgspec.json.encode(policy)}, term=self.fence())
         planner.policy = policy

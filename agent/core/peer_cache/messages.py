@@ -41,7 +41,7 @@ OUTCOMES: Final = {
     VOID: "void",
 }
 
-Octets = Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
+BoundedBytes = Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
 Key = Annotated[bytes, Meta(max_length=KEY_BYTES_MAX)]
 Space = Annotated[str, Meta(max_length=SPACE_BYTES_MAX)]
 Natural = Annotated[int, Meta(ge=0, lt=2**53)]
@@ -63,7 +63,7 @@ class PeerRequest(Struct, frozen=True, array_like=True, tag=1, gc=False):
     unshared: bool = False
     stand_in: bool = False
     now: Annotated[float, Meta(ge=0.0)] = 0.0
-    body: Octets = b""
+    body: BoundedBytes = b""
 
 
 class PeerResponse(Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -75,7 +75,7 @@ class PeerResponse(Struct, frozen=True, array_like=True, tag=2, gc=False):
 
     number: Natural
     outcome: Annotated[int, Meta(ge=0, le=9)]
-    body: Octets = b""
+    body: BoundedBytes = b""
     token: Natural = 0
     lease_ms: Annotated[int, Meta(ge=0, le=600_000)] = 0
     now: Annotated[float, Meta(ge=0.0)] = 0.0
@@ -92,7 +92,7 @@ class Unreadable(Exception):
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(PeerRequest | PeerResponse)
-_pages: Final = msgspec.msgpack.Decoder(list[tuple[Key, Octets]])
+_pages: Final = msgspec.msgpack.Decoder(list[tuple[Key, BoundedBytes]])
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, MemoryError)
 
 

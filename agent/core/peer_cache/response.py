@@ -17,7 +17,7 @@ FORMAT: Final = 1
 _FORBIDDEN: Final = frozenset({b"content-length", b"transfer-encoding", b"connection", b"age"})
 """Headers that the agent generates, which never appear in a stored response."""
 
-Octets = Annotated[bytes, Meta(max_length=65_536)]
+BoundedBytes = Annotated[bytes, Meta(max_length=65_536)]
 Moment = Annotated[float, Meta(ge=0.0, le=1e11)]
 
 
@@ -25,16 +25,16 @@ class StoredResponse(Struct, frozen=True, array_like=True, gc=False):
     """A serialized response. `asked` is the upstream request time, `stored` the response time, and `born` the time of age 0."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
-    key: Octets
+    key: BoundedBytes
     service: Annotated[str, Meta(max_length=253)]
-    host: Octets
-    target: Octets
+    host: BoundedBytes
+    target: BoundedBytes
     status: Annotated[int, Meta(ge=200, le=599)]
-    reason: Octets
-    fields: Annotated[tuple[Octets, ...], Meta(max_length=1_024)]
+    reason: BoundedBytes
+    fields: Annotated[tuple[BoundedBytes, ...], Meta(max_length=1_024)]
     body: bytes
-    vary: Annotated[tuple[Octets, ...], Meta(max_length=64)]
-    variant: Octets
+    vary: Annotated[tuple[BoundedBytes, ...], Meta(max_length=64)]
+    variant: BoundedBytes
     asked: Moment
     stored: Moment
     born: Annotated[float, Meta(ge=-1e11, le=1e11)]
@@ -44,16 +44,16 @@ class StoredResponse(Struct, frozen=True, array_like=True, gc=False):
     unreachable_until: Moment
     must_revalidate: bool
     no_cache: bool
-    etag: Octets
-    last_modified: Octets
-    tags: Annotated[tuple[Octets, ...], Meta(max_length=256)]
+    etag: BoundedBytes
+    last_modified: BoundedBytes
+    tags: Annotated[tuple[BoundedBytes, ...], Meta(max_length=256)]
 
 
 class VaryMarker(Struct, frozen=True, array_like=True, gc=False):
     """The Vary header names of a URL."""
 
     format: Annotated[int, Meta(ge=1, le=255)]
-    names: Annotated[tuple[Octets, ...], Meta(min_length=1, max_length=64)]
+    names: Annotated[tuple[BoundedBytes, ...], Meta(min_length=1, max_length=64)]
 
 
 class Unreadable(Exception):

@@ -89,7 +89,7 @@ def flag(body: Body, key: bytes) -> bool:
     return value
 
 
-def octets(body: Body, key: bytes, limit: int) -> bytes:
+def read_bytes(body: Body, key: bytes, limit: int) -> bytes:
     """Read a field of at most `limit` bytes. As in Go, a nil or missing field is empty."""
     value = body.get(key)
     if value is None:
@@ -101,7 +101,7 @@ def octets(body: Body, key: bytes, limit: int) -> bytes:
 
 def name(body: Body, key: bytes, required: bool = True) -> str:
     """A member's name: UTF-8 without control characters."""
-    value = octets(body, key, NAME_BYTES_MAX)
+    value = read_bytes(body, key, NAME_BYTES_MAX)
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -113,7 +113,7 @@ def name(body: Body, key: bytes, required: bool = True) -> str:
 
 def address(body: Body, key: bytes, required: bool = True) -> bytes:
     """Read a 4- or 16-byte address. Go may send IPv4-mapped addresses, which are reduced to 4 bytes so that they compare equal."""
-    value = octets(body, key, 16)
+    value = read_bytes(body, key, 16)
     if len(value) == 16:
         return value[12:] if value.startswith(MAPPED) else value
     if len(value) != 4 and (value or required):
@@ -122,7 +122,7 @@ def address(body: Body, key: bytes, required: bool = True) -> bytes:
 
 
 def versions(body: Body) -> Versions:
-    value = octets(body, b"Vsn", 6)
+    value = read_bytes(body, b"Vsn", 6)
     if len(value) != 6:
         raise WireError("out_of_bounds", "Vsn is not 6 versions")
     return _versions(value)
@@ -171,7 +171,7 @@ def indirect_ping_of(body: Body) -> IndirectPing:
 
 
 def ack_of(body: Body) -> Ack:
-    return Ack(natural(body, b"SeqNo", U32), octets(body, b"Payload", ACK_PAYLOAD_BYTES_MAX))
+    return Ack(natural(body, b"SeqNo", U32), read_bytes(body, b"Payload", ACK_PAYLOAD_BYTES_MAX))
 
 
 def nack_of(body: Body) -> Nack:
@@ -192,7 +192,7 @@ def alive_of(body: Body) -> Alive:
         name(body, b"Node"),
         address(body, b"Addr"),
         port(body),
-        shared(octets(body, b"Meta", META_BYTES_MAX)),
+        shared(read_bytes(body, b"Meta", META_BYTES_MAX)),
         versions(body),
     )
 
@@ -204,13 +204,13 @@ def node_state_of(body: Body) -> NodeState:
         port(body),
         natural(body, b"Incarnation", U32),
         natural(body, b"State", LEFT),
-        shared(octets(body, b"Meta", META_BYTES_MAX)),
+        shared(read_bytes(body, b"Meta", META_BYTES_MAX)),
         versions(body),
     )
 
 
 def error_of(body: Body) -> Error:
-    return Error(octets(body, b"Error", ERROR_BYTES_MAX).decode(errors="replace"))
+    return Error(read_bytes(body, b"Error", ERROR_BYTES_MAX).decode(errors="replace"))
 
 
 def source_fields(message: Ping | IndirectPing) -> dict[str, Any]:

@@ -32,8 +32,8 @@ from agent.core.swim.schema import (
     USER,
     WRITERS,
     natural,
-    octets,
     pack_body,
+    read_bytes,
     unpack_body,
 )
 
@@ -119,7 +119,7 @@ def compressed(frame: bytes) -> bytes:
 def expanded(body: dict[bytes, object], bytes_max: int) -> bytes:
     """Decompress the body of a compressed frame."""
     natural(body, b"Algo", 0)
-    frame = lzw.decompress(octets(body, b"Buf", bytes_max), bytes_max)
+    frame = lzw.decompress(read_bytes(body, b"Buf", bytes_max), bytes_max)
     if not frame:
         raise WireError("truncated", "nothing in a compressed frame")
     return frame

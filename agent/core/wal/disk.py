@@ -14,7 +14,7 @@ from msgspec import Struct
 
 SEGMENT: Final = ".wal"
 SNAP: Final = ".snap"
-ASIDE: Final = ".tmp"
+TEMP_SUFFIX: Final = ".tmp"
 CREATING: Final = "creating"
 LOCK: Final = "lock"
 

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from agent.core.replica.log import KINDS
 from agent.core.wal import records, snapshot
-from agent.core.wal.disk import ASIDE, CREATING, Disk, segment_name, segment_sequence, snapshot_place
+from agent.core.wal.disk import CREATING, TEMP_SUFFIX, Disk, segment_name, segment_sequence, snapshot_place
 from agent.core.wal.errors import WalCorrupt
 from agent.core.wal.records import Batch, EntryPosition, Head
 from agent.core.wal.recover import Recovery, recover
@@ -58,7 +58,7 @@ def inspect(disk: Disk) -> Report:
     groups = [report.head.group for report in segments if report.head is not None]
     groups += [verdict.group for verdict in snapshots if verdict.meta is not None]
     group = groups[0] if groups else ""
-    temporary = tuple(name for name in names if name.endswith(ASIDE) or name == CREATING)
+    temporary = tuple(name for name in names if name.endswith(TEMP_SUFFIX) or name == CREATING)
     recovery: Recovery | None = None
     damage: Damage | None = None
     if CREATING not in names:

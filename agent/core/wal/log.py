@@ -16,7 +16,7 @@ from agent.core.replica.io import Persist
 from agent.core.replica.log import Entry, HardState, SnapshotMeta
 from agent.core.wal import frame, records
 from agent.core.wal.disk import (
-    ASIDE,
+    TEMP_SUFFIX,
     Op,
     Remove,
     Rename,
@@ -163,7 +163,7 @@ class Log:
             position.sequence, position.salt, position.end, position.crc, position.end, position.hard, position.last, position.terms
         )
         if planned.sequence != position.sequence:
-            return (Remove(segment_name(planned.sequence) + ASIDE),)
+            return (Remove(segment_name(planned.sequence) + TEMP_SUFFIX),)
         return (Truncate(segment_name(position.sequence), position.end),)
 
     def _begin(self) -> Position:
@@ -215,14 +215,14 @@ def begin_segment(head: Head, terms: tuple[EntryPosition, ...], config: WalConfi
     data, crc = frame.encode(HEAD, records.encode(head), 0, 0, 0, 0)
     name = segment_name(head.sequence)
     filled = len(data) + -len(data) % config.fill_bytes
-    ops = (Write(name + ASIDE, 0, data + bytes(filled - len(data))), Rename(name + ASIDE, name), SyncFolder())
+    ops = (Write(name + TEMP_SUFFIX, 0, data + bytes(filled - len(data))), Rename(name + TEMP_SUFFIX, name), SyncFolder())
     return Position(head.sequence, crc, len(data), crc, filled, head.hard, head.last, terms), ops
 
 
 def plan_snapshot(meta: SnapshotMeta) -> tuple[Op, ...]:
     """Plan syncing a temporary snapshot file and renaming it into place."""
     name = snapshot_name(meta.index, meta.term)
-    return (Sync(name + ASIDE), Rename(name + ASIDE, name), SyncFolder())
+    return (Sync(name + TEMP_SUFFIX), Rename(name + TEMP_SUFFIX, name), SyncFolder())
 
 
 def plan_purge(snapshots: Sequence[SnapshotMeta], config: WalConfig) -> tuple[list[SnapshotMeta], tuple[Op, ...]]:

@@ -8,9 +8,9 @@ from msgspec import Struct, structs
 from agent.core.replica.log import HardState, Recovered, SnapshotMeta
 from agent.core.wal import snapshot
 from agent.core.wal.disk import (
-    ASIDE,
     CREATING,
     LOCK,
+    TEMP_SUFFIX,
     Disk,
     Op,
     Remove,
@@ -75,7 +75,7 @@ def _repairs(disk: Disk, recovery: Recovery) -> list[Op]:
     """Plan the cleanup after a crash. Complete records of an unsynced write are kept, and must be synced before anything is appended."""
     last = segment_name(recovery.sequence)
     ops: list[Op] = [Truncate(last, recovery.end)] if recovery.cut_bytes else [Sync(last)]
-    temporary = [name for name in disk.names() if name.endswith(ASIDE)]
+    temporary = [name for name in disk.names() if name.endswith(TEMP_SUFFIX)]
     # Oldest first, each durably, as in compaction.
     for name in (*temporary, *recovery.leftovers):
         ops += (Remove(name), SyncFolder())
@@ -85,7 +85,7 @@ def _repairs(disk: Disk, recovery: Recovery) -> list[Op]:
 
 def _create(disk: Disk, group: str, me: int, config: WalConfig, beginning: InitialLog | None) -> OpenedLog:
     for name in disk.names():
-        if name.endswith(ASIDE):
+        if name.endswith(TEMP_SUFFIX):
             disk.run(Remove(name))
     disk.run(Write(CREATING, 0, b"a log is being made here\n"))
     disk.run(SyncFolder())
@@ -93,7 +93,7 @@ def _create(disk: Disk, group: str, me: int, config: WalConfig, beginning: Initi
     if beginning is not None:
         meta = finished(beginning.meta, len(beginning.data), sha256(beginning.data).digest())
         hard = structs.replace(beginning.hard, commit=meta.index)
-        name = snapshot_name(meta.index, meta.term) + ASIDE
+        name = snapshot_name(meta.index, meta.term) + TEMP_SUFFIX
         disk.run(Write(name, 0, beginning.data + snapshot.trailer(group, meta)))
         for op in plan_snapshot(meta):
             disk.run(op)

@@ -7,7 +7,7 @@ from msgspec.json import Decoder
 
 from agent.features.access.policy import RequiredGrant
 from agent.framework.access_config import Operation
-from agent.runtime.api.bodies import octets
+from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.plan import whole
 from agent.runtime.api.websocket import wants_websocket
@@ -38,7 +38,7 @@ def _key(operation: Operation, key: bytes) -> RequiredGrant:
 
 
 def _body_key(operation: Operation, field: str, body: CasBody | CompareBody | KeyOp | PutOp) -> RequiredGrant:
-    return _key(operation, octets(field, body.key, body.key_base64))
+    return _key(operation, bytes_field(field, body.key, body.key_base64))
 
 
 def _compare_and_set(call: Call) -> Iterator[RequiredGrant]:

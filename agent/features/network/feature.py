@@ -2,7 +2,7 @@
 
 import msgspec
 
-from agent.core.security import StreamSecurity, key_octets
+from agent.core.security import StreamSecurity, key_bytes
 from agent.features.cluster.spec import CLUSTER
 from agent.features.control.spec import CONTROL
 from agent.features.network import metrics
@@ -26,7 +26,7 @@ class NetworkFeature(Feature):
         config = settings.network
         assert config is not None
         # Changing to another kind of credentials needs a restart, so that a reload can never leave the gateway without any.
-        self._keys = tuple(key_octets(key) for key in config.keys) or self._keys
+        self._keys = tuple(key_bytes(key) for key in config.keys) or self._keys
         REDIRECTS.clear()
         REDIRECTS.update({parse_place(replica, 0): parse_place(tunnel, 0) for replica, tunnel in config.redirects.items()})
         if self._gateway is not None and config != self._gateway.config:

@@ -81,7 +81,7 @@ class CacheWriter:
             self.policy.counters.stored += 1
 
 
-def keeper_of(
+def cache_writer_for(
     exchange: Reply, policy: RoutePolicy, response: ResponseHead, epoch: int, started: float, suffix: bytes
 ) -> CacheWriter | None:
     """Return a writer if the response is cacheable.

@@ -422,7 +422,7 @@ class ClientConnection(Downstream):
         else:
             self.transport.close()
 
-    def give_way(self, reason: str) -> None:
+    def shed_connection(self, reason: str) -> None:
         """Shed this connection, because buffered request data exceeds the shared limit."""
         if self.exchange is not None:
             self.exchange.flag = flags.DOWNSTREAM_TIMEOUT

@@ -37,7 +37,7 @@ class ConnectionLimiter:
         while self.size_bytes > limit:
             largest = max(self.heads, key=self.heads.__getitem__)  # the oldest wins a tie
             self.whole(largest)
-            largest.give_way(f"incomplete request heads exceed {limit} bytes in total, and this one is the largest")
+            largest.shed_connection(f"incomplete request heads exceed {limit} bytes in total, and this one is the largest")
 
     def hold_back(self, connection: BufferingConnection) -> None:
         """Account for a connection's pipelined input, and pause reading if it exceeds the buffer limit."""

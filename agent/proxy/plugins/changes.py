@@ -146,7 +146,7 @@ class BodyCopy:
         """Bytes charged to `PluginHost.copied`."""
         self._no_room = False
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         """Release the buffered body."""
         self._host.copied -= self._held
         self._held = 0
@@ -155,10 +155,10 @@ class BodyCopy:
     def add(self, piece: bytes) -> None:
         self._size += len(piece)
         if self._size > self._most or self._no_room:
-            self.let_go()
+            self.release()
         elif self._host.copied + len(piece) > COPIES_BYTES_MAX:
             self._no_room = True
-            self.let_go()
+            self.release()
         else:
             self._pieces.append(piece)
             self._held += len(piece)
@@ -167,7 +167,7 @@ class BodyCopy:
     def end(self) -> None:
         """Deliver the complete body to the plugins."""
         body = b"".join(self._pieces)
-        self.let_go()
+        self.release()
         for entry, limit in self._wants:
             if self._no_room and self._size <= limit:
                 entry.count("bodies_without_room", 1)

@@ -12,9 +12,9 @@ from agent.proxy.datapath import DataPath
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.forward import Forward
 
-ASIDES_MAX: Final = 256
+MIRRORS_MAX: Final = 256
 """Maximum mirror requests in flight."""
-ASIDE_BYTES_MAX: Final = 16_777_216
+MIRROR_BYTES_MAX: Final = 16_777_216
 """Maximum total body bytes of mirror requests in flight."""
 DEADLINE_S: Final = 60.0
 """Applies unless `timeouts.request` is set: no client waits for these requests, so none would ever cancel them."""
@@ -35,7 +35,7 @@ class Mirrors:
         """Start a request. Returns False if a limit is reached, the service is unknown or the request is invalid."""
         path = self.path
         known = path.table.services.get(service)
-        if known is None or self.under_way >= ASIDES_MAX or self.bytes + len(body) > ASIDE_BYTES_MAX or method == "CONNECT":
+        if known is None or self.under_way >= MIRRORS_MAX or self.bytes + len(body) > MIRROR_BYTES_MAX or method == "CONNECT":
             return False
         try:
             lines = [f"{method} {target} HTTP/1.1".encode("latin-1")]

@@ -13,7 +13,7 @@ class Body(Struct, kw_only=True, forbid_unknown_fields=True):
     pass
 
 
-def octets(name: str, text: str | None, coded: str | None, default: bytes | None = None) -> bytes:
+def bytes_field(name: str, text: str | None, coded: str | None, default: bytes | None = None) -> bytes:
     """Return the bytes of a field given as either text or base64. Raises ApiError (400)."""
     if text is not None and coded is not None:
         raise bad(name, "both", f"either {name} or {name}_base64")

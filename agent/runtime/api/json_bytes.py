@@ -4,7 +4,7 @@ import base64
 import binascii
 
 
-def octets_json(name: str, data: bytes) -> dict[str, str]:
+def bytes_json(name: str, data: bytes) -> dict[str, str]:
     """Return `{name: text}` for valid UTF-8, otherwise `{name_base64: …}`."""
     try:
         return {name: data.decode("utf-8")}

@@ -16,7 +16,7 @@ from agent.runtime.redis.tracking import Tracker
 
 QUIET_S: Final = 5.0
 """A connection is probed after this long without data."""
-BUSY_LANE: Final = 32
+BUSY_CONNECTION: Final = 32
 """Calls in flight on each connection before another is made."""
 RECONNECT_S: Final = 1.0
 """Minimum time between reconnections to an address that answers READONLY."""
@@ -97,7 +97,7 @@ class Node:
         if not connections:
             return None
         connection = connections[0] if len(connections) == 1 else min(connections, key=_load)
-        if connection.in_flight >= BUSY_LANE and len(connections) < self.config.connections_max and self._more is None:
+        if connection.in_flight >= BUSY_CONNECTION and len(connections) < self.config.connections_max and self._more is None:
             self._more = self._loop.create_task(self._connect_more())
         return connection
 

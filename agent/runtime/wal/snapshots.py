@@ -11,7 +11,7 @@ from typing import Final
 
 from agent.core.replica.log import SnapshotMeta
 from agent.core.wal import snapshot
-from agent.core.wal.disk import ASIDE, Remove, Sync, Write, snapshot_name
+from agent.core.wal.disk import TEMP_SUFFIX, Remove, Sync, Write, snapshot_name
 from agent.core.wal.log import WalConfig, plan_purge, plan_snapshot
 from agent.core.wal.opening import finished
 from agent.runtime.log import Logger
@@ -94,7 +94,7 @@ class FileSink:
     def __init__(self, owner: Snapshots, meta: SnapshotMeta) -> None:
         self._owner = owner
         self._meta = meta
-        self._name = snapshot_name(meta.index, meta.term) + ASIDE
+        self._name = snapshot_name(meta.index, meta.term) + TEMP_SUFFIX
         self._digest = hashlib.sha256()
         self._size = self._synced = 0
         self._error = ""

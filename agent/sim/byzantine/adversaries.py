@@ -230,7 +230,7 @@ class Flooder(Adversary):
         return out
 
 
-LIARS: Final[dict[str, Callable[..., Adversary]]] = {
+ADVERSARIES: Final[dict[str, Callable[..., Adversary]]] = {
     "silent": Silent,
     "mute": SilentPrimary,
     "late": Late,

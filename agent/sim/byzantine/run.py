@@ -11,7 +11,7 @@ from agent.core.pbft.messages import Message
 from agent.core.pbft.wire import WireError, decode, encode
 from agent.core.replica import io
 from agent.core.replica.log import Members, Peer, Recovered, SnapshotMeta
-from agent.sim.byzantine.adversaries import LIARS, Adversary
+from agent.sim.byzantine.adversaries import ADVERSARIES, Adversary
 from agent.sim.byzantine.keys import Keys
 from agent.sim.byzantine.node import BEGINNING, Node
 from agent.sim.byzantine.oracle import Oracle
@@ -69,7 +69,7 @@ class Swarm:
 
     def _liar(self, me: int, kind: str, lying: tuple[int, ...]) -> Adversary:
         signers = {one: self.keys.signer(one) for one in lying}
-        return LIARS[kind](me, self.members.voters, CONTEXT, signers, Random(self.engine.random.random()))
+        return ADVERSARIES[kind](me, self.members.voters, CONTEXT, signers, Random(self.engine.random.random()))
 
     def make(self, me: int, recovered: Recovered) -> Pbft:
         core = Pbft(

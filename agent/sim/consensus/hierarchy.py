@@ -98,7 +98,7 @@ class World(Watcher):
 
     # -- who acts for a region
 
-    def seat_of(self, host: Host) -> RegionReplica | None:
+    def replica_of(self, host: Host) -> RegionReplica | None:
         replica = self.seats.get(id(host))
         return replica if replica is not None and replica.life == host.life and host.up else None
 
@@ -129,7 +129,7 @@ class World(Watcher):
         self.later(host, 0.0, self._sync, host, replica)
 
     def stepped(self, host: Host) -> None:
-        replica = self.seat_of(host)
+        replica = self.replica_of(host)
         if replica is not None:
             self.global_snapshots += part_of(host).installed is not None
             self._carry_out(host, replica, replica.acting.progress(self.now(host)))
@@ -137,7 +137,7 @@ class World(Watcher):
     # -- the acting leader
 
     def feed(self, host: Host, event: Input) -> None:
-        replica = self.seat_of(host)
+        replica = self.replica_of(host)
         if replica is not None:
             self._carry_out(host, replica, replica.acting.step(self.now(host), event))
 
@@ -179,7 +179,7 @@ class World(Watcher):
                 self.later(host, RETRY_S, go)
 
         def go() -> None:
-            if self.seat_of(host) is replica:
+            if self.replica_of(host) is replica:
                 region.service.propose(host, Command(0, 0, 0, wanted), answered, self.hops)
 
         return go
@@ -191,7 +191,7 @@ class World(Watcher):
             self.engine.at(due, self._on_wake, host, replica, due)
 
     def _on_wake(self, host: Host, replica: RegionReplica, due: float) -> None:
-        if self.seat_of(host) is not replica or due != replica.wake_at:
+        if self.replica_of(host) is not replica or due != replica.wake_at:
             return
         replica.wake_at = inf
         if host.paused:
@@ -217,7 +217,7 @@ class World(Watcher):
         region.later(host, 0.0, self._hand_on, region, host, sender, message)
 
     def _hand_on(self, region: Region, host: Host, sender: int, message: object) -> None:
-        if self.seat_of(host) is not None:
+        if self.replica_of(host) is not None:
             self.feed(host, Receive(sender, message))
             return
         target = region.by_peer.get(host.core.leader) if host.core is not None else None
@@ -229,12 +229,12 @@ class World(Watcher):
 
     def _sync(self, host: Host, replica: RegionReplica) -> None:
         """A command that changes nothing, for the region's copy to be known to be fresh."""
-        if self.seat_of(host) is not replica:
+        if self.replica_of(host) is not replica:
             return
         asked = self.now(host)
 
         def answered(answer: Response) -> None:
-            if answer.status == "ok" and self.seat_of(host) is replica:
+            if answer.status == "ok" and self.replica_of(host) is replica:
                 replica.acting.note_fresh(asked, answer.index)
 
         self.service.propose(host, Command(0, 0, 0, TICK), answered)
@@ -249,7 +249,7 @@ class GlobalService:
 
     def propose(self, host: Host, command: Command, reply: Reply, hops: int = 0) -> None:
         world = self._world
-        replica = world.seat_of(host)
+        replica = world.replica_of(host)
         if replica is not None and replica.acting.leads:
             replica.ticket += 1
             replica.tickets[replica.ticket] = reply
@@ -287,7 +287,7 @@ class GlobalService:
     def read(self, host: Host, query: Query, consistency: str, reply: Reply, staleness_s: float) -> None:
         """Of the region's copy, if it is known to be fresh enough; else, and for what is to be linearizable, through the log."""
         world = self._world
-        replica = world.seat_of(host)
+        replica = world.replica_of(host)
         if consistency == STALE and replica is not None:
             if replica.acting.staleness(world.now(host)) <= staleness_s:
                 part = part_of(host)

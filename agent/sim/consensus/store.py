@@ -12,7 +12,7 @@ from agent.core.replica.io import Persist
 from agent.core.replica.log import Recovered, SnapshotMeta
 from agent.core.wal import log as wal
 from agent.core.wal import snapshot
-from agent.core.wal.disk import ASIDE, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write, snapshot_name
+from agent.core.wal.disk import TEMP_SUFFIX, Op, Remove, Rename, Sync, SyncFolder, Truncate, Write, snapshot_name
 from agent.core.wal.log import Log, WalConfig
 from agent.core.wal.opening import InitialLog, open_log
 from agent.sim.disk import SimDisk
@@ -113,7 +113,7 @@ class Store:
     # -- snapshots
 
     def plan_snapshot(self, meta: SnapshotMeta, data: bytes) -> tuple[Op, ...]:
-        name = snapshot_name(meta.index, meta.term) + ASIDE
+        name = snapshot_name(meta.index, meta.term) + TEMP_SUFFIX
         return (Write(name, 0, data + snapshot.trailer(GROUP, meta), False), *wal.plan_snapshot(meta))
 
     def has_snapshot(self, meta: SnapshotMeta) -> tuple[Op, ...]:

@@ -134,8 +134,8 @@ def test_the_next_leader_knows_the_load_that_was_not_stored_yet() -> None:
         policy = {"max_replicas": 3}
         wait_until(lambda: ask(old.api.address, "PUT", "/v1/scaling/web", policy, **ADMIN)[0] == 200, "the part to be ready")
         part = next(part for part in old.parts if isinstance(part, ScalingPart))
-        assert part.keepers is not None
-        keeper = part.keepers["web"]
+        assert part.autoscalers is not None
+        keeper = part.autoscalers["web"]
         wait_until(lambda: keeper.learnt, "what was known of its load")
         pair.do(lambda: keeper.engine.forecaster.learn(29_000_000, 12.5))
         pair.do(old.resign)

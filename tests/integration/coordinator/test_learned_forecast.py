@@ -32,7 +32,7 @@ def test_model_anticipates_an_hourly_peak_and_falls_back_when_it_stops():
     with Replicas() as replicas:
         wait_until(lambda: ask(replicas.address(), "PUT", "/v1/scaling/web", {"max_replicas": 9}, **ADMIN)[0] == 200, "the policy")
         wait_until(lambda: state() == "rules", "the forecast")
-        forecaster = next(part for part in replicas.each["a"].parts if isinstance(part, ScalingPart)).keepers["web"].engine.forecaster
+        forecaster = next(part for part in replicas.each["a"].parts if isinstance(part, ScalingPart)).autoscalers["web"].engine.forecaster
         feed(51 * 60, 300)
         wait_until(lambda: state() == "shadow", "training", 120)
         feed(13 * 60, 300)

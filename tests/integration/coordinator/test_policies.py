@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.coordinator.etag import edition
+from agent.coordinator.etag import policy_etag
 from tests.harness.coordinator.api import Replicas
 from tests.harness.coordinator.processes import ask
 from tests.harness.wait import wait_until
@@ -42,4 +42,4 @@ def test_neither_undoes_what_the_other_says(path: str, put: str, first: Any, min
         client.change(path + put, read, changed)
         assert len(tries) == 2 and {**mine, **theirs}.items() <= read().items()
         with pytest.raises(CoordinatorError, match="since it was read"):
-            client.call("PUT", path + put, old, {"If-Match": edition(old)})
+            client.call("PUT", path + put, old, {"If-Match": policy_etag(old)})

@@ -7,7 +7,7 @@ from random import Random
 from agent.core.replica.io import Persist
 from agent.core.replica.log import Entry, HardState, Recovered, SnapshotMeta
 from agent.core.wal import snapshot
-from agent.core.wal.disk import ASIDE, Write, snapshot_name
+from agent.core.wal.disk import TEMP_SUFFIX, Write, snapshot_name
 from agent.core.wal.log import WalConfig, plan_purge, plan_snapshot
 from agent.core.wal.opening import InitialLog, OpenedLog, finished, open_log
 from agent.sim.disk import SimDisk
@@ -153,7 +153,7 @@ class Life:
         then = model.copy()
         then.snapshots.append(meta)
         self.perhaps = [then]
-        self.folder.run(Write(snapshot_name(index, term) + ASIDE, 0, data + snapshot.trailer(GROUP, meta), sync=False))
+        self.folder.run(Write(snapshot_name(index, term) + TEMP_SUFFIX, 0, data + snapshot.trailer(GROUP, meta), sync=False))
         for op in plan_snapshot(meta):
             self.folder.run(op)
         self.surely, self.perhaps = then, []

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from agent.core.pbft.core import Pbft
 from agent.core.pbft.replica_state import Diverged
-from agent.sim.byzantine.adversaries import LIARS
+from agent.sim.byzantine.adversaries import ADVERSARIES
 from agent.sim.byzantine.oracle import Violation
 from agent.sim.byzantine.run import Plan, Swarm, simulate
 from tests.harness.budget import sampled
@@ -43,7 +43,7 @@ def check(swarm: Swarm) -> None:
         assert set(swarm.nodes[me].core.suspicions.liars()).isdisjoint(swarm.correct)
 
 
-@pytest.mark.parametrize("kind", ["nobody", *LIARS])
+@pytest.mark.parametrize("kind", ["nobody", *ADVERSARIES])
 @pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_one_liar_of_four_changes_nothing(kind: str, seed: int) -> None:
     check(simulate(Plan(seed, liars=() if kind == "nobody" else (kind,))))

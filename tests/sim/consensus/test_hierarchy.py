@@ -97,7 +97,7 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
     assert mine > 10
 
     leader = leader_of(lonely)
-    replica = world.seat_of(leader)
+    replica = world.replica_of(leader)
     assert replica is not None
     staleness = replica.acting.staleness(world.now(leader))
     assert engine.now - cut - 0.1 <= staleness <= engine.now - cut + 1.0
@@ -109,7 +109,7 @@ def test_a_region_that_is_cut_off_goes_on_with_what_is_its_own(seed: int) -> Non
 
     world.across.heal()
     engine.run(engine.now + 4.0)
-    replica = world.seat_of(leader_of(lonely))
+    replica = world.replica_of(leader_of(lonely))
     assert replica is not None and replica.acting.staleness(world.now(leader_of(lonely))) < 1.0
     fresh = RecordingCallback()
     world.service.read(leader_of(lonely), Query("k"), STALE, fresh, 1.0)

@@ -5,7 +5,7 @@ from typing import Any
 
 from agent.cluster.directory import known
 from agent.cluster.identity import Profile
-from agent.cluster.region_endpoints import DOORS_MAX, EndpointRelay, chosen, place_in
+from agent.cluster.region_endpoints import REGION_ENDPOINTS_MAX, EndpointRelay, chosen, place_in
 from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, decode, encode
 
 
@@ -67,7 +67,7 @@ def test_an_agent_hears_of_others_by_its_gateways_and_by_themselves() -> None:
 
 def test_only_so_many_are_told_and_the_leaders_first() -> None:
     many = [door(f"n{number:02}", leads=number == 19) for number in range(20)]
-    assert chosen(many)[0].name == "n19" and len(chosen(many)) == DOORS_MAX
+    assert chosen(many)[0].name == "n19" and len(chosen(many)) == REGION_ENDPOINTS_MAX
     assert decode("doors:main:eu", encode(RegionEndpoints(chosen(many)))) == RegionEndpoints(chosen(many))
     assert place_in("doors:main:eu") == ("main", "eu")
     assert place_in("doors:main") == place_in("far:main:eu") == ("", "")
