@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 def secured(config: StreamSecurity, node: "ClusterNode | None") -> "tuple[Callable[[], tuple[bytes, ...]], MutualTls | None]":
-    """Keys as they are at any time (of a cluster's, once it runs), and certificates. Raises OSError where files cannot be read."""
+    """Return a function that supplies the current keys, and the TLS settings. Raises OSError if a file is unreadable.
+
+    Keys inherited from the cluster are available once it is running.
+    """
     tls = config.tls
     if tls is None and not config.keys and not config.plaintext and node is not None:
         if node.tls is not None:
